@@ -14,8 +14,8 @@ mod views;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use muster_proto::catalog::{
-    Change, Command, CommandId, CommandReply, Grant, Item, Key, KeyKind, Precondition, Refusal,
-    Revision, Value,
+    CatalogCommand, Change, CommandId, CommandReply, Grant, Item, Key, KeyKind, Precondition,
+    Refusal, Revision, Value,
 };
 use muster_proto::limits::{CHANGES_KEPT_MAX, DIRECTORY_BYTES_MAX, ITEMS_PER_KIND_MAX};
 use muster_proto::{Peer, Role, Span};
@@ -27,7 +27,7 @@ pub use snapshot::InvalidSnapshot;
 use keys::{hash_and_size, hash_of};
 use sessions::Session;
 
-/// The newest version of the command semantics that this release knows; see [`Command::SetCommandVersion`].
+/// The newest version of the command semantics that this release knows; see [`CatalogCommand::SetCommandVersion`].
 pub const COMMAND_VERSION: u16 = 2;
 
 /// A command as stored in the log.
@@ -35,10 +35,10 @@ pub const COMMAND_VERSION: u16 = 2;
 pub struct Proposal {
     /// The identity that issued it, by its certificate.
     pub requester: Peer,
-    /// The command's id; none for [`Command::OpenSession`] and for commands of the catalog itself.
+    /// The command's id; none for [`CatalogCommand::OpenSession`] and for commands of the catalog itself.
     pub id: Option<CommandId>,
     /// The command.
-    pub command: Command,
+    pub command: CatalogCommand,
 }
 
 /// The replicated state.
@@ -84,7 +84,7 @@ impl Directory {
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> CommandReply {
         let by = &proposal.requester;
         match (proposal.id, &proposal.command) {
-            (_, Command::OpenSession) => self.open_session(index, by),
+            (_, CatalogCommand::OpenSession) => self.open_session(index, by),
             (Some(op), command) => self.run_once(index, op, by, command),
             // Only the catalog's own commands have no id, because they can be applied twice.
             (None, command) if by.role == Role::Catalog => self.run_command(by, command),
@@ -123,43 +123,46 @@ impl Directory {
         self.items.iter().filter_map(leased)
     }
 
-    fn run_command(&mut self, by: &Peer, command: &Command) -> CommandReply {
+    fn run_command(&mut self, by: &Peer, command: &CatalogCommand) -> CommandReply {
         if !command.is_within() {
             return CommandReply::Refused(Refusal::Malformed);
         }
         if command.version() > self.command_version {
             return CommandReply::Refused(Refusal::NeedsUpgrade);
         }
-        if let Command::Register { key, .. } | Command::Renew { key, .. } | Command::Remove { key } =
-            command
+        if let CatalogCommand::Register { key, .. }
+        | CatalogCommand::Renew { key, .. }
+        | CatalogCommand::Remove { key } = command
             && let Err(refusal) = self.check_unclaimed(by, key)
         {
             return CommandReply::Refused(refusal);
         }
         let done = match command {
-            Command::Claim {
+            CatalogCommand::Claim {
                 key,
                 value,
                 lease,
                 claim,
                 replaces,
             } => self.claim(by, key, value, *lease, claim, *replaces),
-            Command::Release { key, master, epoch } => self.release(by, key, *master, *epoch),
-            Command::SetPrimary {
+            CatalogCommand::Release { key, master, epoch } => {
+                self.release(by, key, *master, *epoch)
+            }
+            CatalogCommand::SetPrimary {
                 master,
                 record,
                 expect,
             } => self.set_primary(by, *master, record, *expect),
-            Command::Register { key, value, lease } => self.register(by, key, value, *lease),
-            Command::Renew { key, value } => self.renew(by, key, value.as_ref()),
-            Command::Remove { key } => self.remove(by, key),
-            Command::Invite { hash, grant, lease } => self.invite(by, hash, grant, *lease),
-            Command::Redeem { hash } => return self.redeem(hash),
-            Command::Put { key, value, expect } => self.put_setting(by, key, value, *expect),
-            Command::Delete { key, expect } => self.delete(by, key, *expect),
-            Command::SetCommandVersion { version } => self.set_command_version(by, *version),
-            Command::Expire { key, renewals } => self.expire(by, key, *renewals),
-            Command::OpenSession | Command::CheckHash { .. } => Ok(0),
+            CatalogCommand::Register { key, value, lease } => self.register(by, key, value, *lease),
+            CatalogCommand::Renew { key, value } => self.renew(by, key, value.as_ref()),
+            CatalogCommand::Remove { key } => self.remove(by, key),
+            CatalogCommand::Invite { hash, grant, lease } => self.invite(by, hash, grant, *lease),
+            CatalogCommand::Redeem { hash } => return self.redeem(hash),
+            CatalogCommand::Put { key, value, expect } => self.put_setting(by, key, value, *expect),
+            CatalogCommand::Delete { key, expect } => self.delete(by, key, *expect),
+            CatalogCommand::SetCommandVersion { version } => self.set_command_version(by, *version),
+            CatalogCommand::Expire { key, renewals } => self.expire(by, key, *renewals),
+            CatalogCommand::OpenSession | CatalogCommand::CheckHash { .. } => Ok(0),
         };
         match done {
             Ok(version) => CommandReply::Done {

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::catalog::{Command, Key};
+use muster_proto::catalog::{CatalogCommand, Key};
 use muster_proto::{Span, Time};
 
 use crate::directory::{Directory, token_key};
@@ -33,21 +33,28 @@ impl Leases {
     }
 
     /// Updates the timer of the item that a command has changed.
-    pub(crate) fn command_applied(&mut self, now: Time, command: &Command, directory: &Directory) {
+    pub(crate) fn command_applied(
+        &mut self,
+        now: Time,
+        command: &CatalogCommand,
+        directory: &Directory,
+    ) {
         let key = match command {
-            Command::Register { key, .. }
-            | Command::Renew { key, .. }
-            | Command::Remove { key }
-            | Command::Claim { key, .. }
-            | Command::Release { key, .. }
-            | Command::Expire { key, .. } => key.clone(),
-            Command::Invite { hash, .. } | Command::Redeem { hash } => token_key(hash),
-            Command::OpenSession
-            | Command::Put { .. }
-            | Command::SetPrimary { .. }
-            | Command::Delete { .. }
-            | Command::SetCommandVersion { .. }
-            | Command::CheckHash { .. } => return,
+            CatalogCommand::Register { key, .. }
+            | CatalogCommand::Renew { key, .. }
+            | CatalogCommand::Remove { key }
+            | CatalogCommand::Claim { key, .. }
+            | CatalogCommand::Release { key, .. }
+            | CatalogCommand::Expire { key, .. } => key.clone(),
+            CatalogCommand::Invite { hash, .. } | CatalogCommand::Redeem { hash } => {
+                token_key(hash)
+            }
+            CatalogCommand::OpenSession
+            | CatalogCommand::Put { .. }
+            | CatalogCommand::SetPrimary { .. }
+            | CatalogCommand::Delete { .. }
+            | CatalogCommand::SetCommandVersion { .. }
+            | CatalogCommand::CheckHash { .. } => return,
         };
         match directory
             .get(&key)
@@ -65,7 +72,7 @@ impl Leases {
     }
 
     /// Returns commands that end the expired leases. They are repeated after a while, because a proposal can be lost.
-    pub(crate) fn take_expired(&mut self, now: Time) -> Vec<Command> {
+    pub(crate) fn take_expired(&mut self, now: Time) -> Vec<CatalogCommand> {
         let mut commands = Vec::new();
         while commands.len() < EXPIRED_PER_TURN_MAX
             && let Some((at, key)) = self.deadlines.first().cloned()
@@ -73,7 +80,7 @@ impl Leases {
         {
             let renewals = self.by_key.get(&key).map_or(0, |(_, renewals)| *renewals);
             self.set(&key, now + EXPIRE_RETRY, renewals);
-            commands.push(Command::Expire { key, renewals });
+            commands.push(CatalogCommand::Expire { key, renewals });
         }
         commands
     }

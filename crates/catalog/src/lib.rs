@@ -31,7 +31,7 @@ pub use record::{CatalogRecord, LogUpdate};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use muster_proto::catalog::raft::{HardState, Membership, Message, Snapshot};
-use muster_proto::catalog::{Command, Member, NodeId, Response, Revision};
+use muster_proto::catalog::{CatalogCommand, Member, NodeId, Response, Revision};
 use muster_proto::machine::{Deadline, Gate, Machine};
 use muster_proto::wire::CatalogOperation;
 use muster_proto::{Lsn, Peer, Span, Time};
@@ -87,7 +87,7 @@ pub enum InitialRole {
 
 /// An input of a replica.
 #[derive(Debug)]
-pub enum Input {
+pub enum ReplicaInput {
     /// The end of a batch of inputs, or a deadline.
     Tick,
     /// A link to a replica is up, with one ordered stream in each direction.
@@ -120,7 +120,7 @@ pub enum Input {
         lsn: Lsn,
     },
     /// A client's request.
-    Request(Request),
+    Request(IncomingRequest),
     /// A client cancels a request.
     CancelRequest {
         /// The request.
@@ -134,7 +134,7 @@ pub struct RequestId(pub u64);
 
 /// A client's request.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct IncomingRequest {
     /// Its number.
     pub id: RequestId,
     /// The client's identity by its certificate.
@@ -147,7 +147,7 @@ pub struct Request {
 
 /// An effect that the driver performs.
 #[derive(Debug)]
-pub enum Output {
+pub enum ReplicaOutput {
     /// Append a record to the journal, with the next [`Lsn`].
     Record(CatalogRecord),
     /// Send a message to a replica, in order.
@@ -230,7 +230,7 @@ pub struct CatalogReplica {
     reads: PendingReads,
     leases: Leases,
     /// The catalog's own commands that wait to be proposed, and the requests that they answer.
-    own_commands: Vec<(Option<RequestId>, Command)>,
+    own_commands: Vec<(Option<RequestId>, CatalogCommand)>,
     pending_change: Option<PendingChange>,
     /// Hashes of the state after certain entries, to compare with the leader's.
     recent_hashes: VecDeque<(u64, u64)>,
@@ -390,34 +390,34 @@ impl CatalogReplica {
     }
 
     /// Stops the replica.
-    fn halt(&mut self, why: HaltReason, out: &mut Vec<Output>) {
+    fn halt(&mut self, why: HaltReason, out: &mut Vec<ReplicaOutput>) {
         self.is_halted = true;
         self.requests.fail_all(out);
-        out.push(Output::Halt(why));
+        out.push(ReplicaOutput::Halt(why));
     }
 }
 
 impl Machine for CatalogReplica {
-    type Input = Input;
-    type Output = Output;
+    type Input = ReplicaInput;
+    type Output = ReplicaOutput;
 
-    fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+    fn handle(&mut self, now: Time, input: ReplicaInput, out: &mut Vec<ReplicaOutput>) {
         if self.is_halted {
             return;
         }
         match input {
-            Input::Tick => self.tick(now, out),
-            Input::LinkUp { node, peer } => self.replica_linked(node, &peer, out),
-            Input::LinkDown { node } => self.replica_link_lost(node),
-            Input::Message { from, message } => self.handle_message(now, from, message, out),
-            Input::Durable { lsn } => self.records_durable(lsn),
-            Input::Rewritten { lsn } => {
+            ReplicaInput::Tick => self.tick(now, out),
+            ReplicaInput::LinkUp { node, peer } => self.replica_linked(node, &peer, out),
+            ReplicaInput::LinkDown { node } => self.replica_link_lost(node),
+            ReplicaInput::Message { from, message } => self.handle_message(now, from, message, out),
+            ReplicaInput::Durable { lsn } => self.records_durable(lsn),
+            ReplicaInput::Rewritten { lsn } => {
                 self.records_durable(self.lsn);
                 self.lsn = self.lsn.max(lsn);
                 self.durable = self.lsn;
             }
-            Input::Request(request) => self.handle_request(now, request, out),
-            Input::CancelRequest { request } => self.requests.cancel(request),
+            ReplicaInput::Request(request) => self.handle_request(now, request, out),
+            ReplicaInput::CancelRequest { request } => self.requests.cancel(request),
         }
         if !self.is_halted {
             self.set_election_timeout();

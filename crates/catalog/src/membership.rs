@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use muster_proto::catalog::raft::Membership;
 use muster_proto::catalog::{
-    Command, Member, MembershipChange, NodeId, RequestError, Response, Value,
+    CatalogCommand, Member, MembershipChange, NodeId, RequestError, Response, Value,
 };
 use muster_proto::limits::MEMBERS_MAX;
 use muster_proto::{Peer, Role, Time};
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::{Directory, member_key};
 use crate::requests::RequestStage;
-use crate::{CatalogReplica, HaltReason, Output, RequestId, convert};
+use crate::{CatalogReplica, HaltReason, ReplicaOutput, RequestId, convert};
 
 /// A change that this leader has proposed.
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl CatalogReplica {
         request: RequestId,
         until: Time,
         change: MembershipChange,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         let begun = if !self.is_leader() {
             Err(RequestError::NotLeader {
@@ -123,7 +123,7 @@ impl CatalogReplica {
             }
             Err(error) => {
                 let response = Response::Error(error);
-                out.push(Output::Respond { request, response });
+                out.push(ReplicaOutput::Respond { request, response });
             }
         }
     }
@@ -235,7 +235,12 @@ impl CatalogReplica {
     }
 
     /// Applies a membership entry.
-    pub(crate) fn apply_membership(&mut self, index: u64, context: &[u8], out: &mut Vec<Output>) {
+    pub(crate) fn apply_membership(
+        &mut self,
+        index: u64,
+        context: &[u8],
+        out: &mut Vec<ReplicaOutput>,
+    ) {
         let Some(entry) = decode_entry(context) else {
             return self.halt(HaltReason::NewerRelease { index }, out);
         };
@@ -272,7 +277,12 @@ impl CatalogReplica {
     /// Answers a completed change after one more entry is committed. A replica with that entry on its disk also knows
     /// that the change is committed. Otherwise, if the disks of the old majority were lost, restarted replicas could
     /// still wait for that majority.
-    fn answer_change(&mut self, entry: &MembershipEntry, is_gone: bool, out: &mut Vec<Output>) {
+    fn answer_change(
+        &mut self,
+        entry: &MembershipEntry,
+        is_gone: bool,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
         let is_over = !matches!(entry.step, MembershipStep::EnterJoint { .. });
         let ours = self
             .pending_change
@@ -284,9 +294,10 @@ impl CatalogReplica {
                 self.requests
                     .respond(request, Response::MembershipChanged, out)
             }
-            Some(request) => self
-                .own_commands
-                .push((Some(request), Command::CheckHash { index: 0, hash: 0 })),
+            Some(request) => self.own_commands.push((
+                Some(request),
+                CatalogCommand::CheckHash { index: 0, hash: 0 },
+            )),
             None => {}
         }
     }

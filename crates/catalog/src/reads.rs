@@ -11,7 +11,7 @@ use muster_proto::{Span, Time};
 use raft::ReadState;
 
 use crate::requests::RequestStage;
-use crate::{CatalogReplica, Output, RequestId};
+use crate::{CatalogReplica, ReplicaOutput, RequestId};
 
 /// Pending reads by stage.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl CatalogReplica {
     }
 
     /// Answers the reads whose entry is applied.
-    pub(crate) fn answer_reads(&mut self, out: &mut Vec<Output>) {
+    pub(crate) fn answer_reads(&mut self, out: &mut Vec<ReplicaOutput>) {
         let applied = self.applied.0;
         let (due, later) = std::mem::take(&mut self.reads.confirmed)
             .into_iter()
@@ -103,7 +103,7 @@ impl CatalogReplica {
         for request in due.into_iter().flat_map(|(_, requests)| requests) {
             if let Some(RequestStage::Reading(query)) = self.requests.remove(request) {
                 let response = self.query_directory(&query, Span::ZERO);
-                out.push(Output::Respond { request, response });
+                out.push(ReplicaOutput::Respond { request, response });
             }
         }
     }

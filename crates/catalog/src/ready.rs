@@ -3,7 +3,7 @@
 //!
 //! One sync of the journal may cover several `Ready` states; the library is told of each once it is durable.
 
-use muster_proto::catalog::Command;
+use muster_proto::catalog::CatalogCommand;
 use muster_proto::catalog::NodeId;
 use muster_proto::catalog::raft::{Entry, Message, MessageBody, Snapshot};
 use muster_proto::limits::{BATCH_MAX, CHECK_ENTRIES, DIRECTORY_BYTES_MAX};
@@ -15,7 +15,7 @@ use raft::eraftpb::{Entry as RaftEntry, EntryType, Message as RaftMessage, Messa
 use crate::directory::{COMMAND_VERSION, Directory, Proposal};
 use crate::record::{CatalogRecord, LogUpdate};
 use crate::requests::decode_proposal;
-use crate::{CatalogReplica, HaltReason, Output, convert};
+use crate::{CatalogReplica, HaltReason, ReplicaOutput, convert};
 
 /// A `Ready` state that is not yet durable.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct UnsyncedReady {
 
 impl CatalogReplica {
     /// Processes everything that is ready.
-    pub(crate) fn process_ready(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(crate) fn process_ready(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         self.stepped_bytes = 0;
         while !self.is_halted && self.raft_node.has_ready() {
             let mut ready = self.raft_node.ready();
@@ -68,14 +68,16 @@ impl CatalogReplica {
     }
 
     /// Records that a membership change is committed, without waiting for the next entry.
-    fn record_commit(&mut self, out: &mut Vec<Output>) {
+    fn record_commit(&mut self, out: &mut Vec<ReplicaOutput>) {
         if std::mem::take(&mut self.needs_commit_record) && !self.is_halted {
             let hard_state = self.raft_node.store().hard_state();
             self.lsn.0 += 1;
-            out.push(Output::Record(CatalogRecord::LogUpdated(LogUpdate {
-                hard_state,
-                ..LogUpdate::default()
-            })));
+            out.push(ReplicaOutput::Record(CatalogRecord::LogUpdated(
+                LogUpdate {
+                    hard_state,
+                    ..LogUpdate::default()
+                },
+            )));
         }
     }
 
@@ -112,7 +114,7 @@ impl CatalogReplica {
     }
 
     /// Adds new entries to the log, and writes a record if they must be durable.
-    fn persist_ready(&mut self, now: Time, ready: &mut Ready, out: &mut Vec<Output>) {
+    fn persist_ready(&mut self, now: Time, ready: &mut Ready, out: &mut Vec<ReplicaOutput>) {
         let snapshot =
             (!ready.snapshot().is_empty()).then(|| convert::snapshot_from_raft(ready.snapshot()));
         let entries = ready.take_entries();
@@ -133,11 +135,13 @@ impl CatalogReplica {
         if ready.must_sync() {
             let hard_state = log.hard_state();
             self.lsn.0 += 1;
-            out.push(Output::Record(CatalogRecord::LogUpdated(LogUpdate {
-                snapshot,
-                entries: entries.into_iter().map(convert::entry_from_raft).collect(),
-                hard_state,
-            })));
+            out.push(ReplicaOutput::Record(CatalogRecord::LogUpdated(
+                LogUpdate {
+                    snapshot,
+                    entries: entries.into_iter().map(convert::entry_from_raft).collect(),
+                    hard_state,
+                },
+            )));
         }
         self.unsynced_readies.push_back(UnsyncedReady {
             number: ready.number(),
@@ -148,7 +152,7 @@ impl CatalogReplica {
     }
 
     /// Replaces the state by a snapshot, which was verified before.
-    fn install_snapshot(&mut self, now: Time, snapshot: &Snapshot, out: &mut Vec<Output>) {
+    fn install_snapshot(&mut self, now: Time, snapshot: &Snapshot, out: &mut Vec<ReplicaOutput>) {
         let directory = self
             .received_directory
             .take()
@@ -181,7 +185,7 @@ impl CatalogReplica {
         now: Time,
         leads: bool,
         messages: Vec<RaftMessage>,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         let lsn = if leads { self.leader_gate } else { self.lsn };
         let gate = if lsn > self.durable {
@@ -207,7 +211,7 @@ impl CatalogReplica {
                     .flat_map(split_append)
                     .collect()
             };
-            out.extend(messages.into_iter().map(|message| Output::Send {
+            out.extend(messages.into_iter().map(|message| ReplicaOutput::Send {
                 node,
                 message,
                 gate,
@@ -215,7 +219,7 @@ impl CatalogReplica {
         }
     }
 
-    fn apply_entry(&mut self, now: Time, entry: RaftEntry, out: &mut Vec<Output>) {
+    fn apply_entry(&mut self, now: Time, entry: RaftEntry, out: &mut Vec<ReplicaOutput>) {
         let (index, term) = (entry.index, entry.term);
         match entry.get_entry_type() {
             EntryType::EntryNormal if entry.data.is_empty() => {
@@ -237,7 +241,7 @@ impl CatalogReplica {
             self.recent_hashes.push_front((index, hash));
             if self.is_leader() {
                 self.own_commands
-                    .push((None, Command::CheckHash { index, hash }));
+                    .push((None, CatalogCommand::CheckHash { index, hash }));
                 self.needs_tick = true;
             }
         }
@@ -249,7 +253,7 @@ impl CatalogReplica {
         index: u64,
         term: u64,
         bytes: &[u8],
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         let proposal =
             decode_proposal(bytes).filter(|_| self.directory.command_version() <= COMMAND_VERSION);
@@ -269,7 +273,7 @@ impl CatalogReplica {
 
     /// Compares the leader's hash of an applied entry with our own (C7).
     fn find_divergence(&self, proposal: &Proposal) -> Option<HaltReason> {
-        let Command::CheckHash {
+        let CatalogCommand::CheckHash {
             index,
             hash: leader,
         } = proposal.command
@@ -285,7 +289,7 @@ impl CatalogReplica {
     }
 
     /// Replaces a long log by a snapshot.
-    fn compact_log(&mut self, out: &mut Vec<Output>) {
+    fn compact_log(&mut self, out: &mut Vec<ReplicaOutput>) {
         let (index, term) = self.applied;
         let log = self.raft_node.store();
         let since = index - log.snapshot().index;
@@ -310,7 +314,7 @@ impl CatalogReplica {
             self.compact_entries / 4
         };
         self.raft_node.mut_store().compact(snapshot, tail);
-        out.push(Output::RewriteJournal);
+        out.push(ReplicaOutput::RewriteJournal);
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::catalog::{
-    Command, CommandReply, Filter, Freshness, LeaderHint, NodeId, Query, Refusal, RequestError,
-    Response, Revision,
+    CatalogCommand, CommandReply, Filter, Freshness, LeaderHint, NodeId, Query, Refusal,
+    RequestError, Response, Revision,
 };
 use muster_proto::limits::{APPEND_BYTES_MAX, ASK_WAIT_MAX, ASKS_MAX};
 use muster_proto::machine::Deadline;
@@ -12,7 +12,7 @@ use muster_proto::{Role, Span, Time};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 
 use crate::directory::{COMMAND_VERSION, Proposal};
-use crate::{CatalogOperation, CatalogReplica, Output, Request, RequestId, convert};
+use crate::{CatalogOperation, CatalogReplica, IncomingRequest, ReplicaOutput, RequestId, convert};
 
 /// The requests, with their stages and deadlines.
 #[derive(Debug, Default)]
@@ -77,21 +77,21 @@ impl Requests {
         &mut self,
         request: RequestId,
         response: Response,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         if self.remove(request).is_some() {
-            out.push(Output::Respond { request, response });
+            out.push(ReplicaOutput::Respond { request, response });
         }
     }
 
     /// Ends all requests: the replica stops.
-    pub(crate) fn fail_all(&mut self, out: &mut Vec<Output>) {
+    pub(crate) fn fail_all(&mut self, out: &mut Vec<ReplicaOutput>) {
         for request in self.by_id.keys().copied().collect::<Vec<_>>() {
             let error = self
                 .remove(request)
                 .map_or(RequestError::NoQuorum, |stage| timeout_error(&stage));
             let response = Response::Error(error);
-            out.push(Output::Respond { request, response });
+            out.push(ReplicaOutput::Respond { request, response });
         }
     }
 
@@ -148,8 +148,13 @@ fn timeout_error(stage: &RequestStage) -> RequestError {
 
 impl CatalogReplica {
     /// Handles a client's request.
-    pub(crate) fn handle_request(&mut self, now: Time, asked: Request, out: &mut Vec<Output>) {
-        let Request {
+    pub(crate) fn handle_request(
+        &mut self,
+        now: Time,
+        asked: IncomingRequest,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
+        let IncomingRequest {
             id: request,
             requester,
             timeout,
@@ -157,7 +162,7 @@ impl CatalogReplica {
         } = asked;
         if !self.requests.has_room(request) {
             let response = Response::Error(RequestError::Busy);
-            return out.push(Output::Respond { request, response });
+            return out.push(ReplicaOutput::Respond { request, response });
         }
         // The response needs time to travel as well.
         let timeout = timeout.0.min(ASK_WAIT_MAX.0);
@@ -202,10 +207,10 @@ impl CatalogReplica {
         request: RequestId,
         until: Time,
         proposal: Proposal,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         // A version beyond this release would stop this replica, and perhaps all.
-        if matches!(proposal.command, Command::SetCommandVersion { version } if version > COMMAND_VERSION)
+        if matches!(proposal.command, CatalogCommand::SetCommandVersion { version } if version > COMMAND_VERSION)
         {
             return out.push(refusal(request, Refusal::Outdated));
         }
@@ -234,7 +239,7 @@ impl CatalogReplica {
         until: Time,
         query: Query,
         freshness: Freshness,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         if !query.is_within() {
             return out.push(refusal(request, Refusal::Malformed));
@@ -242,7 +247,7 @@ impl CatalogReplica {
         match (freshness, &query) {
             (Freshness::Stale, _) | (Freshness::Linearizable, Query::Status) => {
                 let response = self.query_directory(&query, now.since(self.last_contact));
-                out.push(Output::Respond { request, response });
+                out.push(ReplicaOutput::Respond { request, response });
             }
             (Freshness::Linearizable, Query::Get(_) | Query::List { .. }) => {
                 self.requests
@@ -266,7 +271,7 @@ impl CatalogReplica {
     }
 
     /// Proposes the waiting commands in one batch if this replica leads; otherwise refers the clients to the leader.
-    pub(crate) fn propose_waiting(&mut self, out: &mut Vec<Output>) {
+    pub(crate) fn propose_waiting(&mut self, out: &mut Vec<ReplicaOutput>) {
         if self.is_leader() {
             let own_commands = std::mem::take(&mut self.own_commands);
             let mut batch: Vec<(Option<RequestId>, Vec<u8>)> = Vec::new();
@@ -302,7 +307,7 @@ impl CatalogReplica {
         }
     }
 
-    fn propose(&mut self, batch: Vec<(Option<RequestId>, Vec<u8>)>, out: &mut Vec<Output>) {
+    fn propose(&mut self, batch: Vec<(Option<RequestId>, Vec<u8>)>, out: &mut Vec<ReplicaOutput>) {
         // The library panics on a proposal without entries.
         if batch.is_empty() {
             return;
@@ -336,7 +341,7 @@ impl CatalogReplica {
         index: u64,
         term: u64,
         reply: Option<CommandReply>,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         let Some((proposed, Some(request))) = self.requests.proposed.remove(&index) else {
             return;
@@ -357,7 +362,11 @@ impl CatalogReplica {
     }
 
     /// Answers requests whose entries are covered by a snapshot: it does not tell their results.
-    pub(crate) fn entries_superseded_by_snapshot(&mut self, upto: u64, out: &mut Vec<Output>) {
+    pub(crate) fn entries_superseded_by_snapshot(
+        &mut self,
+        upto: u64,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
         let later = self.requests.proposed.split_off(&(upto + 1));
         for (_, request) in std::mem::replace(&mut self.requests.proposed, later).into_values() {
             if let Some(request) = request {
@@ -368,7 +377,7 @@ impl CatalogReplica {
     }
 
     /// Answers expired requests.
-    pub(crate) fn answer_expired(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(crate) fn answer_expired(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         while let Some((at, request)) = self.requests.deadlines.first().copied() {
             if at > now {
                 break;
@@ -385,12 +394,12 @@ impl CatalogReplica {
                     Response::Error(timeout_error(&stage))
                 }
             };
-            out.push(Output::Respond { request, response });
+            out.push(ReplicaOutput::Respond { request, response });
         }
     }
 
     /// Sends new changes to the watches.
-    pub(crate) fn notify_watches(&mut self, out: &mut Vec<Output>) {
+    pub(crate) fn notify_watches(&mut self, out: &mut Vec<ReplicaOutput>) {
         if self.notified_revision == self.directory.revision() {
             return;
         }
@@ -400,7 +409,7 @@ impl CatalogReplica {
         }
     }
 
-    fn notify_watch(&mut self, request: RequestId, out: &mut Vec<Output>) {
+    fn notify_watch(&mut self, request: RequestId, out: &mut Vec<ReplicaOutput>) {
         let Some((_, RequestStage::Watching(since, filter))) =
             self.requests.by_id.get_mut(&request)
         else {
@@ -429,9 +438,9 @@ impl CatalogReplica {
     }
 }
 
-fn refusal(request: RequestId, refusal: Refusal) -> Output {
+fn refusal(request: RequestId, refusal: Refusal) -> ReplicaOutput {
     let response = Response::Applied(CommandReply::Refused(refusal));
-    Output::Respond { request, response }
+    ReplicaOutput::Respond { request, response }
 }
 
 /// Encodes a proposal as the data of an entry, with its schema in front.

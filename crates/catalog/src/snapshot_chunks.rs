@@ -6,7 +6,7 @@ use muster_proto::limits::SNAPSHOT_PART_BYTES;
 use muster_proto::{Span, Time};
 
 use crate::directory::Directory;
-use crate::{CatalogReplica, Output, convert};
+use crate::{CatalogReplica, ReplicaOutput, convert};
 
 /// A partly received snapshot.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl CatalogReplica {
         from: NodeId,
         term: u64,
         chunk: SnapshotChunk,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         if chunk.offset == 0 {
             self.incoming_snapshot = Some(IncomingSnapshot {

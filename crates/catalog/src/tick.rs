@@ -8,15 +8,15 @@ use muster_proto::{Peer, Span, Time};
 use raft::{ProgressState, SnapshotStatus};
 
 use crate::validate::{self, ValidationContext};
-use crate::{CatalogReplica, ELECTION_TICKS, Output, TICK, convert};
+use crate::{CatalogReplica, ELECTION_TICKS, ReplicaOutput, TICK, convert};
 
 impl CatalogReplica {
     /// Processes the inputs since the last tick.
-    pub(crate) fn tick(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(crate) fn tick(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         self.needs_tick = false;
         if std::mem::take(&mut self.is_new) {
             self.lsn.0 += 1;
-            out.push(Output::Record(self.creation.clone()));
+            out.push(ReplicaOutput::Record(self.creation.clone()));
         }
         if now >= self.next_tick {
             self.tick_raft(now);
@@ -88,10 +88,15 @@ impl CatalogReplica {
         self.raft_node.raft.set_randomized_election_timeout(ticks);
     }
 
-    pub(crate) fn replica_linked(&mut self, node: NodeId, peer: &Peer, out: &mut Vec<Output>) {
+    pub(crate) fn replica_linked(
+        &mut self,
+        node: NodeId,
+        peer: &Peer,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
         let is_other = self.member(node).is_some_and(|member| member.peer != *peer);
         if is_other || node == self.id || node.0 == 0 {
-            return out.push(Output::Close { node });
+            return out.push(ReplicaOutput::Close { node });
         }
         self.links.insert(node);
         self.needs_tick = true;
@@ -113,7 +118,7 @@ impl CatalogReplica {
         now: Time,
         from: NodeId,
         message: Message,
-        out: &mut Vec<Output>,
+        out: &mut Vec<ReplicaOutput>,
     ) {
         let raft = &self.raft_node.raft;
         let context = ValidationContext {
@@ -154,7 +159,7 @@ impl CatalogReplica {
         self.needs_tick = true;
     }
 
-    fn step_message(&mut self, now: Time, message: Message, out: &mut Vec<Output>) {
+    fn step_message(&mut self, now: Time, message: Message, out: &mut Vec<ReplicaOutput>) {
         if let MessageBody::Append { entries, .. } = &message.body {
             self.stepped_bytes += entries.iter().map(|entry| entry.data.len()).sum::<usize>();
         }

@@ -19,12 +19,12 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
 use muster_workflow::pairs::{PairBlock, Pairs, cells};
 
-use crate::jobs::{BlockEvent, Blocks, Calls, Job, JobEnd, JobFile};
+use crate::jobs::{BlockEvent, Blocks, Calls, JobEnd, JobFile, WorkflowJob};
 use crate::matrix::{Matrix, MatrixFormat};
-use crate::result_file::ResultFile;
+use crate::result_file::ResultWriter;
 use crate::{Place, Reporter, Unsupported};
 
-use compare::{Comparison, frames, read_block, write_block};
+use compare::{CompareFunction, frames, read_block, write_block};
 use sets::Sets;
 
 /// The options of a run.
@@ -79,7 +79,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         (Some(output), Some(_)) => Some(lines_beside(output)),
         (output, _) => output.clone(),
     };
-    let (mut results, mut known) = ResultFile::open(lines.as_deref())?;
+    let (mut results, mut known) = ResultWriter::open(lines.as_deref())?;
     let common = options
         .input_files
         .iter()
@@ -130,10 +130,10 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     Ok(exit)
 }
 
-fn read_sets(options: &AllPairsOptions) -> Result<(Sets, Comparison), FileError> {
+fn read_sets(options: &AllPairsOptions) -> Result<(Sets, CompareFunction), FileError> {
     let [first, second] = &options.sets;
     let sets = Sets::read([first, second], options.whole_names)?;
-    let comparison = Comparison::new(&options.function, &options.extra_args, &sets)?;
+    let comparison = CompareFunction::new(&options.function, &options.extra_args, &sets)?;
     Ok((sets, comparison))
 }
 
@@ -172,9 +172,9 @@ struct Run<'a> {
     options: &'a AllPairsOptions,
     reporter: &'a dyn Reporter,
     sets: &'a Sets,
-    comparison: Arc<Comparison>,
+    comparison: Arc<CompareFunction>,
     blocks: Blocks,
-    results: ResultFile,
+    results: ResultWriter,
     /// The number of pairs at the start.
     open: usize,
     pairs: Pairs,
@@ -262,7 +262,7 @@ impl Run<'_> {
     }
 
     /// The job that computes a block at a worker, by this program.
-    fn job(&self, program: &Path, block: &PairBlock) -> Job {
+    fn job(&self, program: &Path, block: &PairBlock) -> WorkflowJob {
         let mut inputs = vec![JobFile::path(program, "muster")];
         // Only members of the block are sent, and numbers count these.
         let used = members_of(block);
@@ -312,7 +312,7 @@ impl Run<'_> {
             .map(|word| muster_proto::text::shell::quote(word))
             .collect();
         let command = format!("./muster allpairs {}", words.join(" "));
-        Job::of_block(command, inputs, "allpairs")
+        WorkflowJob::of_block(command, inputs, "allpairs")
     }
 
     /// Writes a result so that no later line of it is taken for the result of a pair.

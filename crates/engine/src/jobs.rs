@@ -1,6 +1,6 @@
 //! Jobs of workflow commands: shell commands with their files, run by processes of this host or by workers.
 //!
-//! Whoever starts jobs receives their ends, and signals, as [`JobEvent`]s of one channel.
+//! Whoever starts jobs receives their ends, and signals, as [`WorkflowJobEvent`]s of one channel.
 
 mod batch_workers;
 mod blocks;
@@ -25,7 +25,7 @@ pub use signals::send_interrupts;
 
 /// A shell command with its files.
 #[derive(Clone, Debug, Default)]
-pub struct Job {
+pub struct WorkflowJob {
     /// The caller's number.
     pub number: u64,
     /// The command, for a shell.
@@ -65,10 +65,10 @@ pub struct JobFile {
     pub there: String,
 }
 
-impl Job {
+impl WorkflowJob {
     /// A job that computes a part of a result and prints it.
-    pub fn of_block(command: String, inputs: Vec<JobFile>, category: &str) -> Job {
-        Job {
+    pub fn of_block(command: String, inputs: Vec<JobFile>, category: &str) -> WorkflowJob {
+        WorkflowJob {
             command,
             inputs,
             resources: Resources {
@@ -77,7 +77,7 @@ impl Job {
             },
             retries: 1,
             category: category.to_owned(),
-            ..Job::default()
+            ..WorkflowJob::default()
         }
     }
 }
@@ -113,7 +113,7 @@ pub enum JobSource {
 
 /// What happens to jobs.
 #[derive(Debug)]
-pub enum JobEvent {
+pub enum WorkflowJobEvent {
     /// One has ended.
     Ended(JobEnd),
     /// The user interrupts the command.

@@ -15,7 +15,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Policy;
 
 use crate::Reporter;
-use crate::jobs::{JobEvent, JobManager, ManagerPlace, write_port};
+use crate::jobs::{JobManager, ManagerPlace, WorkflowJobEvent, write_port};
 
 /// Where the jobs of a workflow run, and how many at a time.
 #[derive(Clone, Debug)]
@@ -113,7 +113,7 @@ impl Place {
     /// Opens the queue for jobs that run at workers, if they do.
     pub(crate) fn open_manager(
         &self,
-        events: &Sender<JobEvent>,
+        events: &Sender<WorkflowJobEvent>,
         reporter: &dyn Reporter,
     ) -> Result<Option<JobManager>, CommandError> {
         if let Some(master) = self.master() {
@@ -152,7 +152,7 @@ impl Place {
     /// Starts a master for workers that connect to this command.
     fn start_master(
         &self,
-        events: &Sender<JobEvent>,
+        events: &Sender<WorkflowJobEvent>,
         reporter: &dyn Reporter,
     ) -> Result<JobManager, CommandError> {
         let port = match &self.listen.port_file {

@@ -13,24 +13,24 @@ use crate::Reporter;
 
 /// A file of results, or standard output.
 #[derive(Debug)]
-pub struct ResultFile {
+pub struct ResultWriter {
     file: Option<File>,
     path: PathBuf,
     /// When an earlier run last wrote to it.
     written: Option<SystemTime>,
 }
 
-impl ResultFile {
+impl ResultWriter {
     /// Opens a file, and returns what an earlier run has written. A last line that is not whole is cut off. Without a path, results
     /// go to standard output.
     ///
     /// # Errors
     /// The file cannot be read or written.
-    pub fn open(path: Option<&Path>) -> Result<(ResultFile, Vec<u8>), FileError> {
+    pub fn open(path: Option<&Path>) -> Result<(ResultWriter, Vec<u8>), FileError> {
         let Some(path) = path else {
             let path = PathBuf::from("standard output");
             return Ok((
-                ResultFile {
+                ResultWriter {
                     file: None,
                     path,
                     written: None,
@@ -60,7 +60,7 @@ impl ResultFile {
         let path = path.to_owned();
         let file = Some(file);
         Ok((
-            ResultFile {
+            ResultWriter {
                 file,
                 path,
                 written,

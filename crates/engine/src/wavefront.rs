@@ -13,12 +13,12 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
 use muster_workflow::wavefront::{Wavefront, WavefrontBlock};
 
-use crate::jobs::{BlockEvent, Blocks, Calls, Job, JobEnd, JobFile};
+use crate::jobs::{BlockEvent, Blocks, Calls, JobEnd, JobFile, WorkflowJob};
 use crate::matrix::MatrixFormat;
-use crate::result_file::ResultFile;
+use crate::result_file::ResultWriter;
 use crate::{Place, Reporter, Unsupported, find_program};
 
-use table::{CellFunction, Table, Values};
+use table::{CellFunction, Values, WavefrontTable};
 
 /// The options of a run.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub fn run(options: &WavefrontOptions, reporter: &dyn Reporter) -> Result<ExitCo
                 "files R.X.Y with workers; name a file with the borders, and one for the results";
             return Err(Unsupported(text.to_owned()).into());
         }
-        let table = Table::of_files(size)?;
+        let table = WavefrontTable::of_files(size)?;
         return compute(options, reporter, program, table, None);
     };
     let results = match (&options.results, &options.output) {
@@ -72,9 +72,9 @@ pub fn run(options: &WavefrontOptions, reporter: &dyn Reporter) -> Result<ExitCo
             Some(name.into())
         }
     };
-    let (mut file, mut known) = ResultFile::open(results.as_deref())?;
+    let (mut file, mut known) = ResultWriter::open(results.as_deref())?;
     file.restart_if_outdated(&mut known, [input.as_path(), &program], reporter)?;
-    let table = Table::read(input, &known, size, options.start)?;
+    let table = WavefrontTable::read(input, &known, size, options.start)?;
     compute(options, reporter, program, table, Some(file))
 }
 
@@ -82,8 +82,8 @@ fn compute(
     options: &WavefrontOptions,
     reporter: &dyn Reporter,
     program: PathBuf,
-    table: Table,
-    results: Option<ResultFile>,
+    table: WavefrontTable,
+    results: Option<ResultWriter>,
 ) -> Result<ExitCode, CommandError> {
     let wavefront = Wavefront::new(options.width, options.height, |x, y| table.is_known(x, y));
     let run = Run {
@@ -110,8 +110,8 @@ struct Run<'a> {
     known: usize,
     wavefront: Wavefront,
     blocks: Blocks,
-    table: Table,
-    results: Option<ResultFile>,
+    table: WavefrontTable,
+    results: Option<ResultWriter>,
     running: BTreeMap<u64, WavefrontBlock>,
     /// What a cell takes.
     seconds: Option<f64>,
@@ -222,7 +222,7 @@ impl Run<'_> {
     }
 
     /// The job that computes a block at a worker, by this program.
-    fn job(&self, block: WavefrontBlock) -> Result<Job, CommandError> {
+    fn job(&self, block: WavefrontBlock) -> Result<WorkflowJob, CommandError> {
         let program = std::env::current_exe().map_err(SystemError)?;
         let function = self.function.program();
         let name = function.file_name().unwrap_or_default().to_string_lossy();
@@ -237,7 +237,7 @@ impl Run<'_> {
             JobFile::path(function, &name),
             JobFile::bytes(self.table.borders(block), "borders"),
         ];
-        Ok(Job::of_block(command, inputs, "wavefront"))
+        Ok(WorkflowJob::of_block(command, inputs, "wavefront"))
     }
 
     fn ended(&mut self, end: &JobEnd) -> Result<(), CommandError> {

@@ -187,7 +187,7 @@ impl RunningProgram {
 
     /// Whether it has exited with the code that asks for another attempt.
     pub fn asks_to_continue(&self) -> bool {
-        self.exit_code() == Some(muster_proto::task::GO_ON)
+        self.exit_code() == Some(muster_proto::task::EXIT_CODE_RESTART)
     }
 
     /// Whether one of its processes could not finish writing. A shell says so by its exit code.

@@ -40,7 +40,7 @@ pub use durable::snapshot::{Counters, StatePart};
 pub use durable::state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
 pub use users::submit_table::{SavedSubmit, SubmitPart};
 pub use views::inspect::LogQuestion;
-pub use views::task_list::{EndedTask, LISTED_MAX, LogEntry, LogEvent, LogReply, LogRequest};
+pub use views::task_list::{LISTED_MAX, LogEntry, LogEvent, LogReply, LogRequest, TaskWithOutcome};
 
 use std::collections::{BTreeMap, VecDeque};
 

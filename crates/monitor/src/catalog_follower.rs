@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_node::catalog::{CatalogError, Client};
+use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
 use muster_proto::wire::SiteActivity;
 use muster_report::live::federation::CatalogView;
@@ -18,7 +18,7 @@ use crate::poll::Poll;
 /// A connection to the catalog, and its last answers.
 #[derive(Debug)]
 pub struct CatalogFollower {
-    client: Client,
+    client: CatalogClient,
     credentials: Arc<Credentials>,
     view: RefCell<CatalogView>,
     lists: Poll,
@@ -29,7 +29,7 @@ impl CatalogFollower {
     /// Follows the catalog with replicas at these addresses.
     pub fn new(addresses: Vec<String>, credentials: Arc<Credentials>) -> CatalogFollower {
         CatalogFollower {
-            client: Client::new(addresses, Arc::clone(&credentials)),
+            client: CatalogClient::new(addresses, Arc::clone(&credentials)),
             credentials,
             view: RefCell::default(),
             lists: Poll::new(),
@@ -108,7 +108,7 @@ impl CatalogFollower {
     }
 
     async fn role_of(&self, member: &Member) -> Option<&'static str> {
-        let own = Client::new(member.addresses.clone(), Arc::clone(&self.credentials));
+        let own = CatalogClient::new(member.addresses.clone(), Arc::clone(&self.credentials));
         let status = own.status(ANSWER_TIMEOUT).await;
         own.close().await;
         // Another replica may have taken over the address.

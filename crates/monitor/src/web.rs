@@ -5,6 +5,6 @@ mod body;
 mod server;
 mod views;
 
-pub use access::{Access, Refusal, parse_token};
+pub use access::{Access, AccessRefusal, parse_token};
 pub use server::Server;
 pub use views::Views;

@@ -107,7 +107,7 @@ enum Command {
     #[command(subcommand)]
     Sim(sim::Sim),
     #[command(subcommand)]
-    Journal(journal::Journal),
+    Journal(journal::JournalArgs),
     #[command(name = "__local-cluster", alias = "__sites", hide = true)]
     LocalCluster(local_cluster::LocalClusterArgs),
     #[command(name = "work_queue_worker", hide = true)]

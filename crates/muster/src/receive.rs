@@ -21,7 +21,7 @@ use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
 use crate::output::print_pool_notes;
 use crate::runtime::Interrupt;
 use receiver::Receiver;
-pub use selection::{People, Selection, note_results_of_others};
+pub use selection::{People, WaitSelection, note_results_of_others};
 
 /// Receives the outcomes of a selection with their outputs, until the timeout or an interrupt.
 ///
@@ -30,7 +30,7 @@ pub use selection::{People, Selection, note_results_of_others};
 pub async fn receive(
     args: &ReceiveArgs,
     client: &Client,
-    selection: impl Future<Output = Result<Selection, CommandError>>,
+    selection: impl Future<Output = Result<WaitSelection, CommandError>>,
     places: ResultPlaces,
 ) -> Result<ExitCode, CommandError> {
     let mut interrupt = Interrupt::listen()?;
@@ -57,7 +57,7 @@ pub async fn receive(
 /// Waits until all tasks of a selection have ended, and returns the exit code for them.
 async fn complete(
     client: &Client,
-    selection: &Selection,
+    selection: &WaitSelection,
     receiver: &mut Receiver<'_>,
 ) -> Result<ExitCode, CommandError> {
     let last_wait = selection

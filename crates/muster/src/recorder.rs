@@ -10,7 +10,9 @@ use muster_frontend::describe::ensemble::{Ensemble, TaskIdentities, TaskVersions
 use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::receive::result_places::{FileTime, ResultPlaces, file_system_time};
 use muster_frontend::records::dirs;
-use muster_frontend::records::run_record::{Entry, PlannedTask, RecordWriter, RunStart, TaskEntry};
+use muster_frontend::records::run_record::{
+    PlannedTask, RecordWriter, RunEntry, RunStart, TaskEntry,
+};
 use muster_frontend::records::stream_store::StreamWriter;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
@@ -121,7 +123,7 @@ impl Recorder {
         let listed = Some(self.start.tasks).filter(|it| *it <= Recorder::LISTED_TASKS_MAX);
         let numbers = (0..listed.unwrap_or(100)).map(|at| ensemble.number_of(at));
         let open = numbers.map(|number| self.identities.of(ensemble, number));
-        self.writer.add(&[Entry::Open(open.collect())])
+        self.writer.add(&[RunEntry::Open(open.collect())])
     }
 
     /// Lists the tasks with all that a later command needs to record their ends.
@@ -138,7 +140,7 @@ impl Recorder {
             let number = ensemble.number_of(at);
             let place = Some(ensemble.fill(output_dir, at))
                 .filter(|it| it != "." && !self.start.is_in_place);
-            entries.push(Entry::Planned(PlannedTask {
+            entries.push(RunEntry::Planned(PlannedTask {
                 number,
                 identity: self.identities.of(ensemble, number),
                 command: recorded_command(ensemble, at),
@@ -175,7 +177,7 @@ impl Recorder {
                 &mut entry,
                 earlier.unwrap_or(self.start.file_time),
             );
-            Entry::Task(entry)
+            RunEntry::Task(entry)
         });
         self.writer.add(&Vec::from_iter(entries))
     }
@@ -190,7 +192,7 @@ impl Recorder {
     /// # Errors
     /// The record cannot be written.
     pub fn end(&mut self, exit: ExitCode) -> Result<(), FileError> {
-        self.writer.add(&[Entry::Exit(exit as i32)])
+        self.writer.add(&[RunEntry::Exit(exit as i32)])
     }
 }
 

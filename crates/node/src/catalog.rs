@@ -1,6 +1,6 @@
 //! The catalog service and its clients.
 //!
-//! [`replica`] runs one replica: its links, clients and journal. [`Client`] sends requests to any replica and follows
+//! [`replica`] runs one replica: its links, clients and journal. [`CatalogClient`] sends requests to any replica and follows
 //! the leader. Built on a client, [`register`] keeps a name registered, and [`watch`] keeps a list of registered
 //! items up to date, also while the catalog is unreachable (C8). [`gateway`] serves the list over HTTP.
 //!
@@ -18,5 +18,5 @@ pub mod register;
 pub mod replica;
 pub mod watch;
 
-pub use client::{CatalogError, Client};
+pub use client::{CatalogClient, CatalogError};
 pub use name_pattern::{InvalidNamePattern, NamePattern};

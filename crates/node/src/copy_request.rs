@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use muster_proto::Role;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
-use muster_proto::wire::copies::{self, MESSAGE_BYTES_MAX, Refusal, Reply, Request};
+use muster_proto::wire::copies::{self, CopyRefusal, CopyRequest, MESSAGE_BYTES_MAX, Reply};
 use muster_transfer::stream::{self, TransferError};
 use muster_transport::Backoff;
 use muster_transport::endpoint::{CloseReason, DialError, Link, LinkKind};
@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 /// The reason why a request has failed.
 #[derive(Debug, thiserror::Error)]
-pub enum RequestError {
+pub enum CopyRequestError {
     /// The master cannot be reached.
     #[error("the master cannot be reached: {0}")]
     Unreachable(DialError),
@@ -26,22 +26,24 @@ pub enum RequestError {
     EarlierRelease,
     /// It has refused.
     #[error("the master refuses: {0}")]
-    Refused(Refusal),
+    Refused(CopyRefusal),
     /// The connection has ended, or the master has sent something unexpected.
     #[error(transparent)]
     Interrupted(#[from] TransferError),
 }
 
-impl Diagnostic for RequestError {
+impl Diagnostic for CopyRequestError {
     fn code(&self) -> &'static str {
         "MU0210"
     }
 
     fn exit_code(&self) -> ExitCode {
         match self {
-            RequestError::Unreachable(_) | RequestError::Interrupted(_) => ExitCode::Unreachable,
-            RequestError::EarlierRelease => ExitCode::VersionMismatch,
-            RequestError::Refused(_) => ExitCode::Failed,
+            CopyRequestError::Unreachable(_) | CopyRequestError::Interrupted(_) => {
+                ExitCode::Unreachable
+            }
+            CopyRequestError::EarlierRelease => ExitCode::VersionMismatch,
+            CopyRequestError::Refused(_) => ExitCode::Failed,
         }
     }
 }
@@ -60,12 +62,12 @@ pub struct Accepted {
 /// Sends a request to the master at `address`.
 ///
 /// # Errors
-/// See [`RequestError`].
+/// See [`CopyRequestError`].
 pub async fn ask(
     address: SocketAddr,
     credentials: &Credentials,
-    request: &Request,
-) -> Result<Accepted, RequestError> {
+    request: &CopyRequest,
+) -> Result<Accepted, CopyRequestError> {
     let dialled = Backoff::default()
         .dial(address, credentials, LinkKind::Copies, &[Role::Master])
         .await;
@@ -79,9 +81,9 @@ pub async fn ask(
                 ..
             }
         ) {
-            RequestError::EarlierRelease
+            CopyRequestError::EarlierRelease
         } else {
-            RequestError::Unreachable(error)
+            CopyRequestError::Unreachable(error)
         }
     })?;
     let (mut sending, mut receiving) = link
@@ -91,7 +93,7 @@ pub async fn ask(
     write_message(&mut sending, request).await?;
     let reply = read_message(&mut receiving).await?;
     if let Reply::Refused(refusal) = reply {
-        return Err(RequestError::Refused(refusal));
+        return Err(CopyRequestError::Refused(refusal));
     }
     Ok(Accepted {
         reply,

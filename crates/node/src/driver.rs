@@ -49,7 +49,7 @@ mod store_tasks;
 mod submit_guard;
 
 pub use journal_writer::{JournalBackend, JournalLost};
-pub use mirror_feed::{MirrorFeed, Successor};
+pub use mirror_feed::{MirrorFeed, SuccessorNotice};
 pub(crate) use shutdown_signals::ENDING_SIGNALS;
 pub use shutdown_signals::listen_for_shutdown;
 pub use store_tasks::CLEAN_REQUEST_FILE;
@@ -280,7 +280,7 @@ pub enum DriverError {
     NameTaken,
     /// Another process has taken the place of this master.
     #[error("this master is replaced: {0}")]
-    Replaced(Successor),
+    Replaced(SuccessorNotice),
     /// The journal's thread died, so that nothing can be acknowledged any more.
     #[error(transparent)]
     Journal(#[from] JournalLost),

@@ -6,7 +6,7 @@ use crate::{Definition, Desired, Job, JobChange, JobNumber, JobRequest, JobState
 
 /// An answer of the batch system about all jobs of a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listing {
+pub struct JobListing {
     /// The jobs.
     pub jobs: Vec<ListedJob>,
     /// Hosts that did not answer. Nothing is known of their jobs.
@@ -49,7 +49,7 @@ impl Pool {
         &mut self,
         now: WallMs,
         definition: &Definition,
-        answer: Result<Listing, String>,
+        answer: Result<JobListing, String>,
     ) {
         let listing = match answer {
             Ok(listing) => listing,

@@ -5,12 +5,12 @@ use muster_proto::fit::{WHOLE_GPU, WorkerLimits};
 use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span};
 
-use crate::refusal::Proposal;
+use crate::refusal::ProposedJob;
 use crate::{BatchSystem, Definition, Desired, Job, JobChange, JobRequest, JobState, Pool, WallMs};
 
 /// What is to be done about a pool's jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct PoolPlan {
     /// Jobs to submit, by the numbers in their names. The pool knows them already: store it first.
     pub submit: Vec<u64>,
     /// Jobs to cancel: told to exit.
@@ -23,7 +23,12 @@ pub struct Plan {
 
 impl Pool {
     /// Decides what to do now. `waiting` are the tasks for which no other pool has workers on their way.
-    pub fn plan(&mut self, now: WallMs, definition: &Definition, waiting: &[WaitingTasks]) -> Plan {
+    pub fn plan(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        waiting: &[WaitingTasks],
+    ) -> PoolPlan {
         self.follow_user(definition.resumed);
         let mut misfits = waiting
             .iter()
@@ -32,7 +37,7 @@ impl Pool {
         self.misfit = misfits.next().unwrap_or_default();
         let mut waiting = waiting.to_vec();
         let unneeded = self.cover(now, definition, &mut waiting);
-        let mut plan = Plan::default();
+        let mut plan = PoolPlan::default();
         let displaced = self.displaced_job(now, definition, &waiting);
         self.cancel_jobs(now, definition, &unneeded, displaced, &mut plan);
         if definition.desired == Desired::Running && !self.hold.is_on(now) {
@@ -121,7 +126,7 @@ impl Pool {
         definition: &Definition,
         unneeded: &[u64],
         displaced: Option<u64>,
-        plan: &mut Plan,
+        plan: &mut PoolPlan,
     ) {
         let mut spare = self.jobs.len().saturating_sub(definition.min_jobs());
         // If others have started, the fault is that of a job and not of the batch system.
@@ -163,7 +168,7 @@ impl Pool {
             }
             match job.cancelled_ms {
                 None => plan.cancel.push(*number),
-                Some(at) if now.saturating_sub(at) >= POLITE_MS => plan.kill.push(*number),
+                Some(at) if now.saturating_sub(at) >= CANCEL_GRACE_MS => plan.kill.push(*number),
                 Some(_) => continue,
             }
             spare = spare.saturating_sub(1);
@@ -183,7 +188,7 @@ impl Pool {
         now: WallMs,
         definition: &Definition,
         mut waiting: Vec<WaitingTasks>,
-        plan: &mut Plan,
+        plan: &mut PoolPlan,
     ) {
         // As long as one submission is in doubt, another could double it.
         let has_hosts = definition.system.hosts().is_some();
@@ -205,7 +210,7 @@ impl Pool {
                 plan.submit.push(self.add_job(now, definition, job));
             }
         }
-        let smallest = Proposal {
+        let smallest = ProposedJob {
             request: JobRequest::smallest(definition),
             hosts: definition.system.hosts(),
             is_guess: false,
@@ -304,7 +309,12 @@ impl Pool {
 
     /// Returns the job of a proposal. It is on the host with the fewest workers, if the pool starts
     /// them itself; none if no host is free.
-    fn place(&self, now: WallMs, definition: &Definition, proposal: &Proposal<'_>) -> Option<Job> {
+    fn place(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        proposal: &ProposedJob<'_>,
+    ) -> Option<Job> {
         let Some(hosts) = &proposal.hosts else {
             return Some(Job::new(now, proposal.request, None));
         };
@@ -420,7 +430,7 @@ const SETTLE_MS: u64 = 5_000;
 /// The time for which a queued job stays although no task needs it.
 const UNNEEDED_MS: u64 = 20_000;
 /// The time that a cancelled job has to end.
-const POLITE_MS: u64 = 60_000;
+const CANCEL_GRACE_MS: u64 = 60_000;
 /// The assumed life of a worker without a time limit.
 const USUAL_LIFE_MS: u64 = 4 * 3_600_000;
 /// Time between two lists while it is in doubt which jobs there are.

@@ -9,7 +9,7 @@ use crate::{Definition, Desired, JobRequest, Pool, WallMs};
 
 /// A job whose worker is expected to take some tasks.
 #[derive(Debug)]
-pub(crate) struct Proposal<'a> {
+pub(crate) struct ProposedJob<'a> {
     pub request: JobRequest,
     /// The hosts that suit them, if the pool chooses hosts.
     pub hosts: Option<Vec<&'a str>>,
@@ -63,7 +63,7 @@ impl Pool {
         now: WallMs,
         definition: &'a Definition,
         tasks: &WaitingTasks,
-    ) -> Result<Proposal<'a>, String> {
+    ) -> Result<ProposedJob<'a>, String> {
         if !definition.serves(tasks) {
             return Err(format!(
                 "it runs only tasks of {}",
@@ -90,7 +90,7 @@ impl Pool {
             .find(|(held, hold)| *held == request && hold.is_on(now))
         {
             Some((_, hold)) => Err(format!("a job for them was refused: {}", hold.reason)),
-            None => Ok(Proposal {
+            None => Ok(ProposedJob {
                 request,
                 hosts: None,
                 is_guess: worker.is_guess,
@@ -104,7 +104,7 @@ impl Pool {
         request: JobRequest,
         mut hosts: Vec<&'a str>,
         tasks: &WaitingTasks,
-    ) -> Result<Proposal<'a>, String> {
+    ) -> Result<ProposedJob<'a>, String> {
         let mut reason = String::new();
         hosts.retain(|host| {
             let worker = self.expect(definition, &request, Some(host), tasks);
@@ -116,7 +116,7 @@ impl Pool {
             return Err(reason);
         }
         // Each host has limits of its own.
-        Ok(Proposal {
+        Ok(ProposedJob {
             request,
             hosts: Some(hosts),
             is_guess: false,

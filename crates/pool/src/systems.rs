@@ -19,12 +19,12 @@ pub struct CommandLine {
     /// The program and its arguments.
     pub words: Vec<String>,
     /// What it reads.
-    pub input: Input,
+    pub input: CommandInput,
 }
 
 /// What a command reads from standard input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Input {
+pub enum CommandInput {
     /// Nothing.
     #[default]
     Nothing,
@@ -38,11 +38,11 @@ impl CommandLine {
     fn new<T: Into<String>>(words: impl IntoIterator<Item = T>) -> CommandLine {
         CommandLine {
             words: words.into_iter().map(Into::into).collect(),
-            input: Input::Nothing,
+            input: CommandInput::Nothing,
         }
     }
 
-    fn reading(self, input: Input) -> CommandLine {
+    fn reading(self, input: CommandInput) -> CommandLine {
         CommandLine { input, ..self }
     }
 }
@@ -70,7 +70,7 @@ impl From<CommandLine> for ListCommand {
 
 /// A job that is to be submitted.
 #[derive(Clone, Copy, Debug)]
-pub struct Submission<'a> {
+pub struct JobSubmission<'a> {
     /// The pool's definition.
     pub definition: &'a Definition,
     /// The job.
@@ -87,7 +87,7 @@ pub struct Submission<'a> {
     pub machine: &'a str,
 }
 
-impl Submission<'_> {
+impl JobSubmission<'_> {
     fn path(&self, name: &str) -> String {
         format!("{}/{name}", self.files.directory)
     }
@@ -166,7 +166,7 @@ impl BatchSystem {
     }
 
     /// Returns further files that a submission needs, each with its name in the job's directory.
-    pub fn more_files(&self, submission: &Submission<'_>) -> Vec<(&'static str, String)> {
+    pub fn more_files(&self, submission: &JobSubmission<'_>) -> Vec<(&'static str, String)> {
         match self {
             BatchSystem::HtCondor => vec![("submit", htcondor::description(submission))],
             BatchSystem::Ec2(settings) => {
@@ -182,7 +182,7 @@ impl BatchSystem {
     }
 
     /// Returns a command that says whether a job would be taken, and submits none; none if the system has no such command.
-    pub fn trial(&self, submission: &Submission<'_>) -> Option<CommandLine> {
+    pub fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
         match self {
             BatchSystem::Slurm => Some(slurm::submit(submission, &["--test-only"])),
             BatchSystem::GridEngine => Some(gridengine::submit(submission, &["-w", "v"])),
@@ -206,7 +206,7 @@ impl BatchSystem {
     }
 
     /// Returns the commands that submit a job. The last one prints its number.
-    pub fn submit(&self, submission: &Submission<'_>, version: &str) -> Vec<CommandLine> {
+    pub fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine> {
         match self {
             BatchSystem::Slurm => vec![slurm::submit(submission, &[])],
             BatchSystem::GridEngine => vec![gridengine::submit(submission, &[])],

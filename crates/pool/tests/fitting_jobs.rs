@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_pool::{
-    BatchSystem, Definition, JobFiles, ListedJob, ListedState, Listing, Pool, WorkerUse, job_script,
+    BatchSystem, Definition, JobFiles, JobListing, ListedJob, ListedState, Pool, WorkerUse,
+    job_script,
 };
 use muster_proto::counted::{Counted, CountedWorker};
 use muster_proto::fit::{Request, WorkerLimits, usable_time};
@@ -208,9 +209,9 @@ fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32)
         pool.listed(
             now,
             definition,
-            Ok(Listing {
+            Ok(JobListing {
                 jobs: vec![ended],
-                ..Listing::default()
+                ..JobListing::default()
             }),
         );
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_pool::{
-    BatchSystem, Definition, Desired, ListedJob, ListedState, Listing, Pool, WorkerUse,
+    BatchSystem, Definition, Desired, JobListing, ListedJob, ListedState, Pool, WorkerUse,
 };
 use muster_proto::Resources;
 use muster_proto::wire::WaitingTasks;
@@ -68,9 +68,9 @@ impl Kept {
             state: ListedState::Waiting,
             reason: String::new(),
         });
-        let listing = Listing {
+        let listing = JobListing {
             jobs: jobs.collect(),
-            ..Listing::default()
+            ..JobListing::default()
         };
         self.pool.listed(self.now, &self.definition, Ok(listing));
     }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_pool::{
-    BatchSystem, Definition, Desired, JobEvent, JobId, JobTime, ListedJob, ListedState, Listing,
-    Plan, Pool, WorkerUse,
+    BatchSystem, Definition, Desired, JobEvent, JobId, JobListing, JobTime, ListedJob, ListedState,
+    Pool, PoolPlan, WorkerUse,
 };
 use muster_proto::rng::Rng;
 use muster_proto::wire::WaitingTasks;
@@ -69,7 +69,7 @@ impl Batch {
         }
     }
 
-    fn list(&mut self, now: u64, definition: &Definition) -> Result<Listing, String> {
+    fn list(&mut self, now: u64, definition: &Definition) -> Result<JobListing, String> {
         if self.one_in(50) {
             return Err("no answer".to_owned());
         }
@@ -90,9 +90,9 @@ impl Batch {
             let missing = self.rng.below(jobs.len() as u64) as usize;
             jobs.remove(missing);
         }
-        Ok(Listing {
+        Ok(JobListing {
             jobs,
-            ..Listing::default()
+            ..JobListing::default()
         })
     }
 
@@ -123,7 +123,7 @@ impl Batch {
         workers
     }
 
-    fn cancel(&mut self, now: u64, plan: &Plan) {
+    fn cancel(&mut self, now: u64, plan: &PoolPlan) {
         for number in plan.cancel.iter().chain(&plan.kill) {
             // Some requests are lost.
             if !self.one_in(50)
@@ -272,7 +272,7 @@ fn a_host_that_does_not_answer_is_avoided_and_keeps_no_pool_from_its_end() {
                 cluster: None,
                 reason: String::new(),
             });
-            let listing = Listing {
+            let listing = JobListing {
                 jobs: jobs.into_iter().collect(),
                 silent_hosts: BTreeSet::from(["down".to_owned()]),
             };

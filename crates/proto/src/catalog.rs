@@ -48,9 +48,9 @@ pub enum KeyKind {
     Setting,
     /// A replica of the catalog, by its [`NodeId`] in hexadecimal. Only membership changes write it.
     Member,
-    /// The project that has the name of a [`KeyKind::Project`]. Only [`Command::Claim`] writes it.
+    /// The project that has the name of a [`KeyKind::Project`]. Only [`CatalogCommand::Claim`] writes it.
     Claim,
-    /// The primary of a [`MasterId`], by that in hexadecimal. Only [`Command::SetPrimary`] writes it.
+    /// The primary of a [`MasterId`], by that in hexadecimal. Only [`CatalogCommand::SetPrimary`] writes it.
     Primary,
 }
 
@@ -257,7 +257,7 @@ pub enum Precondition {
 
 /// A command that changes the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Command {
+pub enum CatalogCommand {
     /// Opens a session; the only command without a [`CommandId`], because repeating it does no harm.
     #[serde(rename = "Open")]
     OpenSession,
@@ -368,12 +368,14 @@ pub enum Command {
     },
 }
 
-impl Command {
+impl CatalogCommand {
     /// Returns the command version from which a catalog knows it.
     pub fn version(&self) -> u16 {
         1 + u16::from(matches!(
             self,
-            Command::Claim { .. } | Command::Release { .. } | Command::SetPrimary { .. }
+            CatalogCommand::Claim { .. }
+                | CatalogCommand::Release { .. }
+                | CatalogCommand::SetPrimary { .. }
         ))
     }
 }

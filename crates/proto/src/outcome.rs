@@ -119,7 +119,7 @@ impl RunResult {
     pub fn is_interrupted(&self) -> bool {
         matches!(
             self.result,
-            Err(Failure::Exit(crate::task::GO_ON) | Failure::Cancelled)
+            Err(Failure::Exit(crate::task::EXIT_CODE_RESTART) | Failure::Cancelled)
         )
     }
 

@@ -161,7 +161,7 @@ tagged_fields!(TaskBody {
 pub const BATCH_JOB_BYTES_MAX: usize = 8 << 10;
 
 /// The exit code by which programs ask to be started again with what they have saved, as under HTCondor.
-pub const GO_ON: i32 = 85;
+pub const EXIT_CODE_RESTART: i32 = 85;
 
 /// The kind of execution of an attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -416,12 +416,12 @@ pub struct FileRef {
 impl FileRef {
     /// Returns the name by which tasks get an output that stays at its site: `site:DIGEST:BYTES`.
     pub fn reference(&self) -> String {
-        format!("{STAYING}{}:{}", self.digest, self.bytes)
+        format!("{SITE_REFERENCE_PREFIX}{}:{}", self.digest, self.bytes)
     }
 
     /// Reads what [`FileRef::reference`] wrote; nothing else is one.
     pub fn of_reference(text: &str) -> Option<FileRef> {
-        let (digest, bytes) = text.strip_prefix(STAYING)?.split_once(':')?;
+        let (digest, bytes) = text.strip_prefix(SITE_REFERENCE_PREFIX)?.split_once(':')?;
         Some(FileRef {
             digest: digest.parse().ok()?,
             bytes: bytes.parse().ok()?,
@@ -430,7 +430,7 @@ impl FileRef {
 }
 
 /// The prefix of such a name.
-const STAYING: &str = "site:";
+const SITE_REFERENCE_PREFIX: &str = "site:";
 
 /// A file, directory or pattern that is returned when the task ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

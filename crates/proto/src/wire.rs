@@ -59,8 +59,8 @@ pub use project::ProjectInfo;
 pub use retry::{OptionChanges, RetryChanged};
 pub use site_data::{DataUnavailable, FindData, FoundData};
 pub use status::{
-    CacheStatus, FileUse, LinkStatus, SiteStatus, StandbyState, StandbyStatus, Status, StatusReply,
-    TaskCounts,
+    CacheStatus, FileStatistics, LinkStatus, SiteStatus, StandbyState, StandbyStatus, Status,
+    StatusReply, TaskCounts,
 };
 pub use submits::{QuerySubmit, SubmitInfo, SubmitRecord};
 pub use take_over::{CopyStarted, RaiseEpoch, RunningMaster};

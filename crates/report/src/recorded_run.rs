@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_proto::outcome::{Outcome, OutcomeKind};
-use muster_sim::replay::RecordedRun;
+use muster_sim::replay::JournaledRun;
 use muster_sim::run::RunReport;
 use serde::Serialize;
 
@@ -33,7 +33,7 @@ pub struct RunStatistics {
     /// Run times by category.
     pub categories: BTreeMap<String, Category>,
     /// Core time by site and worker.
-    pub sites: BTreeMap<String, BTreeMap<String, Share>>,
+    pub sites: BTreeMap<String, BTreeMap<String, WorkerShare>>,
     /// The number of tasks for each cause of failure.
     pub failures: BTreeMap<String, u64>,
 }
@@ -53,7 +53,7 @@ pub struct Category {
 
 /// The work of one worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Share {
+pub struct WorkerShare {
     /// The number of runs.
     pub runs: u64,
     /// Their core time in seconds.
@@ -62,7 +62,7 @@ pub struct Share {
 
 impl RunStatistics {
     /// Computes the statistics of a run.
-    pub fn of(run: &RecordedRun) -> RunStatistics {
+    pub fn of(run: &JournaledRun) -> RunStatistics {
         let mut statistics = RunStatistics {
             starts: run.starts,
             ..RunStatistics::default()
@@ -170,7 +170,7 @@ impl RunStatistics {
     fn by_worker(&self) -> Table {
         let columns = ["site and worker", "runs", "core time"];
         let mut table = Table::new("Core time in runs that count", columns);
-        let mut push = |name: String, share: Share| {
+        let mut push = |name: String, share: WorkerShare| {
             let core_time = amounts::seconds(share.core_s);
             table.push([name, amounts::count(share.runs), core_time]);
         };
@@ -238,8 +238,8 @@ pub fn policy_table(reports: &[RunReport]) -> Table {
     table
 }
 
-fn sum<'a>(shares: impl Iterator<Item = &'a Share>) -> Share {
-    shares.fold(Share::default(), |sum, share| Share {
+fn sum<'a>(shares: impl Iterator<Item = &'a WorkerShare>) -> WorkerShare {
+    shares.fold(WorkerShare::default(), |sum, share| WorkerShare {
         runs: sum.runs + share.runs,
         core_s: sum.core_s + share.core_s,
     })

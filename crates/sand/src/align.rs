@@ -8,7 +8,7 @@
 mod scalar;
 mod vector;
 
-pub use scalar::Matrix;
+pub use scalar::ScoreMatrix;
 pub use vector::Aligner;
 
 /// What is sought.
@@ -33,7 +33,7 @@ pub enum Method {
 /// A step of an alignment, seen from its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Step {
+pub enum AlignmentStep {
     /// A base of each.
     Both = 0,
     /// A base of the first only.
@@ -58,16 +58,16 @@ pub struct Alignment {
     /// Gaps and unequal bases for each base of the overlap.
     pub quality: f64,
     /// Its steps from the start.
-    pub steps: Vec<Step>,
+    pub steps: Vec<AlignmentStep>,
 }
 
-impl Step {
-    fn of(code: u8) -> Step {
+impl AlignmentStep {
+    fn of(code: u8) -> AlignmentStep {
         match code {
-            0 => Step::Both,
-            1 => Step::First,
-            2 => Step::Second,
-            _ => Step::Start,
+            0 => AlignmentStep::Both,
+            1 => AlignmentStep::First,
+            2 => AlignmentStep::Second,
+            _ => AlignmentStep::Start,
         }
     }
 }
@@ -77,26 +77,26 @@ fn trace(
     [first, second]: [&[u8]; 2],
     end: [usize; 2],
     score: i32,
-    step: impl Fn(usize, usize) -> Step,
+    step: impl Fn(usize, usize) -> AlignmentStep,
 ) -> Alignment {
     let [mut i, mut j] = end;
     let (mut steps, mut errors) = (Vec::new(), 0);
     while i > 0 && j > 0 {
         let next = step(i, j);
         match next {
-            Step::Both => {
+            AlignmentStep::Both => {
                 errors += i32::from(first[i - 1] != second[j - 1]);
                 (i, j) = (i - 1, j - 1);
             }
-            Step::First => {
+            AlignmentStep::First => {
                 errors += 1;
                 i -= 1;
             }
-            Step::Second => {
+            AlignmentStep::Second => {
                 errors += 1;
                 j -= 1;
             }
-            Step::Start => break,
+            AlignmentStep::Start => break,
         }
         steps.push(next);
     }

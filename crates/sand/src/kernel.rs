@@ -5,7 +5,7 @@
 
 use std::io::{BufRead, Write};
 
-use crate::align::{Aligner, Matrix, Method};
+use crate::align::{Aligner, Method, ScoreMatrix};
 use crate::reads::{Read, ReadsError, read_packed};
 use crate::record;
 
@@ -142,8 +142,9 @@ fn align(
             Format::Lines => record::write_line(output, &found, names, is_reverse),
             Format::Alignments => record::write_title(output, &found, names, name)
                 .and_then(|()| record::write_alignment(output, &found, reads)),
-            Format::Scores => record::write_title(output, &found, names, name)
-                .and_then(|()| record::write_matrix(output, &Matrix::new(reads, method), reads)),
+            Format::Scores => record::write_title(output, &found, names, name).and_then(|()| {
+                record::write_matrix(output, &ScoreMatrix::new(reads, method), reads)
+            }),
         };
         written.map_err(ReadsError::from)?;
     }

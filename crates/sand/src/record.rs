@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use crate::align::{Alignment, Matrix, Step};
+use crate::align::{Alignment, AlignmentStep, ScoreMatrix};
 use crate::reads::LETTERS;
 
 /// How far each read goes beyond the other, and whether one contains the other.
@@ -109,7 +109,10 @@ pub fn write_alignment(
         .collect();
     let [mut i, mut j] = found.starts;
     for step in &found.steps {
-        let (has_first, has_second) = (*step != Step::Second, *step != Step::First);
+        let (has_first, has_second) = (
+            *step != AlignmentStep::Second,
+            *step != AlignmentStep::First,
+        );
         let row = [
             if has_first { letter(0, i) } else { b'.' },
             if has_second { letter(1, j) } else { b'.' },
@@ -136,7 +139,11 @@ pub fn write_alignment(
 }
 
 /// Writes all scores, each with the step that led there.
-pub fn write_matrix(output: &mut impl Write, matrix: &Matrix, reads: [&[u8]; 2]) -> io::Result<()> {
+pub fn write_matrix(
+    output: &mut impl Write,
+    matrix: &ScoreMatrix,
+    reads: [&[u8]; 2],
+) -> io::Result<()> {
     let letter = |base: &u8| char::from(LETTERS[usize::from(*base)]);
     write!(output, "     ")?;
     for base in reads[0] {
@@ -152,10 +159,10 @@ pub fn write_matrix(output: &mut impl Write, matrix: &Matrix, reads: [&[u8]; 2])
         for i in 0..=reads[0].len() {
             let (score, step) = matrix.get(i, j);
             let step = match step {
-                Step::Both => '\\',
-                Step::First => '-',
-                Step::Second => '|',
-                Step::Start => 'X',
+                AlignmentStep::Both => '\\',
+                AlignmentStep::First => '-',
+                AlignmentStep::Second => '|',
+                AlignmentStep::Start => 'X',
             };
             write!(output, "{score:3}{step} ")?;
         }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::limits::{BUSIEST_MAX, DISK_BLOCK_BYTES};
 use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
-use muster_proto::wire::{CacheStatus, FileUse};
+use muster_proto::wire::{CacheStatus, FileStatistics};
 use muster_proto::{Digest, LinkId, TaskKey};
 use muster_proto::{Time, space::DiskSpace};
 
@@ -567,10 +567,10 @@ impl Cache {
     }
 
     /// The files of which tasks needed most bytes, first the greatest.
-    fn busiest(&self) -> Vec<FileUse> {
+    fn busiest(&self) -> Vec<FileStatistics> {
         let mut busiest = BTreeMap::new();
         for (digest, entry) in self.files.iter().filter(|(_, entry)| entry.wanted > 0) {
-            let used = FileUse {
+            let used = FileStatistics {
                 digest: *digest,
                 bytes: entry.bytes,
                 wanted: entry.wanted,

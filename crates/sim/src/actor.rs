@@ -42,7 +42,7 @@ pub trait RoleStateMachine:
 #[derive(Clone, Debug)]
 pub enum LocalEffect {
     /// Start an attempt.
-    StartRun(Box<RunSpec>),
+    StartRun(Box<SimulatedRun>),
     /// Tell a run to exit, and return what it has saved.
     StopRun(u64),
     /// Put a file of the site's data directories into the store.
@@ -80,7 +80,7 @@ pub enum LocalInput {
 
 /// A run, as far as the simulator needs to know it.
 #[derive(Clone, Debug)]
-pub struct RunSpec {
+pub struct SimulatedRun {
     /// The run's number, unique in its process.
     pub run: u64,
     /// The run that must end first, running or queued; this one takes its slot.
@@ -117,7 +117,7 @@ pub struct RunSpec {
     pub time_limit: Option<Span>,
 }
 
-impl RunSpec {
+impl SimulatedRun {
     /// Returns all files that must be in the worker's store.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
         let packs = self.made_inputs.iter().filter_map(|it| it.pack.as_ref());
@@ -250,7 +250,7 @@ pub enum Observation<'a> {
         /// The actor.
         actor: ActorId,
         /// The run.
-        run: &'a RunSpec,
+        run: &'a SimulatedRun,
     },
     /// A run ended by itself.
     RunEnded {

@@ -23,11 +23,11 @@ use muster_proto::{Role, Span, TaskKey, Time};
 
 pub use fault_plan::{AllowedFaults, FaultKind, FaultPlan, Quality};
 pub use profile::{Profile, Topology, UnknownProfile};
-pub use report::{ChaosReport, Failure};
+pub use report::{ChaosReport, FailedSeed};
 
 use crate::actor::{ActorId, Observation, Observer};
 use crate::catalog;
-use crate::checkers::{Checkers, Coverage, FairnessChecker, Share, Totals, Violation};
+use crate::checkers::{Checkers, Coverage, FairnessChecker, SmallestShare, Totals, Violation};
 use crate::event_hash::EventHash;
 use crate::role_machine::RoleMachine;
 use crate::world::World;
@@ -61,7 +61,7 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
             &violation.tasks,
             &generate_world(seed, profile).actors_by_role,
         );
-        Failure {
+        FailedSeed {
             seed,
             profile: profile.name,
             checker: violation.checker.to_owned(),
@@ -102,7 +102,7 @@ struct ChaosOutcome {
     runs: u64,
     recomputed: u64,
     coverage: Coverage,
-    share: Option<Share>,
+    share: Option<SmallestShare>,
     description: String,
     transcript: Vec<String>,
 }

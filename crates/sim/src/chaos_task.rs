@@ -10,7 +10,8 @@ use muster_proto::task::{Argv, InvalidArgv};
 use muster_proto::{Digest, RelPath};
 
 pub use contents::{
-    CORRECTION, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, Written, may_vary, path, site_data,
+    CORRECTION, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, WrittenFiles, may_vary, path,
+    site_data,
 };
 pub(crate) use runner::run_result;
 

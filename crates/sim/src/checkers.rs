@@ -39,9 +39,9 @@ pub use cache::CacheChecker;
 pub use cancel::CancelChecker;
 pub use capacity::CapacityChecker;
 
-pub use coverage::{Coverage, Feature, Pair, Scope};
+pub use coverage::{Coverage, Feature, FeaturePair, Scope};
 pub use durable::DurabilityChecker;
-pub use fairness::{FairnessChecker, Share};
+pub use fairness::{FairnessChecker, SmallestShare};
 use identity::IdentityChecker;
 pub use leases::LeaseChecker;
 use ledger::OutcomeChecker;
@@ -56,7 +56,7 @@ use self::rules::RuleChecker;
 use self::runs::RunLog;
 use self::task_book::{Origin, TaskBook};
 use crate::actor::{ActorId, Observation, Observer};
-use crate::world::Clock;
+use crate::world::HostClock;
 
 /// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +93,7 @@ pub struct ActorsByRole {
     /// The parents of each actor.
     pub parents: Vec<Vec<ActorId>>,
     /// The clock of each actor.
-    pub clocks: Vec<Clock>,
+    pub clocks: Vec<HostClock>,
 }
 
 impl ActorsByRole {

@@ -11,7 +11,7 @@ use muster_proto::rng::Rng;
 
 /// The records of one journal; survives its process.
 #[derive(Debug, Default)]
-pub struct Journal {
+pub struct SimulatedJournal {
     records: Vec<Vec<u8>>,
     durable: usize,
     /// The number of discarded records before these.
@@ -31,13 +31,13 @@ pub struct Backup {
     pub contents: BTreeMap<Digest, u64>,
 }
 
-impl Journal {
+impl SimulatedJournal {
     /// Creates a journal with these durable records.
-    pub fn of(records: Vec<Vec<u8>>) -> Journal {
-        Journal {
+    pub fn of(records: Vec<Vec<u8>>) -> SimulatedJournal {
+        SimulatedJournal {
             durable: records.len(),
             records,
-            ..Journal::default()
+            ..SimulatedJournal::default()
         }
     }
 
@@ -154,7 +154,7 @@ mod tests {
     fn a_crash_keeps_what_is_durable_and_any_prefix_of_the_rest() {
         let mut kept = [0; 4];
         for seed in 0..200 {
-            let mut journal = Journal::default();
+            let mut journal = SimulatedJournal::default();
             journal.append(vec![1]);
             assert!(journal.begin_fsync());
             journal.append(vec![2]);
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn writes_are_grouped() {
-        let mut journal = Journal::default();
+        let mut journal = SimulatedJournal::default();
         assert!(!journal.begin_fsync(), "nothing to do");
         for n in 0..3 {
             journal.append(vec![n]);

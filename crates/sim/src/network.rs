@@ -24,19 +24,19 @@ pub const REDIAL_MAX: Span = Span::secs(2);
 
 /// The side of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Side {
+pub enum ConnectionSide {
     /// The end that dialled.
     Dialer = 0,
     /// The end that was dialled.
     Listener = 1,
 }
 
-impl Side {
+impl ConnectionSide {
     /// Returns the other side.
-    pub fn other(self) -> Side {
+    pub fn other(self) -> ConnectionSide {
         match self {
-            Side::Dialer => Side::Listener,
-            Side::Listener => Side::Dialer,
+            ConnectionSide::Dialer => ConnectionSide::Listener,
+            ConnectionSide::Listener => ConnectionSide::Dialer,
         }
     }
 }
@@ -50,7 +50,7 @@ pub struct ConnId(pub u32);
 pub struct Connection {
     /// The latency and loss of its packets.
     pub route: Route,
-    /// Both ends, by [`Side`].
+    /// Both ends, by [`ConnectionSide`].
     pub endpoints: [Endpoint; 2],
     /// The packets sent from each end.
     pub directions: [Direction; 2],
@@ -276,7 +276,7 @@ impl Network {
     }
 
     /// Returns the open connections of `actor` and its side of each.
-    pub fn connections_of(&self, actor: ActorId) -> Vec<(ConnId, Side)> {
+    pub fn connections_of(&self, actor: ActorId) -> Vec<(ConnId, ConnectionSide)> {
         let own = self
             .by_actor
             .get(actor.0)
@@ -284,7 +284,7 @@ impl Network {
             .flat_map(SmallMap::keys);
         own.filter_map(|id| {
             let ends = &self.connections.get(id.0 as usize)?.as_ref()?.endpoints;
-            let side = [Side::Dialer, Side::Listener]
+            let side = [ConnectionSide::Dialer, ConnectionSide::Listener]
                 .into_iter()
                 .find(|side| ends[*side as usize].actor == actor)?;
             Some((id, side))

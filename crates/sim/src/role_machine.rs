@@ -45,7 +45,7 @@ pub enum RoleConfig {
         /// The number of its queue, if its journal is new.
         queue: MasterId,
         /// What its operator has set.
-        settings: MasterSettings,
+        settings: OperatorSettings,
     },
     /// The configuration of a foreman.
     Foreman {
@@ -85,7 +85,7 @@ pub enum RoleConfig {
 
 /// What the operator of a master has set.
 #[derive(Clone, Debug, Default)]
-pub struct MasterSettings {
+pub struct OperatorSettings {
     /// The name of its project, if it tells foremen one.
     pub project: Option<String>,
     /// The grace times of sites.
@@ -321,7 +321,7 @@ fn start_master(
     now: Time,
     seed: u64,
     new_id: MasterId,
-    settings: MasterSettings,
+    settings: OperatorSettings,
     files: impl Iterator<Item = FileRef>,
     records: &[Vec<u8>],
 ) -> Master {

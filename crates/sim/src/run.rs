@@ -17,8 +17,8 @@ use muster_proto::{Span, Time};
 
 pub use recorded_work::RecordedWork;
 pub use report::{
-    Bar, CacheReport, Claim, CoreDays, DoneTimes, FileReport, GroupReport, Latency, LinkReport,
-    Mark, MastersLoad, Point, PoolTime, RunReport, Spread,
+    Bar, CacheReport, CoreDays, DoneTimes, FileReport, GroupReport, Latency, LinkReport, Mark,
+    MastersLoad, MeanAndDeviation, PoolHours, PublishedFigure, RunReport, TimelinePoint,
 };
 
 use crate::role_machine::RoleMachine;

@@ -29,7 +29,7 @@ use muster_proto::task::Algorithm;
 pub use daily_hours::DailyHours;
 pub use dist::{Dist, SHAPE_MAX, SHAPE_MIN, SPREAD_MAX};
 pub use host_times::HostTimes;
-pub use job_list::{InvalidJobs, Job, JobKind, JobList, is_no_table};
+pub use job_list::{InvalidJobs, JobKind, JobList, ListedTask, is_no_table};
 pub use measured_times::{InvalidTimes, MeasuredTimes};
 pub use overrides::{Override, RUNS_MAX, Variant, sweep};
 pub use parse::InvalidScenario;
@@ -143,7 +143,7 @@ pub struct WorkSpec {
     /// The run time on a machine of speed 1; the same for every attempt of a task.
     pub run_time: Dist,
     /// Each task with times and files of its own, if there is a list of them.
-    pub jobs: Option<Arc<[Job]>>,
+    pub jobs: Option<Arc<[ListedTask]>>,
     /// The probability that a run fails, between 0 and 1.
     pub failure_probability: f64,
     /// The probability that an attempt never ends, between 0 and 1.

@@ -14,7 +14,7 @@ mod world;
 
 use muster_proto::Time;
 
-use crate::chaos::{ChaosReport, Failure};
+use crate::chaos::{ChaosReport, FailedSeed};
 use faults::FaultPlan;
 use world::World;
 
@@ -94,7 +94,7 @@ pub fn report_seed(seed: u64, profile: &'static str) -> ChaosReport {
             description,
         }) => {
             let world = describe_seed(seed);
-            let failure = Failure {
+            let failure = FailedSeed {
                 seed,
                 profile,
                 checker: checker.to_owned(),

@@ -7,7 +7,7 @@ use muster_proto::task::{Argv, FileRef, InvalidArgv, OutputLocation};
 use muster_proto::{AttemptId, Span, TaskId};
 
 use crate::chaos_task::{digest_from_seed, output_name};
-use crate::scenario::{Dist, Job};
+use crate::scenario::{Dist, ListedTask};
 use muster_proto::rng::{Rng, mix};
 
 /// The behaviour of one body of work.
@@ -16,9 +16,9 @@ pub enum TaskModel {
     /// Drawn from distributions.
     Random(RandomTasks),
     /// Known for each task.
-    Recorded(RecordedTasks),
+    Recorded(ReplayedTasks),
     /// Drawn, but with run times and files from a list.
-    Listed(RandomTasks, Arc<[Job]>),
+    Listed(RandomTasks, Arc<[ListedTask]>),
 }
 
 /// Tasks that differ only by chance.
@@ -38,7 +38,7 @@ pub struct RandomTasks {
 
 /// Tasks with known results, which are the same for every attempt. Their master is the only one of its world.
 #[derive(Clone, Debug)]
-pub struct RecordedTasks {
+pub struct ReplayedTasks {
     /// The number of the first task.
     pub first_task: TaskId,
     /// The result of each task on a machine of speed 1, with its run time.
@@ -106,11 +106,11 @@ impl TaskModel {
 }
 
 /// Returns the job that a command line names.
-fn listed<'a>(jobs: &'a [Job], argv: &Argv) -> Option<&'a Job> {
+fn listed<'a>(jobs: &'a [ListedTask], argv: &Argv) -> Option<&'a ListedTask> {
     jobs.get(argv.iter().nth(2)?.parse::<usize>().ok()?)
 }
 
-impl RecordedTasks {
+impl ReplayedTasks {
     /// # Panics
     /// The attempt belongs to another task model.
     fn run_result(&self, attempt: AttemptId) -> &RunResult {

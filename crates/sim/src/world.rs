@@ -36,11 +36,12 @@ use muster_proto::{Digest, LinkId, Lsn, Peer, Span, Time};
 use muster_sched::{BroadcastTrees, SmallMap};
 
 use crate::actor::{
-    ActorId, ActorSpec, LocalEffect, LocalInput, Observation, Observer, RoleStateMachine, RunSpec,
+    ActorId, ActorSpec, LocalEffect, LocalInput, Observation, Observer, RoleStateMachine,
+    SimulatedRun,
 };
-use crate::disk::Journal;
+use crate::disk::SimulatedJournal;
 use crate::event_queue::EventQueue;
-use crate::network::{ConnId, Network, Side};
+use crate::network::{ConnId, ConnectionSide, Network};
 use crate::scenario::Dist;
 use crate::task_model::TaskModel;
 use crate::world::bandwidth::{Bandwidth, StartedTransfer};
@@ -49,7 +50,7 @@ use crate::world::stale_frames::StaleFrames;
 use muster_proto::rng::Rng;
 
 pub use bandwidth::LinkChannels;
-pub use clock::Clock;
+pub use clock::HostClock;
 pub use mutants::Mutant;
 
 /// A simulated world of state machines `B`, observed by `O`.
@@ -169,7 +170,7 @@ impl Default for WorldConfig {
 #[derive(Debug)]
 struct Host<B: RoleStateMachine> {
     process: Option<Process<B>>,
-    clock: Clock,
+    clock: HostClock,
     incarnation: u32,
     is_paused: bool,
     role: Role,
@@ -179,7 +180,7 @@ struct Host<B: RoleStateMachine> {
     machine_ns: u64,
     /// Inputs handled by its state machine.
     inputs: u64,
-    journal: Journal,
+    journal: SimulatedJournal,
     details: Box<HostDetails<B>>,
 }
 
@@ -217,9 +218,9 @@ struct Process<B> {
     followers: BTreeMap<Digest, Vec<ScheduledEvent>>,
     /// The broadcast trees by which its workers take large contents from each other.
     broadcast_trees: BroadcastTrees,
-    runs: SmallMap<u64, Box<RunSpec>>,
+    runs: SmallMap<u64, Box<SimulatedRun>>,
     /// Runs that start one after the other in the slot of the run that is the key.
-    queued_runs: BTreeMap<u64, VecDeque<RunSpec>>,
+    queued_runs: BTreeMap<u64, VecDeque<SimulatedRun>>,
 }
 
 /// An effect that must wait for a durable record.
@@ -309,14 +310,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let actor = ActorId(self.actors.len());
         self.actors.push(Host {
             process: None,
-            clock: Clock::EXACT,
+            clock: HostClock::EXACT,
             incarnation: 0,
             is_paused: false,
             role: actor_spec.peer.role,
             speed: 1.0,
             machine_ns: 0,
             inputs: 0,
-            journal: Journal::default(),
+            journal: SimulatedJournal::default(),
             details: Box::new(HostDetails {
                 spec: actor_spec,
                 contents: BTreeMap::new(),
@@ -510,7 +511,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    fn endpoint_actor(&mut self, conn: ConnId, side: Side) -> Option<ActorId> {
+    fn endpoint_actor(&mut self, conn: ConnId, side: ConnectionSide) -> Option<ActorId> {
         let connection = self.network.get(conn)?;
         Some(connection.endpoints[side as usize].actor)
     }
@@ -681,7 +682,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns its journal.
-    pub fn journal(&self, actor: ActorId) -> &Journal {
+    pub fn journal(&self, actor: ActorId) -> &SimulatedJournal {
         &self.actors[actor.0].journal
     }
 
@@ -707,7 +708,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns the runs of a worker.
-    pub fn running(&self, actor: ActorId) -> impl Iterator<Item = &RunSpec> {
+    pub fn running(&self, actor: ActorId) -> impl Iterator<Item = &SimulatedRun> {
         self.actors[actor.0]
             .process
             .iter()

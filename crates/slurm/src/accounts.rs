@@ -7,7 +7,7 @@ use clap::Parser;
 
 use crate::CLUSTER;
 use crate::host::user_name;
-use crate::table::{Field, Layout, ListStyle, named, print};
+use crate::table::{Field, ListStyle, TableFormat, named, print};
 
 /// List the user; Muster accepts any account
 #[derive(Parser, Debug)]
@@ -57,14 +57,14 @@ pub fn sacctmgr(args: &ManagerArgs) -> Result<u8> {
         !word.contains('=') && !["where", "withassoc"].contains(&word.to_lowercase().as_str())
     });
     print(
-        &Layout::of_list(format, FIELDS)?
+        &TableFormat::of_list(format, FIELDS)?
             .list(&[name.map_or_else(user_name, str::to_owned)], &args.style),
     )
 }
 
 pub fn sshare(args: &ShareArgs) -> Result<u8> {
     print(
-        &Layout::of_list(&args.format, FIELDS)?
+        &TableFormat::of_list(&args.format, FIELDS)?
             .list(&[args.users.clone().unwrap_or_else(user_name)], &args.style),
     )
 }

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::CLUSTER;
 use crate::host::{host_name, os_string};
-use crate::job::{Element, Job};
-use crate::spool::JobFiles;
+use crate::job::{Element, SbatchJob};
+use crate::spool::SpooledJob;
 
 /// The variable by which `srun` knows its job. Some workflow systems remove those of Slurm.
 pub const VARIABLE: &str = "MUSTER_SLURM_JOB";
@@ -21,7 +21,7 @@ pub const VARIABLE: &str = "MUSTER_SLURM_JOB";
 pub struct Allocation {
     pub number: u64,
     pub element: Option<Element>,
-    pub job: Rc<Job>,
+    pub job: Rc<SbatchJob>,
 }
 
 /// A task of a step.
@@ -46,8 +46,8 @@ impl Allocation {
         }
     }
 
-    pub fn files(&self) -> JobFiles {
-        JobFiles::new(&self.job.spool, self.number)
+    pub fn files(&self) -> SpooledJob {
+        SpooledJob::new(&self.job.spool, self.number)
     }
 
     /// The variables that describe it on this host.
@@ -169,7 +169,7 @@ impl Allocation {
 }
 
 /// Opens a file of output, with its directory. Several writers may share it.
-pub fn open_output(path: &Path, job: &Job) -> Result<File> {
+pub fn open_output(path: &Path, job: &SbatchJob) -> Result<File> {
     let open = || {
         path.parent().map(std::fs::create_dir_all).transpose()?;
         let file = File::options().create(true).append(true).open(path)?;
@@ -190,9 +190,9 @@ mod tests {
 
     #[test]
     fn names_of_files_have_numbers_and_a_name_is_not_expanded_again() {
-        let job = Rc::new(Job {
+        let job = Rc::new(SbatchJob {
             name: "50%j".to_owned(),
-            ..Job::default()
+            ..SbatchJob::default()
         });
         let allocation = Allocation {
             number: 14,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use muster_proto::Span;
 use muster_proto::task::variables::BATCH_JOB;
-use muster_proto::task::{GO_ON, GRACE_DEFAULT};
+use muster_proto::task::{EXIT_CODE_RESTART, GRACE_DEFAULT};
 use muster_transport::clock::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
@@ -20,8 +20,8 @@ use tokio::time::timeout;
 
 use crate::allocation::{Allocation, open_output};
 use crate::host::{host_name, now_s, os_string};
-use crate::job::{Element, Job};
-use crate::spool::{JobFiles, Request, Run};
+use crate::job::{Element, SbatchJob};
+use crate::spool::{ControlRequest, Run, SpooledJob};
 
 /// The name of this command.
 pub const NAME: &str = "batch";
@@ -44,7 +44,7 @@ impl ScriptEnd {
     fn report(self) -> Result<u8> {
         let code = match self {
             ScriptEnd::Exit(0) => return Ok(0),
-            ScriptEnd::Exit(GO_ON) | ScriptEnd::Interrupted => 1,
+            ScriptEnd::Exit(EXIT_CODE_RESTART) | ScriptEnd::Interrupted => 1,
             ScriptEnd::Exit(code) => code,
             ScriptEnd::Signal(signal) => 128 + signal,
         };
@@ -54,7 +54,7 @@ impl ScriptEnd {
 }
 
 pub async fn run(words: &[String]) -> Result<u8> {
-    let job: Job = serde_json::from_str(&env::var(BATCH_JOB)?)?;
+    let job: SbatchJob = serde_json::from_str(&env::var(BATCH_JOB)?)?;
     let number = job.number.unwrap_or(env::var("MUSTER_TASK_ID")?.parse()?);
     let allocation = Allocation {
         number,
@@ -88,7 +88,7 @@ pub async fn run(words: &[String]) -> Result<u8> {
                 is_running: false,
                 ..run
             })?;
-            Ok(GO_ON as u8)
+            Ok(EXIT_CODE_RESTART as u8)
         }
     }
 }
@@ -137,7 +137,11 @@ fn is_passed_on(name: &str) -> bool {
 }
 
 /// Waits for the script, and passes signals on. Returns its status; none if the job is requeued.
-async fn watch(mut script: Child, job: &Job, files: &JobFiles) -> Result<Option<ExitStatus>> {
+async fn watch(
+    mut script: Child,
+    job: &SbatchJob,
+    files: &SpooledJob,
+) -> Result<Option<ExitStatus>> {
     // The script gets SIGTERM from the worker too, and has its time to exit.
     let (_terminate, mut child_ended) = (
         signal(SignalKind::terminate())?,
@@ -149,9 +153,9 @@ async fn watch(mut script: Child, job: &Job, files: &JobFiles) -> Result<Option<
         .zip(job.limit_minutes)
         .map(|(warning, minutes)| {
             let request = if warning.is_for_script {
-                Request::SignalScript(warning.signal)
+                ControlRequest::SignalScript(warning.signal)
             } else {
-                Request::SignalSteps(warning.signal, None)
+                ControlRequest::SignalSteps(warning.signal, None)
             };
             // Even a signal that is due at once leaves the script a moment to install its handler.
             (
@@ -162,7 +166,7 @@ async fn watch(mut script: Child, job: &Job, files: &JobFiles) -> Result<Option<
     let (mut handled, mut requeue_at) = (0, None);
     loop {
         let (status, requests) = (script.try_wait()?, files.requests());
-        if requests.contains(&Request::Requeue) {
+        if requests.contains(&ControlRequest::Requeue) {
             let at = *requeue_at.get_or_insert(clock.now() + GRACE_DEFAULT);
             if status.is_some() || clock.now() >= at {
                 return Ok(None);
@@ -181,13 +185,15 @@ async fn watch(mut script: Child, job: &Job, files: &JobFiles) -> Result<Option<
     }
 }
 
-fn send_signal(request: Request, script: u32, files: &JobFiles) {
+fn send_signal(request: ControlRequest, script: u32, files: &SpooledJob) {
     match request {
-        Request::Requeue => send_signal(Request::SignalAll(libc::SIGTERM), script, files),
-        Request::SignalScript(signal) => kill(script.cast_signed(), signal),
+        ControlRequest::Requeue => {
+            send_signal(ControlRequest::SignalAll(libc::SIGTERM), script, files)
+        }
+        ControlRequest::SignalScript(signal) => kill(script.cast_signed(), signal),
         // Each `srun` in the group passes it on to its step.
-        Request::SignalAll(signal) => signal_group(script, signal),
-        Request::SignalSteps(signal, only) => {
+        ControlRequest::SignalAll(signal) => signal_group(script, signal),
+        ControlRequest::SignalSteps(signal, only) => {
             let steps = files.steps().filter(|(number, step)| {
                 step.end.is_none() && only.is_none_or(|only| only == *number)
             });

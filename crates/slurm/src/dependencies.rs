@@ -8,9 +8,9 @@ use muster_proto::TaskId;
 use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::task::{Dependency, DependencyKind, ThinVec};
 
-use crate::job::{Element, Job};
-use crate::listing::{ListedJob, list_open};
-use crate::selection::{JobIds, Selection};
+use crate::job::{Element, SbatchJob};
+use crate::listing::{JobWithState, list_open};
+use crate::selection::{JobIds, JobSelection};
 
 /// What the jobs of one `sbatch` wait for.
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ pub struct Dependencies {
 
 impl Dependencies {
     /// Reads such as `afterok:1:2,afterany:3`.
-    pub async fn find(client: &Client, text: &str, job: &Job) -> Result<Dependencies> {
+    pub async fn find(client: &Client, text: &str, job: &SbatchJob) -> Result<Dependencies> {
         ensure!(
             !text.contains('?'),
             "--dependency: Muster has no alternatives with ?"
@@ -80,10 +80,10 @@ impl Dependencies {
     }
 }
 
-async fn named(client: &Client, ids: &str) -> Result<Vec<ListedJob>> {
-    let selection = Selection {
+async fn named(client: &Client, ids: &str) -> Result<Vec<JobWithState>> {
+    let selection = JobSelection {
         ids: JobIds::parse(&[ids.replace(':', ",")])?,
-        ..Selection::default()
+        ..JobSelection::default()
     };
     let jobs = selection.candidates(client).await?;
     let known: BTreeSet<u64> = jobs
@@ -100,7 +100,7 @@ async fn named(client: &Client, ids: &str) -> Result<Vec<ListedJob>> {
     }
 }
 
-fn on(jobs: &[ListedJob], kind: &DependencyKind) -> Vec<Dependency> {
+fn on(jobs: &[JobWithState], kind: &DependencyKind) -> Vec<Dependency> {
     let tasks: BTreeSet<TaskId> = jobs.iter().map(|job| job.record.task).collect();
     to_ranges(tasks)
         .into_iter()

@@ -1,7 +1,7 @@
 //! Values as the commands of Slurm print them.
 
 use crate::host::format_date;
-use crate::job::Job;
+use crate::job::SbatchJob;
 
 /// Such as `00:01:05` or `2-03:00:00`.
 pub fn long_time(seconds: u64) -> String {
@@ -25,7 +25,7 @@ pub fn short_time(seconds: u64) -> String {
 }
 
 /// Returns the time limit of a job, whose seconds `format` writes.
-pub fn time_limit(job: &Job, format: impl Fn(u64) -> String) -> String {
+pub fn time_limit(job: &SbatchJob, format: impl Fn(u64) -> String) -> String {
     job.limit_minutes.map_or("UNLIMITED".to_owned(), |minutes| {
         format(minutes.saturating_mul(60))
     })
@@ -35,7 +35,7 @@ pub fn date(at_s: Option<u64>, unknown: &str) -> String {
     at_s.map_or(unknown.to_owned(), format_date)
 }
 
-pub fn memory(job: &Job) -> String {
+pub fn memory(job: &SbatchJob) -> String {
     match job.memory_mib {
         0 => "0".to_owned(),
         mebibytes if mebibytes.is_multiple_of(1_024) => format!("{}G", mebibytes / 1_024),
@@ -44,7 +44,7 @@ pub fn memory(job: &Job) -> String {
 }
 
 /// All resources of a job.
-pub fn resources(job: &Job) -> String {
+pub fn resources(job: &SbatchJob) -> String {
     let gpus = (job.gpus > 0).then(|| format!(",gres/gpu={}", job.gpus));
     format!(
         "cpu={},mem={},node=1{}",

@@ -9,13 +9,13 @@ use muster_proto::{Resources, Span};
 use serde::{Deserialize, Serialize};
 
 use crate::host::text_of;
-use crate::values::Warning;
+use crate::values::TimeLimitSignal;
 use crate::{INTERNAL, batch};
 
 /// What the jobs of one `sbatch` share. Its JSON is in the event log, so the names of its fields stay.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Job {
+pub struct SbatchJob {
     pub name: String,
     pub user: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -51,7 +51,7 @@ pub struct Job {
     #[serde(skip_serializing_if = "is_default")]
     pub limit_minutes: Option<u64>,
     #[serde(skip_serializing_if = "is_default")]
-    pub warning: Option<Warning>,
+    pub warning: Option<TimeLimitSignal>,
     #[serde(skip_serializing_if = "is_default")]
     pub nice: i32,
     #[serde(skip_serializing_if = "is_default")]
@@ -77,7 +77,7 @@ pub struct Element {
     pub index: u32,
 }
 
-impl Job {
+impl SbatchJob {
     pub fn cores(&self) -> u32 {
         self.tasks
             .unwrap_or(1)

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::listing::ListedJob;
+use crate::listing::JobWithState;
 use crate::{CLUSTER, SLURM_VERSION};
 
 pub fn document(jobs: impl Iterator<Item = Value>) -> String {
@@ -14,7 +14,7 @@ pub fn document(jobs: impl Iterator<Item = Value>) -> String {
 }
 
 /// A job of `squeue`.
-pub fn of_queue(listed: &ListedJob) -> Value {
+pub fn of_queue(listed: &JobWithState) -> Value {
     let (job, element) = (listed.job(), listed.allocation.element);
     let [input, output, error] = listed
         .allocation
@@ -50,7 +50,7 @@ pub fn of_queue(listed: &ListedJob) -> Value {
 }
 
 /// A job of `sacct`.
-pub fn of_accounting(listed: &ListedJob) -> Value {
+pub fn of_accounting(listed: &JobWithState) -> Value {
     let (job, element) = (listed.job(), listed.allocation.element);
     let exit = match listed.exit() {
         (0, 0) => json!({ "status": "SUCCESS", "return_code": 0 }),
@@ -82,7 +82,7 @@ pub fn of_accounting(listed: &ListedJob) -> Value {
     with_common(own, listed)
 }
 
-fn with_common(mut fields: Value, listed: &ListedJob) -> Value {
+fn with_common(mut fields: Value, listed: &JobWithState) -> Value {
     fields["job_id"] = json!(listed.allocation.number);
     fields["name"] = json!(listed.job().name);
     fields["cluster"] = json!(CLUSTER);

@@ -13,12 +13,12 @@ use muster_proto::outcome::{Failure, Resource};
 use crate::allocation::Allocation;
 use crate::batch::ScriptEnd;
 use crate::host::now_s;
-use crate::job::{Element, Job};
+use crate::job::{Element, SbatchJob};
 use crate::spool::Run;
 
 /// A job with its state.
 #[derive(Debug)]
-pub struct ListedJob {
+pub struct JobWithState {
     pub allocation: Allocation,
     /// The record of its latest task.
     pub record: TaskRecord,
@@ -41,12 +41,12 @@ impl State {
 }
 
 /// Returns the known jobs from a number on, in order.
-pub async fn list_from(client: &Client, first: u64) -> Result<Vec<ListedJob>> {
+pub async fn list_from(client: &Client, first: u64) -> Result<Vec<JobWithState>> {
     Ok(jobs_of(records(client, first, u64::MAX).await?))
 }
 
 /// Returns the jobs that have not ended, and some that have. It reads back only as far as the oldest open task.
-pub async fn list_open(client: &Client) -> Result<Vec<ListedJob>> {
+pub async fn list_open(client: &Client) -> Result<Vec<JobWithState>> {
     // In this order, a task that is submitted in between only makes it read further.
     let numbering = client.numbering().await?;
     let tasks = client.status().await?.tasks;
@@ -79,10 +79,10 @@ async fn records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskR
     Ok(found)
 }
 
-fn jobs_of(records: impl IntoIterator<Item = TaskRecord>) -> Vec<ListedJob> {
+fn jobs_of(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWithState> {
     let (mut jobs, oldest_s) = (BTreeMap::new(), now_s().saturating_sub(KNOWN_S));
     // The jobs of an array follow each other, and share one description.
-    let mut latest: (String, Option<Rc<Job>>) = Default::default();
+    let mut latest: (String, Option<Rc<SbatchJob>>) = Default::default();
     for mut record in records {
         let Some(description) = record.batch_job.take() else {
             continue;
@@ -101,7 +101,7 @@ fn jobs_of(records: impl IntoIterator<Item = TaskRecord>) -> Vec<ListedJob> {
         };
         jobs.insert(
             number,
-            ListedJob {
+            JobWithState {
                 allocation,
                 record,
                 run: OnceCell::new(),
@@ -117,8 +117,8 @@ fn is_open(record: &TaskRecord) -> bool {
     matches!(record.state, TaskState::Waiting | TaskState::Running)
 }
 
-impl ListedJob {
-    pub fn job(&self) -> &Job {
+impl JobWithState {
+    pub fn job(&self) -> &SbatchJob {
         &self.allocation.job
     }
 

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::harmless_options::harmless_options;
 use crate::host::{host_name, text_of, user_id, user_name};
-use crate::job::Job;
+use crate::job::SbatchJob;
 use crate::values::{parse_gpus, parse_gres, parse_mebibytes, parse_minutes};
 
 #[derive(Args, Debug)]
@@ -131,7 +131,7 @@ struct Labels {
 
 impl JobOptions {
     /// Returns the job that the options describe, in the current directory. `command` gives its default name.
-    pub fn job(&self, command: &str) -> Result<Job> {
+    pub fn job(&self, command: &str) -> Result<SbatchJob> {
         let least_nodes = self
             .nodes
             .as_deref()
@@ -151,7 +151,7 @@ impl JobOptions {
             .or(for_gpus(self.ntasks_per_gpu));
         let labels: BTreeMap<String, Option<String>> =
             serde_json::from_value(serde_json::to_value(&self.labels)?)?;
-        let mut job = Job {
+        let mut job = SbatchJob {
             name: self
                 .job_name
                 .as_deref()
@@ -181,7 +181,7 @@ impl JobOptions {
                 .into_iter()
                 .filter_map(|(name, value)| Some((name, value.filter(|value| !value.is_empty())?)))
                 .collect(),
-            ..Job::default()
+            ..SbatchJob::default()
         };
         ensure!(
             job.cores() <= CORES_MAX,

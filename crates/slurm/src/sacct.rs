@@ -9,10 +9,10 @@ use clap::Parser;
 
 use crate::fields::{date, long_time, memory, resources, time_limit};
 use crate::host::{now_s, parse_date};
-use crate::listing::{ListedJob, State};
+use crate::listing::{JobWithState, State};
 use crate::project::with_client;
-use crate::selection::{JobIds, Selection, parse_state};
-use crate::table::{Field, Layout, ListStyle, named, print};
+use crate::selection::{JobIds, JobSelection, parse_state};
+use crate::table::{Field, ListStyle, TableFormat, named, print};
 use crate::{CLUSTER, json};
 
 /// List the jobs of the last seven days at a master of Muster
@@ -70,7 +70,7 @@ pub struct Args {
 /// A job or a step.
 #[derive(Clone)]
 struct Row {
-    listed: Rc<ListedJob>,
+    listed: Rc<JobWithState>,
     step: Option<String>,
     name: String,
     state: State,
@@ -83,7 +83,7 @@ struct Row {
 pub async fn sacct(mut args: Args) -> Result<u8> {
     args.format
         .extend(args.brief.then(|| "JobID,State,ExitCode".to_owned()));
-    let layout = Layout::of_list(
+    let layout = TableFormat::of_list(
         &if args.format.is_empty() {
             USUAL.to_owned()
         } else {
@@ -91,7 +91,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
         },
         FIELDS,
     )?;
-    let selection = Selection {
+    let selection = JobSelection {
         ids: JobIds::parse(&args.jobs)?,
         names: args.name,
         users: args.user,
@@ -133,7 +133,7 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
 }
 
 impl Row {
-    fn of_job(listed: ListedJob) -> Row {
+    fn of_job(listed: JobWithState) -> Row {
         Row {
             step: None,
             name: listed.job().name.clone(),

@@ -19,14 +19,14 @@ use muster_proto::wire::KnownState;
 
 use crate::dependencies::Dependencies;
 use crate::host::{now_s, os_string, text_of};
-use crate::job::{Element, Job, task_command};
+use crate::job::{Element, SbatchJob, task_command};
 use crate::listing::{KNOWN_S, State, list_from};
 use crate::options::JobOptions;
 use crate::project::{self, with_client, with_patient_client};
 use crate::records;
 use crate::spool::{self, Launch};
 use crate::table::print;
-use crate::values::{ArraySpec, Warning, parse_array, parse_warning};
+use crate::values::{ArraySpec, TimeLimitSignal, parse_array, parse_warning};
 
 /// Submit a script as a job to a master of Muster
 #[derive(Parser, Debug)]
@@ -48,7 +48,7 @@ struct Args {
     _kill_on_invalid_dep: Option<String>,
     /// Signal before the time limit: [B:]SIGNAL[@SECONDS]
     #[arg(long, value_parser = parse_warning)]
-    signal: Option<Warning>,
+    signal: Option<TimeLimitSignal>,
     /// Run after jobs with a smaller number
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "100")]
     nice: Option<i32>,
@@ -133,7 +133,7 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     } else {
         "sbatch"
     };
-    let job = Job {
+    let job = SbatchJob {
         spool: text_of(spool.path()),
         command: path.map(text_of).unwrap_or_default(),
         warning: args.signal,

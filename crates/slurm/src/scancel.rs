@@ -12,8 +12,8 @@ use tokio::time::timeout;
 use crate::host::user_name;
 use crate::listing::State;
 use crate::project::with_client;
-use crate::selection::{JobIds, Selection, or_open, parse_state};
-use crate::spool::Request;
+use crate::selection::{JobIds, JobSelection, or_open, parse_state};
+use crate::spool::ControlRequest;
 use crate::values::parse_signal;
 
 /// Cancel jobs at a master of Muster, or send them a signal
@@ -70,7 +70,7 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
         conditions.iter().any(|list| !list.is_empty()),
         "No job identification provided"
     );
-    let selection = Selection {
+    let selection = JobSelection {
         ids: JobIds::parse(&args.jobs)?,
         names: args.name.clone(),
         users: args.user.clone(),
@@ -122,16 +122,17 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
 
 impl Args {
     /// Returns what a job or its step is asked to do; none if the job is cancelled.
-    fn request(&self, step: Option<&str>) -> Result<Option<Request>> {
+    fn request(&self, step: Option<&str>) -> Result<Option<ControlRequest>> {
         Ok(Some(match (self.signal.unwrap_or(libc::SIGKILL), step) {
             (libc::SIGKILL, None) => return Ok(None),
-            (signal, Some("batch")) => Request::SignalScript(signal),
-            (signal, Some(step)) => {
-                Request::SignalSteps(signal, Some(step.parse().context("Invalid job step id")?))
-            }
-            (signal, None) if self.full => Request::SignalAll(signal),
-            (signal, None) if self.batch => Request::SignalScript(signal),
-            (signal, None) => Request::SignalSteps(signal, None),
+            (signal, Some("batch")) => ControlRequest::SignalScript(signal),
+            (signal, Some(step)) => ControlRequest::SignalSteps(
+                signal,
+                Some(step.parse().context("Invalid job step id")?),
+            ),
+            (signal, None) if self.full => ControlRequest::SignalAll(signal),
+            (signal, None) if self.batch => ControlRequest::SignalScript(signal),
+            (signal, None) => ControlRequest::SignalSteps(signal, None),
         }))
     }
 }

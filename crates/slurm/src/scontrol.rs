@@ -9,12 +9,12 @@ use muster_frontend::connect::status_json::worker_count;
 use muster_proto::task::{GRACE_DEFAULT, TaskBody};
 
 use crate::fields::{date, long_time, memory, or_null, resources, time_limit};
-use crate::job::{Job, task_command};
-use crate::listing::{ListedJob, RECENT_S, State};
+use crate::job::{SbatchJob, task_command};
+use crate::listing::{JobWithState, RECENT_S, State};
 use crate::project::with_client;
 use crate::records;
-use crate::selection::{JobIds, Selection};
-use crate::spool::{Request, Run};
+use crate::selection::{JobIds, JobSelection};
+use crate::spool::{ControlRequest, Run};
 use crate::table::{print, shown};
 use crate::values::{ARRAY_MAX, expand_hosts};
 use crate::{CLUSTER, SLURM_VERSION, json};
@@ -86,10 +86,10 @@ pub async fn scontrol(args: Args) -> Result<u8> {
 }
 
 /// Returns the jobs with these ids; without any, the recent ones.
-async fn find(client: &Client, ids: &[&str]) -> Result<Vec<ListedJob>> {
-    let mut jobs = Selection {
+async fn find(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
+    let mut jobs = JobSelection {
         ids: JobIds::parse(ids)?,
-        ..Selection::default()
+        ..JobSelection::default()
     }
     .candidates(client)
     .await?;
@@ -119,7 +119,7 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
             .launch()
             .with_context(|| format!("the script of job {} cannot be read", allocation.id()))?;
         if listed.state() == State::RUNNING {
-            files.add_request(Request::Requeue)?;
+            files.add_request(ControlRequest::Requeue)?;
         } else if !listed.is_open() {
             files
                 .run()
@@ -130,7 +130,7 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
                     })
                 })
                 .transpose()?;
-            let job = Job {
+            let job = SbatchJob {
                 number: Some(allocation.number),
                 dependency: None,
                 ..listed.job().clone()
@@ -145,7 +145,7 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
     Ok(0)
 }
 
-fn describe_job(listed: &ListedJob) -> Vec<String> {
+fn describe_job(listed: &JobWithState) -> Vec<String> {
     let (allocation, job) = (&listed.allocation, listed.job());
     let array = allocation.element.map(|element| {
         format!(

@@ -7,13 +7,13 @@ use anyhow::{Context as _, Result, ensure};
 use muster_frontend::Client;
 
 use crate::allocation::Allocation;
-use crate::listing::{ListedJob, State, list_from, list_open};
+use crate::listing::{JobWithState, State, list_from, list_open};
 use crate::records;
 use crate::values::parse_array;
 
 /// Such as `12`, `12_3`, `12_[1-4]` or `12.batch`. The number of an array means all its jobs.
 #[derive(Clone, Debug)]
-pub struct JobId {
+pub struct JobSelector {
     pub number: u64,
     indexes: Option<BTreeSet<u32>>,
     pub step: Option<String>,
@@ -21,11 +21,11 @@ pub struct JobId {
 
 /// Ids by their numbers.
 #[derive(Debug, Default)]
-pub struct JobIds(BTreeMap<u64, Vec<JobId>>);
+pub struct JobIds(BTreeMap<u64, Vec<JobSelector>>);
 
 /// The conditions of a command. An empty list allows all.
 #[derive(Debug, Default)]
-pub struct Selection {
+pub struct JobSelection {
     pub ids: JobIds,
     pub names: Vec<String>,
     pub users: Vec<String>,
@@ -34,10 +34,10 @@ pub struct Selection {
     pub states: Vec<String>,
 }
 
-impl FromStr for JobId {
+impl FromStr for JobSelector {
     type Err = anyhow::Error;
 
-    fn from_str(text: &str) -> Result<JobId> {
+    fn from_str(text: &str) -> Result<JobSelector> {
         let (job, step) = text
             .split_once('.')
             .map_or((text, None), |(job, step)| (job, Some(step.to_owned())));
@@ -45,7 +45,7 @@ impl FromStr for JobId {
         let indexes = (indexes != "*")
             .then(|| parse_array(indexes.trim_matches(['[', ']'])))
             .transpose()?;
-        Ok(JobId {
+        Ok(JobSelector {
             number: number.parse()?,
             indexes: indexes.map(|array| array.indexes),
             step,
@@ -64,7 +64,7 @@ impl JobIds {
                 letter == ',' && !is_in_brackets
             });
             for part in parts.filter(|part| !part.is_empty()) {
-                let id: JobId = part
+                let id: JobSelector = part
                     .parse()
                     .ok()
                     .with_context(|| format!("Invalid job id {part}"))?;
@@ -88,7 +88,7 @@ impl JobIds {
     }
 
     /// Returns the ids that name a job.
-    pub fn naming(&self, job: &Allocation) -> impl Iterator<Item = &JobId> {
+    pub fn naming(&self, job: &Allocation) -> impl Iterator<Item = &JobSelector> {
         let index = job.element.map(|element| element.index);
         let of_array = self.0.get(&job.array_number()).into_iter().flatten();
         let of_array = of_array.filter(move |id| {
@@ -104,9 +104,9 @@ impl JobIds {
     }
 }
 
-impl Selection {
+impl JobSelection {
     /// Returns the jobs that have one of the ids; without ids, all that the states may allow.
-    pub async fn candidates(&self, client: &Client) -> Result<Vec<ListedJob>> {
+    pub async fn candidates(&self, client: &Client) -> Result<Vec<JobWithState>> {
         let is_open = |name: &String| ["PENDING", "PD", "RUNNING", "R"].contains(&name.as_str());
         let Some(first) = self.ids.numbers().next() else {
             return if !self.states.is_empty() && self.states.iter().all(is_open) {
@@ -122,7 +122,7 @@ impl Selection {
     }
 
     /// Whether a candidate meets the other conditions.
-    pub fn allows(&self, listed: &ListedJob) -> bool {
+    pub fn allows(&self, listed: &JobWithState) -> bool {
         let has = |list: &[String], values: &[&str]| {
             list.is_empty() || list.iter().any(|item| values.contains(&item.as_str()))
         };

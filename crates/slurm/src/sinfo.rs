@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::CLUSTER;
 use crate::project::with_client;
-use crate::table::{Field, Layout, lettered, print};
+use crate::table::{Field, TableFormat, lettered, print};
 
 /// Show the workers and sites of a master of Muster
 #[derive(Parser, Debug)]
@@ -55,8 +55,8 @@ pub async fn sinfo(args: Args) -> Result<u8> {
         (false, false) => "%9P %.5a %.10l %.6D %.6t %N",
     };
     let layout = match &args.names {
-        Some(names) => Layout::of_names(names, FIELDS)?,
-        None => Layout::of_pattern(args.format.as_deref().unwrap_or(usual), FIELDS)?,
+        Some(names) => TableFormat::of_names(names, FIELDS)?,
+        None => TableFormat::of_pattern(args.format.as_deref().unwrap_or(usual), FIELDS)?,
     };
     let mut nodes = with_client(async |client| Ok(client.status().await?.links)).await?;
     nodes.retain(|link| link.is_below);

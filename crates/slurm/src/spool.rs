@@ -35,7 +35,7 @@ pub struct Run {
 
 /// A step that `srun` has started.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Step {
+pub struct JobStep {
     pub name: String,
     pub cores: u32,
     pub start_s: u64,
@@ -47,7 +47,7 @@ pub struct Step {
 
 /// A request of a command to a running job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum ControlRequest {
     Requeue,
     /// A signal for the process of the script alone.
     SignalScript(i32),
@@ -59,7 +59,7 @@ pub enum Request {
 
 /// The files of one job.
 #[derive(Debug)]
-pub struct JobFiles {
+pub struct SpooledJob {
     spool: PathBuf,
     own: PathBuf,
 }
@@ -98,10 +98,10 @@ pub fn find_unchanged(base: &Path, since_s: u64) -> Vec<PathBuf> {
         .collect()
 }
 
-impl JobFiles {
-    pub fn new(spool: &str, number: u64) -> JobFiles {
+impl SpooledJob {
+    pub fn new(spool: &str, number: u64) -> SpooledJob {
         let spool = PathBuf::from(os_string(spool));
-        JobFiles {
+        SpooledJob {
             own: spool.join(number.to_string()),
             spool,
         }
@@ -137,7 +137,7 @@ impl JobFiles {
     }
 
     /// Returns the steps with their numbers.
-    pub fn steps(&self) -> impl Iterator<Item = (u32, Step)> {
+    pub fn steps(&self) -> impl Iterator<Item = (u32, JobStep)> {
         let numbers = (0..).take_while(|number| self.step_path(*number).exists());
         numbers.filter_map(|number| Some((number, read(&self.step_path(number)).ok()?)))
     }
@@ -154,11 +154,11 @@ impl JobFiles {
         Ok(number)
     }
 
-    pub fn write_step(&self, number: u32, step: &Step) -> io::Result<()> {
+    pub fn write_step(&self, number: u32, step: &JobStep) -> io::Result<()> {
         replace(&self.step_path(number), step)
     }
 
-    pub fn add_request(&self, request: Request) -> io::Result<()> {
+    pub fn add_request(&self, request: ControlRequest) -> io::Result<()> {
         let line = serde_json::to_string(&request)? + "\n";
         File::options()
             .append(true)
@@ -167,7 +167,7 @@ impl JobFiles {
     }
 
     /// Returns all requests to the present run, the oldest first.
-    pub fn requests(&self) -> Vec<Request> {
+    pub fn requests(&self) -> Vec<ControlRequest> {
         let lines = fs::read_to_string(self.own.join(REQUESTS)).unwrap_or_default();
         lines
             .lines()

@@ -8,10 +8,10 @@ use muster_proto::TaskId;
 use crate::fields::{date, memory, or_null, short_time, time_limit};
 use crate::host::user_name;
 use crate::json;
-use crate::listing::{ListedJob, State};
+use crate::listing::{JobWithState, State};
 use crate::project::with_client;
-use crate::selection::{JobIds, Selection, or_open, parse_state};
-use crate::table::{Field, Layout, lettered, named, print};
+use crate::selection::{JobIds, JobSelection, or_open, parse_state};
+use crate::table::{Field, TableFormat, lettered, named, print};
 
 /// List the jobs that wait or run at a master of Muster
 #[derive(Parser, Debug)]
@@ -68,15 +68,15 @@ pub struct Args {
 
 /// A job, or the waiting jobs of an array.
 struct Row {
-    listed: ListedJob,
+    listed: JobWithState,
     /// The indexes of such jobs.
     indexes: Vec<u32>,
 }
 
 pub async fn squeue(mut args: Args) -> Result<u8> {
     let layout = match &args.names {
-        Some(names) => Layout::of_names(names, FIELDS)?,
-        None => Layout::of_pattern(
+        Some(names) => TableFormat::of_names(names, FIELDS)?,
+        None => TableFormat::of_pattern(
             args.format.as_deref().unwrap_or(if args.only_job_state {
                 "%.18i %.2t"
             } else if args.long {
@@ -88,7 +88,7 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
         )?,
     };
     args.user.extend(args.me.then(user_name));
-    let selection = Selection {
+    let selection = JobSelection {
         ids: JobIds::parse(&args.jobs)?,
         names: args.name,
         users: args.user,

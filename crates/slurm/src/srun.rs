@@ -21,9 +21,9 @@ use tokio::time::sleep;
 use crate::allocation::{self, Allocation, StepTask, open_output};
 use crate::batch::signal_group;
 use crate::host::{host_name, now_s, os_string};
-use crate::job::Job;
+use crate::job::SbatchJob;
 use crate::options::JobOptions;
-use crate::spool::Step;
+use crate::spool::JobStep;
 use crate::step_cores::take_cores;
 use crate::step_input::copy_to_all;
 use crate::{INTERNAL, project};
@@ -96,7 +96,7 @@ pub async fn srun(words: &[String]) -> Result<u8> {
 }
 
 /// Whether this process is a task of Muster that has the cores and GPUs of a step.
-fn fits_own_task(step: &Job) -> bool {
+fn fits_own_task(step: &SbatchJob) -> bool {
     let has = |name, needed: u32| {
         env::var(name).is_ok_and(|text| text.parse().is_ok_and(|amount: u32| amount >= needed))
     };
@@ -106,7 +106,7 @@ fn fits_own_task(step: &Job) -> bool {
 }
 
 /// Runs the tasks of a step on this host, and records it if the job has files.
-async fn run_step(args: &Args, allocation: &Allocation, step: &Job) -> Result<u8> {
+async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Result<u8> {
     let files = (!allocation.job.spool.is_empty()).then(|| allocation.files());
     let is_exclusive = !args.overlap && (args.exact || !step.label("exclusive").is_empty());
     // A task of Muster has a temporary directory of its own.
@@ -128,7 +128,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &Job) -> Result<u8
         Vec::new()
     };
     let number = files.as_ref().map_or(Ok(0), |files| files.reserve_step())?;
-    let write = |record: &Step| {
+    let write = |record: &JobStep| {
         files
             .as_ref()
             .map_or(Ok(()), |files| files.write_step(number, record))
@@ -152,11 +152,11 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &Job) -> Result<u8
         .into_iter()
         .map(|mut command| command.spawn())
         .collect();
-    let mut record = Step {
+    let mut record = JobStep {
         name: step.name.clone(),
         cores: step.cores(),
         start_s: now_s(),
-        ..Step::default()
+        ..JobStep::default()
     };
     let status = match tasks {
         Ok(mut tasks) => {
@@ -171,7 +171,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &Job) -> Result<u8
         }
     };
     labellers.into_iter().for_each(|thread| drop(thread.join()));
-    write(&Step {
+    write(&JobStep {
         end: Some((now_s(), status.into_raw())),
         ..record
     })?;
@@ -179,7 +179,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &Job) -> Result<u8
 }
 
 /// Becomes `muster exec`, which runs this command again within a job of its size.
-fn run_at_worker(job: Job, words: &[String]) -> Result<u8> {
+fn run_at_worker(job: SbatchJob, words: &[String]) -> Result<u8> {
     let program = env::current_exe()?;
     let mut command = Command::new(&program);
     command
@@ -209,7 +209,7 @@ fn run_at_worker(job: Job, words: &[String]) -> Result<u8> {
 fn task_command(
     args: &Args,
     allocation: &Allocation,
-    step: &Job,
+    step: &SbatchJob,
     task: StepTask,
     labellers: &mut Vec<JoinHandle<()>>,
 ) -> Result<Command> {
@@ -265,7 +265,7 @@ fn task_command(
 fn task_variables(
     args: &Args,
     allocation: &Allocation,
-    step: &Job,
+    step: &SbatchJob,
     task: StepTask,
 ) -> Result<BTreeMap<String, String>> {
     let mut variables = args.options.environment();

@@ -46,7 +46,7 @@ pub const fn named<R>(name: &'static str, width: i16, value: fn(&R) -> String) -
 }
 
 /// Fields with their widths, and the text between them.
-pub struct Layout<'a, R> {
+pub struct TableFormat<'a, R> {
     prefix: String,
     columns: Vec<Column<'a, R>>,
 }
@@ -74,7 +74,7 @@ pub struct ListStyle {
     delimiter: String,
 }
 
-impl<'a, R> Layout<'a, R> {
+impl<'a, R> TableFormat<'a, R> {
     /// Reads a pattern, as `--format` of `squeue` takes it.
     pub fn of_pattern(pattern: &str, fields: &'a [Field<R>]) -> Result<Self> {
         let mut parts = pattern.split('%');
@@ -93,7 +93,7 @@ impl<'a, R> Layout<'a, R> {
                 suffix: letters.collect(),
             })
         });
-        Ok(Layout {
+        Ok(TableFormat {
             prefix,
             columns: columns.collect::<Result<_>>()?,
         })
@@ -110,7 +110,7 @@ impl<'a, R> Layout<'a, R> {
                 suffix: suffix.to_owned(),
             })
         });
-        Ok(Layout {
+        Ok(TableFormat {
             prefix: String::new(),
             columns: columns.collect::<Result<_>>()?,
         })
@@ -130,7 +130,7 @@ impl<'a, R> Layout<'a, R> {
                     suffix: " ".to_owned(),
                 })
             });
-        Ok(Layout {
+        Ok(TableFormat {
             prefix: String::new(),
             columns: columns.collect::<Result<_>>()?,
         })

@@ -16,7 +16,7 @@ pub struct ArraySpec {
 
 /// A signal that announces the time limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Warning {
+pub struct TimeLimitSignal {
     pub signal: i32,
     pub before_s: u64,
     /// Whether the script gets it, and not its steps.
@@ -87,14 +87,14 @@ pub fn parse_array(text: &str) -> Result<ArraySpec> {
 }
 
 /// Reads `[B:]SIGNAL[@SECONDS]`.
-pub fn parse_warning(text: &str) -> Result<Warning> {
+pub fn parse_warning(text: &str) -> Result<TimeLimitSignal> {
     let (flags, rest) = text.split_once(':').unwrap_or(("", text));
     ensure!(
         flags.chars().all(|flag| "BR".contains(flag)),
         "give [B:]SIGNAL[@SECONDS]"
     );
     let (signal, before_s) = rest.split_once('@').unwrap_or((rest, "60"));
-    Ok(Warning {
+    Ok(TimeLimitSignal {
         signal: parse_signal(signal)?,
         before_s: before_s.parse()?,
         is_for_script: flags.contains('B'),

@@ -4,7 +4,7 @@ use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::{Deadline, Machine};
 use muster_proto::rng::Rng;
 use muster_proto::wire::StandbyState;
-use muster_proto::wire::copies::{MirrorPosition, Progress, Refusal};
+use muster_proto::wire::copies::{CopyRefusal, MirrorPosition, Progress};
 use muster_proto::{LinkId, Lsn, MirrorId, Span, Time};
 
 use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, Recorded};
@@ -71,7 +71,7 @@ pub enum PrimaryOutput {
     /// Send the backlog from this position on.
     Resume(LinkId, MirrorPosition),
     /// Refuse a standby.
-    Refuse(LinkId, Refusal),
+    Refuse(LinkId, CopyRefusal),
     /// Close a link.
     Close(LinkId),
     /// Drop the backlog.
@@ -79,7 +79,7 @@ pub enum PrimaryOutput {
     /// Tell the standby to take over.
     AskToTakeOver(LinkId),
     /// The hand-over does not take place.
-    HandOverFailed(Refusal),
+    HandOverFailed(CopyRefusal),
     /// The catalog names another process. This one acknowledges nothing more.
     Replaced(PrimaryRecord),
 }
@@ -225,9 +225,9 @@ impl Primary {
                 mirror.resume(self.now, link);
                 out.push(PrimaryOutput::Resume(link, position));
             }
-            (Some(_), _) => out.push(PrimaryOutput::Refuse(link, Refusal::HasStandby)),
+            (Some(_), _) => out.push(PrimaryOutput::Refuse(link, CopyRefusal::HasStandby)),
             (None, _) if !self.is_recorded => {
-                out.push(PrimaryOutput::Refuse(link, Refusal::NotRecorded))
+                out.push(PrimaryOutput::Refuse(link, CopyRefusal::NotRecorded))
             }
             (None, _) => {
                 let id = MirrorId(self.rng.next());
@@ -246,7 +246,7 @@ impl Primary {
                 self.next_call.hurry(self.now);
                 out.push(PrimaryOutput::AskToTakeOver(link));
             }
-            Some(_) | None => out.push(PrimaryOutput::HandOverFailed(Refusal::NotInSync)),
+            Some(_) | None => out.push(PrimaryOutput::HandOverFailed(CopyRefusal::NotInSync)),
         }
     }
 
@@ -257,7 +257,7 @@ impl Primary {
             .take_if(|until| *until <= self.now)
             .is_some()
         {
-            out.push(PrimaryOutput::HandOverFailed(Refusal::NotTakenOver));
+            out.push(PrimaryOutput::HandOverFailed(CopyRefusal::NotTakenOver));
         }
         let healthy = self
             .mirror

@@ -3,7 +3,7 @@
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
 use muster_proto::wire::StandbyState;
-use muster_proto::wire::copies::{MirrorPosition, Progress, Refusal};
+use muster_proto::wire::copies::{CopyRefusal, MirrorPosition, Progress};
 use muster_proto::{CopyId, Epoch, LinkId, Lsn, MirrorId, Span, Time};
 use muster_standby::{
     CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput, Recorded,
@@ -78,7 +78,7 @@ fn a_standby_resumes_unless_its_disk_was_rolled_back_or_the_backlog_dropped() {
             })
             .remove(0)
     };
-    let refused = PrimaryOutput::Refuse(LINK, Refusal::HasStandby);
+    let refused = PrimaryOutput::Refuse(LINK, CopyRefusal::HasStandby);
 
     assert_eq!(connect(&mut script, 9), refused);
     assert!(matches!(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
-use muster_proto::wire::bulk::{ABSENT, PUSHED, Request};
+use muster_proto::wire::bulk::{ABSENT, BulkRequest, PUSHED};
 use muster_proto::{Digest, Peer};
 use muster_store::content::HashTree;
 use quinn::{RecvStream, SendStream};
@@ -96,7 +96,7 @@ async fn fetch_all(
 /// Opens a stream with `request`, and sends nothing else on it.
 pub async fn send_request(
     link: &Link,
-    request: &Request,
+    request: &BulkRequest,
 ) -> Result<(SendStream, RecvStream), TransferError> {
     let (mut sending, receiving) = link
         .open()
@@ -202,7 +202,7 @@ impl SmallFileFetch<'_> {
         link: &Link,
         missing: &[usize],
     ) -> Result<Vec<(usize, u64)>, ReceiveError> {
-        let request = Request::Get(self.digests(missing));
+        let request = BulkRequest::Get(self.digests(missing));
         let (mut sending, mut receiving) = send_request(link, &request).await?;
         let mut pushed = Vec::new();
         for at in missing {

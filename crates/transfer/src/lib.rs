@@ -21,7 +21,7 @@ use muster_sched::BroadcastTrees;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use muster_transport::endpoint::{Link, Statistics};
+use muster_transport::endpoint::{Link, LinkStatistics};
 
 pub mod curl;
 pub mod fetch;
@@ -122,7 +122,7 @@ impl ConnectionPool {
     }
 
     /// Traffic over the connection to `peer`, if there is one.
-    pub fn statistics(&self, peer: &Peer) -> Option<Statistics> {
+    pub fn statistics(&self, peer: &Peer) -> Option<LinkStatistics> {
         self.get(peer).map(|link| link.statistics())
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use muster_proto::limits::{ELSEWHERE_BYTES_MIN, PARTS_PER_REQUEST_MAX};
 use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
-use muster_proto::wire::bulk::{ABSENT, Groups, Request};
+use muster_proto::wire::bulk::{ABSENT, BulkRequest, Groups};
 use muster_proto::{Digest, Peer, Role};
 use muster_store::ContentError;
 use muster_store::content::{HashTree, Partial, PartsReader, VerifiedWriter, WriteProgress};
@@ -282,7 +282,7 @@ async fn fetch_share(
         return Ok(FetchResult::Stored);
     };
     let shape = incoming.partial.tree();
-    let request = Request::Parts {
+    let request = BulkRequest::Parts {
         digest: shape.digest,
         groups: share.iter().map(groups).collect(),
     };

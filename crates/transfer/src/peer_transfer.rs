@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use muster_proto::machine::FetchResult;
 use muster_proto::wire::CloseCode;
-use muster_proto::wire::bulk::{Request, SITE_PEERS_BYTES_MAX, SitePeer};
+use muster_proto::wire::bulk::{BulkRequest, SITE_PEERS_BYTES_MAX, SitePeer};
 use muster_proto::{Digest, Peer, Role, Span, Time};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -166,7 +166,8 @@ async fn ask_parent(
     digest: Digest,
     port: u16,
 ) -> Result<Vec<SitePeer>, TransferError> {
-    let (_sending, mut answer) = send_request(parent, &Request::SitePeers { digest, port }).await?;
+    let (_sending, mut answer) =
+        send_request(parent, &BulkRequest::SitePeers { digest, port }).await?;
     let bytes = stream::read_framed(&mut answer, SITE_PEERS_BYTES_MAX).await?;
     SitePeer::decode(&bytes).ok_or(TransferError::Protocol)
 }
@@ -262,7 +263,7 @@ mod tests {
             );
             // The listener checks the peer after the handshake, which has already ended for the dialer.
             let link = dialled.await.expect("a handshake");
-            let wanted = Request::Have(vec![Digest([1; 32])]);
+            let wanted = BulkRequest::Have(vec![Digest([1; 32])]);
             let mut byte = [9];
             let asked = async {
                 let (_sending, mut answer) = send_request(&link, &wanted).await?;

@@ -13,7 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use muster_proto::Digest;
 use muster_proto::limits::PUSHED_BYTES_MAX;
 use muster_proto::task::FileRef;
-use muster_proto::wire::bulk::{ABSENT, Request};
+use muster_proto::wire::bulk::{ABSENT, BulkRequest};
 use muster_transport::endpoint::Link;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::Notify;
@@ -99,7 +99,7 @@ impl Pushes {
         link: &Link,
         store: &StoreHandle,
     ) -> Result<std::convert::Infallible, TransferError> {
-        stream::write(sending, &Request::Push.encode()).await?;
+        stream::write(sending, &BulkRequest::Push.encode()).await?;
         loop {
             let digests = lock(&self.outgoing).take_pack();
             if digests.is_empty() {

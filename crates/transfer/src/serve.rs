@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_proto::limits::OUTPUT_BYTES_MAX;
 use muster_proto::machine::StoreEvent;
 use muster_proto::wire::bulk::{
-    ABSENT, PUSHED, Request, SitePeer, encode_proof, encode_source_url,
+    ABSENT, BulkRequest, PUSHED, SitePeer, encode_proof, encode_source_url,
 };
 use muster_proto::{Digest, Peer, Role};
 use muster_transport::endpoint::CloseReason;
@@ -128,7 +128,7 @@ impl RequestHandler {
 
     async fn respond(
         &self,
-        request: Request,
+        request: BulkRequest,
         sending: &mut SendStream,
         receiving: &mut RecvStream,
     ) -> Result<(), RequestError> {
@@ -141,17 +141,17 @@ impl RequestHandler {
         } = self;
         let role = link.peer().role;
         match request {
-            Request::Get(digests) => {
+            BulkRequest::Get(digests) => {
                 // Small contents take priority over others on the connection. This fails only for a stream that has
                 // ended.
                 sending.set_priority(1).ok();
                 self.answer_get(&digests, sending).await
             }
-            Request::Push => {
+            BulkRequest::Push => {
                 let pushes = pushes.as_ref().ok_or(TransferError::Protocol)?;
                 Ok(pushes.receive(receiving, link).await?)
             }
-            Request::Parts { digest, groups } => {
+            BulkRequest::Parts { digest, groups } => {
                 let mut sent = parts::send(digest, &groups, store, link, sending).await;
                 if sent.is_ok() {
                     sending.finish().ok();
@@ -167,34 +167,34 @@ impl RequestHandler {
                 }
                 sent
             }
-            Request::Have(digests) => self.answer_have(digests, sending).await,
-            Request::SitePeers { digest, port } if role == Role::Worker => {
+            BulkRequest::Have(digests) => self.answer_have(digests, sending).await,
+            BulkRequest::SitePeers { digest, port } if role == Role::Worker => {
                 let named = SitePeer::encode(&connections.site_peers(link, digest, port));
                 Ok(stream::write(sending, &named).await?)
             }
             // Contents that are put decide what is run, so only those who submit may do it. Foremen and workers return outputs
             // when they are requested.
-            Request::Put(digests) if role.may_submit() => {
+            BulkRequest::Put(digests) if role.may_submit() => {
                 receive_files(digests, store, sender, receiving).await?;
                 Ok(stream::write(sending, &[1]).await?)
             }
-            Request::SourceUrl(digest) if role == Role::Foreman => {
+            BulkRequest::SourceUrl(digest) if role == Role::Foreman => {
                 let source_url = store.url_sources().get(digest);
                 Ok(stream::write(sending, &encode_source_url(source_url.as_ref())).await?)
             }
-            Request::Proof { digest, groups } if role == Role::Foreman => {
+            BulkRequest::Proof { digest, groups } if role == Role::Foreman => {
                 let pairs = parts::proof(digest, &groups, store).await?;
                 Ok(stream::write(sending, &encode_proof(&pairs)).await?)
             }
-            Request::PutSourceUrl(digest, source_url) if role.may_submit() => {
+            BulkRequest::PutSourceUrl(digest, source_url) if role.may_submit() => {
                 store.url_sources().put(digest, source_url);
                 Ok(stream::write(sending, &[1]).await?)
             }
-            Request::SitePeers { .. }
-            | Request::Put(_)
-            | Request::SourceUrl(_)
-            | Request::Proof { .. }
-            | Request::PutSourceUrl(..) => Err(TransferError::Protocol.into()),
+            BulkRequest::SitePeers { .. }
+            | BulkRequest::Put(_)
+            | BulkRequest::SourceUrl(_)
+            | BulkRequest::Proof { .. }
+            | BulkRequest::PutSourceUrl(..) => Err(TransferError::Protocol.into()),
         }
     }
 

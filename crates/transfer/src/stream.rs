@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use muster_proto::wire::bulk::{REQUEST_BYTES_MAX, Request};
+use muster_proto::wire::bulk::{BulkRequest, REQUEST_BYTES_MAX};
 use quinn::{ReadError, ReadExactError, RecvStream, SendStream, VarInt, WriteError};
 use tokio::time::timeout;
 
@@ -64,9 +64,9 @@ pub fn refuse(sending: &mut SendStream, receiving: &mut RecvStream, why: Refusal
 }
 
 /// Reads the request that opens a stream.
-pub async fn read_request(stream: &mut RecvStream) -> Result<Request, TransferError> {
+pub async fn read_request(stream: &mut RecvStream) -> Result<BulkRequest, TransferError> {
     let bytes = read_framed(stream, REQUEST_BYTES_MAX).await?;
-    Request::decode(&bytes).ok_or(TransferError::Protocol)
+    BulkRequest::decode(&bytes).ok_or(TransferError::Protocol)
 }
 
 /// Reads bytes that follow their length, which is `bytes_max` at most.

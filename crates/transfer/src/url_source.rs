@@ -14,7 +14,7 @@ use std::time::Duration;
 use muster_proto::limits::URL_BYTES_MAX;
 use muster_proto::machine::FetchResult;
 use muster_proto::wire::bulk::{
-    GROUP_BYTES, PROOF_BYTES_MAX, PROOF_GROUPS_MAX, Request, decode_source_url,
+    BulkRequest, GROUP_BYTES, PROOF_BYTES_MAX, PROOF_GROUPS_MAX, decode_source_url,
 };
 use muster_proto::{Digest, Peer, SourceUrl};
 use muster_store::ContentError;
@@ -172,7 +172,7 @@ pub(super) async fn download(
 }
 
 async fn ask_source_url(master: &Link, digest: Digest) -> Result<Option<SourceUrl>, TransferError> {
-    let (_sending, mut answer) = send_request(master, &Request::SourceUrl(digest)).await?;
+    let (_sending, mut answer) = send_request(master, &BulkRequest::SourceUrl(digest)).await?;
     let bytes = stream::read_framed(&mut answer, URL_BYTES_MAX).await?;
     Ok(decode_source_url(&bytes))
 }
@@ -300,7 +300,7 @@ impl Download<'_> {
     /// Requests the proof of some groups. The master may have to read all of the contents first, and its connection
     /// may break.
     async fn proof(&mut self, section: &Range<u64>) -> Option<Vec<u8>> {
-        let request = Request::Proof {
+        let request = BulkRequest::Proof {
             digest: self.incoming.partial().tree().digest,
             groups: parts::groups(section),
         };

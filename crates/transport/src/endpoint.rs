@@ -39,7 +39,7 @@ mod unanswered_tries;
 pub(crate) use arrivals::ANSWER_TIMEOUT;
 pub use dial::{DialError, answers_by_udp, dial};
 pub(crate) use dial::{Patience, dial_within};
-pub use link::{Carrier, CloseReason, Link, Statistics};
+pub use link::{Carrier, CloseReason, Link, LinkStatistics};
 pub use listen::{Listener, listen};
 pub use proxy::{Proxy, ProxyError, remember_host_name};
 pub use rate_limiter::LinkRate;

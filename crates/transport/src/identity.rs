@@ -41,7 +41,7 @@ pub(crate) mod worker_tokens;
 pub use backup::{BackupSummary, restore_backup};
 pub use credentials::{Credentials, PemError};
 pub use invitations::{InvalidToken, Invitation, Token};
-pub use members::Member;
+pub use members::JoinedMember;
 pub use peer::{CertificateError, peer_of};
 pub(crate) use peer::{is_applicant, keys_of, peer_of_chain};
 pub use sources::RenewalReport;

@@ -15,7 +15,7 @@ use crate::frames::trust_for;
 
 /// The bytes that wait on one link. The event loop appends; the link's writer takes them all at once.
 #[derive(Debug)]
-pub struct Outbox {
+pub struct LinkOutbox {
     state: Mutex<State>,
     wake: Notify,
     /// The version of the protocol that the peer understands.
@@ -34,15 +34,15 @@ struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overflow;
 
-impl Outbox {
+impl LinkOutbox {
     /// The version of the protocol that the peer understands.
     pub fn version(&self) -> u16 {
         self.version
     }
 
     /// Creates an outbox for a link that speaks `version`.
-    pub fn new(version: u16) -> Outbox {
-        Outbox {
+    pub fn new(version: u16) -> LinkOutbox {
+        LinkOutbox {
             state: Mutex::default(),
             wake: Notify::default(),
             version,
@@ -54,7 +54,7 @@ impl Outbox {
         frame.encode_for(self.version, bytes);
     }
 
-    /// Appends `frame`. [`Outbox::flush`] wakes the writer, once for many frames.
+    /// Appends `frame`. [`LinkOutbox::flush`] wakes the writer, once for many frames.
     pub fn push(&self, frame: &Frame) -> Result<(), Overflow> {
         self.append(|waiting| self.encode(frame, waiting))
     }
@@ -117,14 +117,14 @@ enum WriterStep {
 }
 
 /// Sends the frames of `outbox` until the link has ended or is to be closed.
-pub async fn run_writer(outbox: &Outbox, stream: SendStream, link: Link) {
+pub async fn run_writer(outbox: &LinkOutbox, stream: SendStream, link: Link) {
     tokio::select! {
         () = write_frames(outbox, stream, &link) => {}
         () = link.close_when_revoked() => {}
     }
 }
 
-async fn write_frames(outbox: &Outbox, mut stream: SendStream, link: &Link) {
+async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) {
     let mut bytes = Vec::new();
     let mut trust_changes = link.trusted().changes();
     loop {

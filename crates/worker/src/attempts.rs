@@ -17,7 +17,7 @@ use muster_sched::cache::inputs;
 use muster_sched::{Admission, RunClock};
 
 use crate::devices::needs_any;
-use crate::slot_queue::{Backlog, OpenSlot};
+use crate::slot_queue::{OpenSlot, ResourceWait};
 use crate::{Effect, RunId, RunnerCommand, StartRun, Worker};
 
 /// Waiting attempts that do not fit and are skipped in one turn, so that a turn's work is bounded.
@@ -170,9 +170,9 @@ impl Worker {
             self.fill_queues(now, out);
         }
         let backlog = if self.waiting.is_empty() {
-            Backlog::Empty
+            ResourceWait::Empty
         } else {
-            Backlog::Waiting
+            ResourceWait::Waiting
         };
         for run in self.slots.recall(now, backlog) {
             out.push(Output::Local(RunnerCommand::Recall(run)));

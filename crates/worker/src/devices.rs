@@ -15,12 +15,12 @@ pub(crate) struct Devices {
     gpu_use: BTreeMap<u32, u32>,
     pub counted: Counted,
     counted_use: Counted,
-    grants: BTreeMap<RunId, Grant>,
+    grants: BTreeMap<RunId, DeviceGrant>,
 }
 
 /// What one run occupies.
 #[derive(Debug, Default)]
-pub(crate) struct Grant {
+pub(crate) struct DeviceGrant {
     gpus: Vec<u32>,
     milli_of_each: u32,
     counted: Counted,
@@ -36,9 +36,9 @@ impl Devices {
 
     /// Occupies what a request needs, if that is free. Shares go to the fullest GPU that has room,
     /// so that whole ones stay free.
-    pub fn take(&mut self, request: &Request) -> Option<Grant> {
+    pub fn take(&mut self, request: &Request) -> Option<DeviceGrant> {
         if !needs_any(request) {
-            return Some(Grant::default());
+            return Some(DeviceGrant::default());
         }
         let (wanted, milli_of_each) =
             (request.resources.gpus as usize, request.milli_of_each_gpu());
@@ -61,7 +61,7 @@ impl Devices {
             *self.gpu_use.entry(*gpu).or_default() += milli_of_each;
         }
         self.counted_use.add(&request.counted, 1);
-        Some(Grant {
+        Some(DeviceGrant {
             gpus,
             milli_of_each,
             counted: request.counted.clone(),
@@ -69,7 +69,7 @@ impl Devices {
     }
 
     /// Notes the run that has a grant.
-    pub fn assign(&mut self, run: RunId, grant: Grant) {
+    pub fn assign(&mut self, run: RunId, grant: DeviceGrant) {
         if !grant.gpus.is_empty() || !grant.counted.is_empty() {
             self.grants.insert(run, grant);
         }

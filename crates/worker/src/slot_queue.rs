@@ -202,7 +202,7 @@ impl SlotQueues {
 
     /// Marks queued runs as recalled, the latest first: those that have waited too long, and those that fit into the free
     /// resources while no attempt waits for these. Returns them.
-    pub fn recall(&mut self, now: Time, backlog: Backlog) -> Vec<RunId> {
+    pub fn recall(&mut self, now: Time, backlog: ResourceWait) -> Vec<RunId> {
         // Recalled runs that are not back yet take their share of the free resources.
         let coming = self.runs.values().filter_map(|run| match run.state {
             RunState::Recalled { .. } => Some(run.resources),
@@ -214,7 +214,7 @@ impl SlotQueues {
             let RunState::Queued { behind, since } = run.state else {
                 continue;
             };
-            let fits = backlog == Backlog::Empty && run.resources.fits(&free);
+            let fits = backlog == ResourceWait::Empty && run.resources.fits(&free);
             if fits {
                 free = free.minus(&run.resources);
             }
@@ -303,7 +303,7 @@ impl SlotQueues {
 
 /// Whether attempts wait for resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Backlog {
+pub(crate) enum ResourceWait {
     Empty,
     Waiting,
 }

@@ -21,7 +21,7 @@ use std::fmt;
 
 /// The parameters of an ensemble.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Plan {
+pub struct ExchangePlan {
     /// The temperatures; there are as many replicas.
     pub ladder: Ladder,
     /// The seed of all random numbers.
@@ -36,7 +36,7 @@ pub struct Plan {
 /// round's energies in the order of its tasks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Exchange {
-    plan: Plan,
+    plan: ExchangePlan,
     round: u32,
     /// The replica on each rung.
     replicas: Vec<usize>,
@@ -47,7 +47,7 @@ pub struct Exchange {
 
 impl Exchange {
     /// Starts with replica `i` on rung `i`.
-    pub fn new(plan: Plan) -> Exchange {
+    pub fn new(plan: ExchangePlan) -> Exchange {
         let rungs = plan.ladder.temperatures().len();
         Exchange {
             plan,
@@ -166,7 +166,7 @@ impl Exchange {
     }
 
     /// Returns the plan.
-    pub fn plan(&self) -> &Plan {
+    pub fn plan(&self) -> &ExchangePlan {
         &self.plan
     }
 

@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Result, ensure};
 
-use crate::steps::{Steps, Stop};
+use crate::steps::{EarlyEnd, StepRunner};
 use crate::{cargo, numbers};
 
 /// Runs the named targets, or all, for some seconds each.
@@ -24,13 +24,13 @@ pub fn run(words: &[&str]) -> Result<ExitCode> {
         cargo::answers(&["fuzz", "--version"]),
         "cargo-fuzz is missing: install it with `cargo install --locked cargo-fuzz`."
     );
-    let mut steps = Steps::default();
+    let mut steps = StepRunner::default();
     let ended = TARGETS
         .iter()
         .filter(|(name, _)| named.is_empty() || named.contains(name))
         .try_for_each(|(name, crates)| steps.run(name, &mut command(name, crates, seconds)?));
     steps.print_times();
-    ended.map_or_else(Stop::ended, |()| Ok(ExitCode::SUCCESS))
+    ended.map_or_else(EarlyEnd::ended, |()| Ok(ExitCode::SUCCESS))
 }
 
 fn command(name: &str, crates: &[&str], seconds: u64) -> Result<Command> {

@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::cargo;
 use crate::runner::Runner;
-use crate::slow_tests::Selection;
-use crate::steps::{Report, Steps, Stop, exit_code};
+use crate::slow_tests::TestSelection;
+use crate::steps::{EarlyEnd, ReportStream, StepRunner, exit_code};
 
 /// The packages of this workspace, from its root.
 const PACKAGES: [&str; 2] = ["crates/python", "crates/python/compat"];
@@ -28,7 +28,11 @@ pub const SUITES: [&str; 4] = [
 const TESTS_AT_ONCE: &str = "4";
 
 /// Installs the packages from what cargo has built, checks their types and runs their tests. Returns the line that sums these up.
-pub fn test(steps: &mut Steps, runner: &Runner, selection: Selection) -> Result<String, Stop> {
+pub fn test(
+    steps: &mut StepRunner,
+    runner: &Runner,
+    selection: TestSelection,
+) -> Result<String, EarlyEnd> {
     let venv = install(steps, runner, "test")?;
     steps.run(
         "python: linter",
@@ -56,16 +60,16 @@ pub fn test(steps: &mut Steps, runner: &Runner, selection: Selection) -> Result<
 
 /// Installs the packages, and runs the tests that pytest's arguments select.
 pub fn test_selection(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     runner: &Runner,
     selection: &[&str],
-) -> Result<String, Stop> {
+) -> Result<String, EarlyEnd> {
     let venv = install(steps, runner, "test")?;
     run_pytest(steps, "pytest", &venv, runner, selection)
 }
 
 /// Installs the packages, and runs a script that needs them.
-pub fn run_script(steps: &mut Steps, runner: &Runner, words: &[&str]) -> Result<(), Stop> {
+pub fn run_script(steps: &mut StepRunner, runner: &Runner, words: &[&str]) -> Result<(), EarlyEnd> {
     let venv = install(steps, runner, "test")?;
     let mut command = python(&venv);
     steps.run(
@@ -77,7 +81,7 @@ pub fn run_script(steps: &mut Steps, runner: &Runner, words: &[&str]) -> Result<
 }
 
 /// Installs the tools and what cargo has built into the environment of this name.
-fn install(steps: &mut Steps, runner: &Runner, name: &str) -> Result<PathBuf, Stop> {
+fn install(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<PathBuf, EarlyEnd> {
     let venv = environment(name)?;
     steps.run("python: tools", pip_install(&venv).args(TOOLS))?;
     steps.run(
@@ -93,10 +97,10 @@ fn install(steps: &mut Steps, runner: &Runner, name: &str) -> Result<PathBuf, St
 
 /// Installs the C libraries from what cargo has built, and runs programs in C, Perl and Lua against them.
 pub fn test_libraries(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     runner: &Runner,
-    selection: Selection,
-) -> Result<String, Stop> {
+    selection: TestSelection,
+) -> Result<String, EarlyEnd> {
     run_suite(
         steps,
         "libraries",
@@ -108,10 +112,10 @@ pub fn test_libraries(
 
 /// Runs `sbatch` and the other commands against a master.
 pub fn test_slurm_commands(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     runner: &Runner,
-    selection: Selection,
-) -> Result<String, Stop> {
+    selection: TestSelection,
+) -> Result<String, EarlyEnd> {
     run_suite(
         steps,
         "slurm",
@@ -123,10 +127,10 @@ pub fn test_slurm_commands(
 
 /// Runs the Python tests in `tests`: the pages in a browser, pools of EC2 and PBS, and the plug-in for skips.
 pub fn test_system(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     runner: &Runner,
-    selection: Selection,
-) -> Result<String, Stop> {
+    selection: TestSelection,
+) -> Result<String, EarlyEnd> {
     run_suite(
         steps,
         "system",
@@ -138,12 +142,12 @@ pub fn test_system(
 
 /// Installs the tools, and runs `tests` in so many further processes.
 fn run_suite(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     name: &'static str,
     runner: &Runner,
     processes: &str,
     tests: Option<Vec<&str>>,
-) -> Result<String, Stop> {
+) -> Result<String, EarlyEnd> {
     let Some(tests) = tests else {
         return Ok(format!("{name}: none selected"));
     };
@@ -155,10 +159,10 @@ fn run_suite(
 
 /// Installs workflow systems and the plug-ins for them, and runs workflows.
 pub fn test_integrations(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     runner: &Runner,
     options: &[&str],
-) -> Result<String, Stop> {
+) -> Result<String, EarlyEnd> {
     let venv = install(steps, runner, "integrations")?;
     let requirements = ["--requirement", "integrations/tests/requirements.txt"];
     steps.run(
@@ -175,12 +179,12 @@ pub fn test_integrations(
 }
 
 fn run_pytest(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     name: &'static str,
     venv: &Path,
     runner: &Runner,
     words: &[&str],
-) -> Result<String, Stop> {
+) -> Result<String, EarlyEnd> {
     let plugins = cargo::root().join("tests/pytest");
     let mut pytest = runner.command(&venv.join("bin/python"));
     pytest
@@ -198,7 +202,7 @@ fn run_pytest(
     add_tools(&mut pytest, venv);
     Ok(summary(
         name,
-        &steps.read(name, &mut pytest, Report::Stdout)?,
+        &steps.read(name, &mut pytest, ReportStream::Stdout)?,
     ))
 }
 

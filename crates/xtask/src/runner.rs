@@ -84,7 +84,7 @@ impl Runner {
     /// Prints the skipped cases. Returns whether they are acceptable.
     pub fn report_skips(&self) -> Result<bool> {
         let log = SkipLog::parse(&fs::read_to_string(self.log())?)?;
-        let report = log.report(&skips::Policy::from_environment()?);
+        let report = log.report(&skips::SkipPolicy::from_environment()?);
         print!("\n{}", report.text);
         Ok(report.is_acceptable)
     }

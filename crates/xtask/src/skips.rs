@@ -26,7 +26,7 @@ pub struct SkipLog {
 }
 
 /// The skips that a run accepts.
-pub enum Policy {
+pub enum SkipPolicy {
     /// All, on a developer's machine.
     Any,
     /// Those with these names, in the continuous integration.
@@ -78,7 +78,7 @@ impl SkipLog {
     }
 
     /// Lists the skipped cases, and marks those that the policy refuses.
-    pub fn report(&self, policy: &Policy) -> SkipReport {
+    pub fn report(&self, policy: &SkipPolicy) -> SkipReport {
         let mut text = format!("skipped test cases: {}\n", self.reasons.len());
         for (name, reason) in &self.reasons {
             let mark = if policy.accepts(name) { "SKIP" } else { "FAIL" };
@@ -97,7 +97,7 @@ impl SkipLog {
     }
 }
 
-impl Policy {
+impl SkipPolicy {
     /// Returns the policy that the variable `CI` selects.
     pub fn from_environment() -> Result<Self> {
         if !env::var("CI").is_ok_and(|value| value == "true") {
@@ -138,7 +138,7 @@ mod tests {
                    ran\ta\ttwo\t\nneeds-user\ta\ttwo\tno user\n\
                    needs-root\tb\tone\tno root\n\
                    ran\tc\tone\t\nskipped\tc\tone\tno mounts\n";
-        let report = SkipLog::parse(log).unwrap().report(&Policy::Any);
+        let report = SkipLog::parse(log).unwrap().report(&SkipPolicy::Any);
         assert_eq!(
             report.text,
             "skipped test cases: 2\n  SKIP b (one): no root\n  SKIP c (one): no mounts\n"
@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn the_list_allows_exactly_the_cases_that_it_names() {
-        let policy = Policy::parse("# A comment.\n\na (one) # Why.\nb.py::t[x] # Why.").unwrap();
+        let policy =
+            SkipPolicy::parse("# A comment.\n\na (one) # Why.\nb.py::t[x] # Why.").unwrap();
         for (line, wanted) in [
             ("skipped\ta\tone\twhy", true),
             ("skipped\tb.py::t[x]\t\twhy", true),
@@ -163,8 +164,8 @@ mod tests {
 
     #[test]
     fn entries_without_a_reason_and_damaged_lines_are_errors() {
-        assert!(Policy::parse("a (one)").is_err());
-        assert!(Policy::parse("a (one) # ").is_err());
+        assert!(SkipPolicy::parse("a (one)").is_err());
+        assert!(SkipPolicy::parse("a (one) # ").is_err());
         assert!(SkipLog::parse("skipped\ta").is_err());
         assert!(SkipLog::parse("lost\ta\tb\tc").is_err());
     }

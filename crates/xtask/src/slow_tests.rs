@@ -5,7 +5,7 @@ const LIST: &str = include_str!("../../../.config/slow-tests.txt");
 
 /// The tests that a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Selection {
+pub enum TestSelection {
     /// Both of the following.
     All,
     /// Those that the list does not name.
@@ -14,17 +14,17 @@ pub enum Selection {
     Slow,
 }
 
-impl Selection {
+impl TestSelection {
     /// Returns the last arguments of `cargo test` or of nextest.
     pub fn rust_arguments(self) -> Vec<&'static str> {
         let slow = entries().filter(|entry| !entry.contains(".py"));
         match self {
-            Selection::All => Vec::new(),
-            Selection::Quick => ["--"]
+            TestSelection::All => Vec::new(),
+            TestSelection::Quick => ["--"]
                 .into_iter()
                 .chain(slow.flat_map(|name| ["--skip", name]))
                 .collect(),
-            Selection::Slow => ["--"].into_iter().chain(slow).collect(),
+            TestSelection::Slow => ["--"].into_iter().chain(slow).collect(),
         }
     }
 
@@ -32,13 +32,13 @@ impl Selection {
     pub fn python_arguments(self, path: &str) -> Option<Vec<&str>> {
         let slow = entries().filter(|entry| entry.contains(".py") && entry.starts_with(path));
         let arguments: Vec<&str> = match self {
-            Selection::All => vec![path],
-            Selection::Quick if entries().any(|entry| entry == path) => Vec::new(),
-            Selection::Quick => slow
+            TestSelection::All => vec![path],
+            TestSelection::Quick if entries().any(|entry| entry == path) => Vec::new(),
+            TestSelection::Quick => slow
                 .flat_map(|name| ["--deselect", name])
                 .chain([path])
                 .collect(),
-            Selection::Slow => slow.collect(),
+            TestSelection::Slow => slow.collect(),
         };
         (!arguments.is_empty()).then_some(arguments)
     }
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn each_entry_is_left_out_of_the_quick_tests_and_is_one_of_the_slow_ones() {
-        let arguments = |selection: Selection| {
+        let arguments = |selection: TestSelection| {
             let python = crate::python::SUITES
                 .iter()
                 .filter_map(|path| selection.python_arguments(path));
@@ -64,7 +64,10 @@ mod tests {
                 .chain(selection.rust_arguments())
                 .collect::<Vec<_>>()
         };
-        let (quick, slow) = (arguments(Selection::Quick), arguments(Selection::Slow));
+        let (quick, slow) = (
+            arguments(TestSelection::Quick),
+            arguments(TestSelection::Slow),
+        );
 
         for entry in entries() {
             let uses = quick.windows(2).filter(|pair| pair[1] == entry);

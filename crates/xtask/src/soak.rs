@@ -5,7 +5,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Result;
 
 use crate::runner::Runner;
-use crate::steps::{Steps, Stop};
+use crate::steps::{EarlyEnd, StepRunner};
 use crate::suite::{self, Faults};
 use crate::{cargo, numbers, python};
 
@@ -13,7 +13,7 @@ use crate::{cargo, numbers, python};
 pub fn run(options: &[&str]) -> Result<ExitCode> {
     let [seeds, rounds] = numbers(options, [("--seeds", 20_000), ("--rounds", 20)])?;
     let runner = Runner::new()?;
-    let mut steps = Steps::default();
+    let mut steps = StepRunner::default();
     let ended = run_steps(&mut steps, &runner, seeds, rounds);
     let summary =
         format!("soaked: {seeds} seeds and {rounds} rounds of process tests without a failure");
@@ -24,7 +24,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
 /// `tests/src/year.rs` gives each host a user.
 pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCode> {
     let runner = Runner::new()?;
-    let mut steps = Steps::default();
+    let mut steps = StepRunner::default();
     let mut command = cargo::command(&["test", "--workspace", "--lib", test, "--", "--nocapture"]);
     runner.set_variables(command.env("MUSTER_SOAK", name));
     let ended = suite::build_binary(&mut steps).and_then(|()| steps.run(name, &mut command));
@@ -34,7 +34,7 @@ pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCod
 /// Runs 500 sequences of each model of the user's side: resumes, waits and retries, and keys.
 pub fn run_models() -> Result<ExitCode> {
     let runner = Runner::new()?;
-    let mut steps = Steps::default();
+    let mut steps = StepRunner::default();
     let mut command = cargo::command(&["test", "--workspace", "--lib", "_model::u2_"]);
     runner.set_variables(command.env("MUSTER_SOAK", "resume"));
     let keys = ["crates/python/tests/test_keys_model.py", "--sequences=500"];
@@ -47,7 +47,7 @@ pub fn run_models() -> Result<ExitCode> {
 /// Runs Folding@Work on real batch systems, with faults. Root starts these, and gives each host a user.
 pub fn run_folding() -> Result<ExitCode> {
     let runner = Runner::new()?;
-    let mut steps = Steps::default();
+    let mut steps = StepRunner::default();
     let ended = suite::build_artifacts(&mut steps)
         .and_then(|()| python::run_script(&mut steps, &runner, &["-u", "tests/batch/folding.py"]));
     suite::finish(
@@ -57,7 +57,12 @@ pub fn run_folding() -> Result<ExitCode> {
     )
 }
 
-fn run_steps(steps: &mut Steps, runner: &Runner, seeds: u64, rounds: u64) -> Result<(), Stop> {
+fn run_steps(
+    steps: &mut StepRunner,
+    runner: &Runner,
+    seeds: u64,
+    rounds: u64,
+) -> Result<(), EarlyEnd> {
     suite::build_binary(steps)?;
     run_default_profile(steps, seeds)?;
     for (profile, part) in PROFILES {
@@ -77,7 +82,7 @@ fn run_steps(steps: &mut Steps, runner: &Runner, seeds: u64, rounds: u64) -> Res
 }
 
 /// Runs the profile `default`. With enough seeds, each allowed pair of features must meet on a task.
-fn run_default_profile(steps: &mut Steps, seeds: u64) -> Result<(), Stop> {
+fn run_default_profile(steps: &mut StepRunner, seeds: u64) -> Result<(), EarlyEnd> {
     let mut command = Command::new("cargo");
     command
         .args([
@@ -95,7 +100,12 @@ fn run_default_profile(steps: &mut Steps, seeds: u64) -> Result<(), Stop> {
 }
 
 /// Runs the simulator's chaos tests over `seeds` seeds of a profile.
-fn run_chaos(steps: &mut Steps, runner: &Runner, profile: &str, seeds: u64) -> Result<(), Stop> {
+fn run_chaos(
+    steps: &mut StepRunner,
+    runner: &Runner,
+    profile: &str,
+    seeds: u64,
+) -> Result<(), EarlyEnd> {
     steps.run(
         &format!("chaos: {profile}"),
         Command::new(&runner.artifacts.muster)

@@ -10,25 +10,25 @@ use crate::clock::Stopwatch;
 
 /// A run of named steps. Each is announced, timed, and must succeed for the next to begin.
 #[derive(Default)]
-pub struct Steps {
+pub struct StepRunner {
     times: Vec<(String, Duration)>,
 }
 
 /// The reason why a run of steps ended early.
-pub enum Stop {
+pub enum EarlyEnd {
     /// A step ended with this exit code.
     Failed(ExitCode),
     /// A step could not be run at all.
     Broken(anyhow::Error),
 }
 
-impl From<anyhow::Error> for Stop {
+impl From<anyhow::Error> for EarlyEnd {
     fn from(why: anyhow::Error) -> Self {
         Self::Broken(why)
     }
 }
 
-impl Stop {
+impl EarlyEnd {
     /// Turns the stop into what `main` returns.
     pub fn ended(self) -> Result<ExitCode> {
         match self {
@@ -40,16 +40,16 @@ impl Stop {
 
 /// The stream of a step on which its report is read while it is shown.
 #[derive(Clone, Copy)]
-pub enum Report {
+pub enum ReportStream {
     /// Standard output.
     Stdout,
     /// Standard error.
     Stderr,
 }
 
-impl Steps {
+impl StepRunner {
     /// Runs `command` as the step `name`.
-    pub fn run(&mut self, name: &str, command: &mut Command) -> Result<(), Stop> {
+    pub fn run(&mut self, name: &str, command: &mut Command) -> Result<(), EarlyEnd> {
         self.timed(name, || {
             command
                 .status()
@@ -58,7 +58,7 @@ impl Steps {
     }
 
     /// Runs `command` unless a step of this name has run.
-    pub fn run_once(&mut self, name: &str, command: &mut Command) -> Result<(), Stop> {
+    pub fn run_once(&mut self, name: &str, command: &mut Command) -> Result<(), EarlyEnd> {
         if self.times.iter().any(|(ran, _)| ran == name) {
             return Ok(());
         }
@@ -70,13 +70,13 @@ impl Steps {
         &mut self,
         name: &str,
         command: &mut Command,
-        report: Report,
-    ) -> Result<Vec<String>, Stop> {
+        report: ReportStream,
+    ) -> Result<Vec<String>, EarlyEnd> {
         let mut lines = Vec::new();
         self.timed(name, || {
             match report {
-                Report::Stdout => command.stdout(Stdio::piped()),
-                Report::Stderr => command.stderr(Stdio::piped()),
+                ReportStream::Stdout => command.stdout(Stdio::piped()),
+                ReportStream::Stderr => command.stderr(Stdio::piped()),
             };
             let mut child = command
                 .spawn()
@@ -104,7 +104,11 @@ impl Steps {
         println!("  {:>7.1} s  all steps", all.as_secs_f64());
     }
 
-    fn timed(&mut self, name: &str, run: impl FnOnce() -> Result<ExitStatus>) -> Result<(), Stop> {
+    fn timed(
+        &mut self,
+        name: &str,
+        run: impl FnOnce() -> Result<ExitStatus>,
+    ) -> Result<(), EarlyEnd> {
         println!("== {name}");
         let watch = Stopwatch::start();
         let status = run()?;
@@ -115,7 +119,7 @@ impl Steps {
             return Ok(());
         }
         eprintln!("xtask: the step \"{name}\" failed ({status}); the steps after it were not run.");
-        Err(Stop::Failed(exit_code(status)))
+        Err(EarlyEnd::Failed(exit_code(status)))
     }
 }
 
@@ -148,21 +152,25 @@ mod tests {
 
     #[test]
     fn a_failing_step_stops_the_run_with_its_own_code() {
-        let mut steps = Steps::default();
+        let mut steps = StepRunner::default();
         assert!(steps.run("passes", &mut shell("exit 0")).is_ok());
         match steps.run("fails", &mut shell("exit 7")) {
-            Err(Stop::Failed(code)) => assert_eq!(code, ExitCode::from(7)),
-            Err(Stop::Broken(why)) => panic!("the step ran, yet: {why}"),
+            Err(EarlyEnd::Failed(code)) => assert_eq!(code, ExitCode::from(7)),
+            Err(EarlyEnd::Broken(why)) => panic!("the step ran, yet: {why}"),
             Ok(()) => panic!("a failed step must stop the run"),
         }
     }
 
     #[test]
     fn a_step_is_read_while_it_is_shown() {
-        let mut steps = Steps::default();
-        let out = steps.read("out", &mut shell("echo one; echo two"), Report::Stdout);
+        let mut steps = StepRunner::default();
+        let out = steps.read(
+            "out",
+            &mut shell("echo one; echo two"),
+            ReportStream::Stdout,
+        );
         assert!(out.is_ok_and(|lines| lines == ["one", "two"]));
-        let err = steps.read("err", &mut shell("echo three >&2"), Report::Stderr);
+        let err = steps.read("err", &mut shell("echo three >&2"), ReportStream::Stderr);
         assert!(err.is_ok_and(|lines| lines == ["three"]));
     }
 }

@@ -10,9 +10,9 @@ use anyhow::{Context as _, Result, bail, ensure};
 use crate::cargo;
 use crate::python;
 use crate::runner::Runner;
-use crate::slow_tests::Selection;
-use crate::steps::{Report, Steps, Stop};
-use crate::tidy::dependencies::Graph;
+use crate::slow_tests::TestSelection;
+use crate::steps::{EarlyEnd, ReportStream, StepRunner};
+use crate::tidy::dependencies::PackageGraph;
 
 /// The package of the tests of real processes.
 pub const PROCESS_TESTS: &str = "muster-tests";
@@ -62,15 +62,21 @@ pub fn run_integrations(options: &[&str]) -> Result<ExitCode> {
     })
 }
 
-fn run_steps(run: impl FnOnce(&mut Steps, &Runner) -> Result<String, Stop>) -> Result<ExitCode> {
+fn run_steps(
+    run: impl FnOnce(&mut StepRunner, &Runner) -> Result<String, EarlyEnd>,
+) -> Result<ExitCode> {
     let runner = Runner::new()?;
-    let mut steps = Steps::default();
+    let mut steps = StepRunner::default();
     let ended = run(&mut steps, &runner);
     finish(&steps, &runner, ended)
 }
 
 /// Prints the times of the steps, the skipped cases and the summary. Returns the exit code.
-pub fn finish(steps: &Steps, runner: &Runner, ended: Result<String, Stop>) -> Result<ExitCode> {
+pub fn finish(
+    steps: &StepRunner,
+    runner: &Runner,
+    ended: Result<String, EarlyEnd>,
+) -> Result<ExitCode> {
     steps.print_times();
     let are_skips_acceptable = runner.report_skips()?;
     match ended {
@@ -96,25 +102,25 @@ pub enum Faults {
 }
 
 /// Builds the program `muster` as tests use it.
-pub fn build_binary(steps: &mut Steps) -> Result<(), Stop> {
+pub fn build_binary(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
     // `--examples` selects nothing. It makes cargo resolve features as in a build with tests.
     let words = ["build", "--workspace", "--bin", "muster", "--examples"];
     steps.run("build: muster", &mut cargo::command(&words))
 }
 
 /// Builds the program, the extension for Python and the C libraries.
-pub fn build_artifacts(steps: &mut Steps) -> Result<(), Stop> {
+pub fn build_artifacts(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
     let words = ["build", "--workspace", "--lib", "--bins", "--examples"];
     steps.run("build", &mut cargo::command(&words))
 }
 
 /// Runs the tests that `selection` (cargo's options and names of tests) selects, and returns one line that sums them up.
 pub fn run_tests(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     selection: &[&str],
     runner: &Runner,
     faults: Faults,
-) -> Result<String, Stop> {
+) -> Result<String, EarlyEnd> {
     let nextest = cargo::has_nextest();
     let mut command = runner.cargo(if nextest {
         &["nextest", "run"]
@@ -127,25 +133,25 @@ pub fn run_tests(
         Faults::Long => command.env("MUSTER_SOAK", "1"),
     };
     if nextest {
-        let lines = steps.read("tests", &mut command, Report::Stderr)?;
+        let lines = steps.read("tests", &mut command, ReportStream::Stderr)?;
         Ok(nextest_summary(&lines))
     } else {
-        let lines = steps.read("tests", &mut command, Report::Stdout)?;
+        let lines = steps.read("tests", &mut command, ReportStream::Stdout)?;
         Ok(harness_summary(&lines))
     }
 }
 
-fn test_quickly(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
+fn test_quickly(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
     steps.run("fmt", &mut cargo::command(&["fmt", "--all", "--check"]))?;
     run_clippy(steps, &["--workspace"])?;
-    let summary = test_workspace(steps, runner, Selection::Quick)?;
+    let summary = test_workspace(steps, runner, TestSelection::Quick)?;
     Ok(format!(
         "{summary}\n`cargo xtask test --slow` runs the tests of .config/slow-tests.txt, and builds the book."
     ))
 }
 
-fn test_slowly(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
-    let summary = test_workspace(steps, runner, Selection::Slow)?;
+fn test_slowly(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
+    let summary = test_workspace(steps, runner, TestSelection::Slow)?;
     let words = ["test", "--workspace", "--doc", "--quiet"];
     steps.run("doc tests", &mut cargo::command(&words))?;
     let mut doc = cargo::command(&["doc", "--workspace", "--no-deps"]);
@@ -156,10 +162,10 @@ fn test_slowly(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
 }
 
 fn test_workspace(
-    steps: &mut Steps,
+    steps: &mut StepRunner,
     runner: &Runner,
-    selection: Selection,
-) -> Result<String, Stop> {
+    selection: TestSelection,
+) -> Result<String, EarlyEnd> {
     let words = ["build", "--workspace", "--lib", "--bins", "--tests"];
     steps.run("build", &mut cargo::command(&words))?;
     let words = [vec!["--workspace"], selection.rust_arguments()].concat();
@@ -174,8 +180,8 @@ fn test_workspace(
     Ok(summaries.join("\n"))
 }
 
-fn test_crate(steps: &mut Steps, runner: &Runner, name: &str) -> Result<String, Stop> {
-    let graph = Graph::read(&cargo::metadata()?)?;
+fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<String, EarlyEnd> {
+    let graph = PackageGraph::read(&cargo::metadata()?)?;
     let package = graph.member(name).with_context(|| {
         format!("{name} is no crate of this workspace: name one as in `ls crates`, or `tests`")
     })?;
@@ -186,15 +192,15 @@ fn test_crate(steps: &mut Steps, runner: &Runner, name: &str) -> Result<String, 
     if package == EXTENSION || package == LIBRARIES {
         build_artifacts(steps)?;
         if package == EXTENSION {
-            return python::test(steps, runner, Selection::All);
+            return python::test(steps, runner, TestSelection::All);
         }
         run_tests(steps, &selection, runner, Faults::Short)?;
-        return python::test_libraries(steps, runner, Selection::All);
+        return python::test_libraries(steps, runner, TestSelection::All);
     }
     if package == SLURM_COMMANDS {
         build_binary(steps)?;
         run_tests(steps, &selection, runner, Faults::Short)?;
-        return python::test_slurm_commands(steps, runner, Selection::All);
+        return python::test_slurm_commands(steps, runner, TestSelection::All);
     }
     if package == PROCESS_TESTS {
         build_binary(steps)?;
@@ -216,7 +222,7 @@ fn test_crate(steps: &mut Steps, runner: &Runner, name: &str) -> Result<String, 
     Ok(summary)
 }
 
-fn run_clippy(steps: &mut Steps, selection: &[&str]) -> Result<(), Stop> {
+fn run_clippy(steps: &mut StepRunner, selection: &[&str]) -> Result<(), EarlyEnd> {
     let mut command = cargo::command(&["clippy"]);
     command
         .args(selection)

@@ -95,7 +95,7 @@ pub fn run() -> Result<ExitCode> {
 /// Checks the whole tree; the findings come sorted.
 fn findings() -> Result<Vec<Finding>> {
     let files = files(&cargo::root())?;
-    let graph = dependencies::Graph::read(&cargo::metadata()?)?;
+    let graph = dependencies::PackageGraph::read(&cargo::metadata()?)?;
     let mut findings = dependencies::check(&graph);
     findings.extend(files.iter().flat_map(sources::check));
     findings.extend(files.iter().flat_map(skips::check));

@@ -20,7 +20,7 @@
 //!
 //! Thirty rounds of eight tasks of 0.09 s are 21 s of processor time.
 
-use muster_workflow::replica_exchange::{Exchange, Ladder, Plan, RoundTask};
+use muster_workflow::replica_exchange::{Exchange, ExchangePlan, Ladder, RoundTask};
 
 /// Temperatures. Eight tasks of a round take two cores less than a second.
 pub const RUNGS: usize = 8;
@@ -54,7 +54,7 @@ pub const SEED: u64 = 4;
 pub fn exchange(seed: u64) -> Exchange {
     let ladder = Ladder::geometric(TEMPERATURE_COLDEST, TEMPERATURE_HOTTEST, RUNGS);
     let ladder = ladder.expect("the demo's temperatures rise from one above zero");
-    Exchange::new(Plan {
+    Exchange::new(ExchangePlan {
         ladder,
         seed,
         equilibration_rounds: ROUNDS_EQUILIBRATION,

@@ -3,7 +3,7 @@
 use muster_report::charts::error_bars::{ErrorBarPlot, Point};
 use muster_report::charts::list_events;
 use muster_report::charts::rank_plot::RankPlot;
-use muster_report::charts::stacked_bars::{Row, StackedBarChart};
+use muster_report::charts::stacked_bars::{StackedBar, StackedBarChart};
 use muster_report::markup::Markup;
 use muster_report::page::{self, CheckResult, Headline, beside, headlines, section};
 use muster_report::table::Table;
@@ -103,7 +103,7 @@ fn acceptance(exchange: &Exchange) -> Markup {
     let bars = temperatures
         .windows(2)
         .zip(exchange.pairs())
-        .map(|(pair, counts)| Row {
+        .map(|(pair, counts)| StackedBar {
             name: summary::pair_name(pair),
             lengths: vec![counts.acceptance().unwrap_or(0.0)],
             note: format!("{} of {}", counts.accepted, counts.tried),

@@ -20,7 +20,7 @@ use crate::text::{OwnedText, Text};
 
 /// A queue whose master runs in this process. Several threads may use it.
 pub struct work_queue {
-    state: Arc<QueueState>,
+    state: Arc<SharedQueueState>,
     /// Its name in the form that `work_queue_name` returns.
     pub name: Mutex<OwnedText>,
     port: u16,
@@ -28,7 +28,7 @@ pub struct work_queue {
 }
 
 /// The part of a queue that its tasks know.
-pub struct QueueState {
+pub struct SharedQueueState {
     pub manager: SharedManager,
     /// Locked after the manager.
     tasks: Mutex<BTreeMap<u64, SubmittedTask>>,
@@ -56,7 +56,7 @@ pub extern "C" fn work_queue_create(port: c_int) -> Option<Box<work_queue>> {
         let port = manager.lock()?.listener.queue.address().port();
         Ok(Box::new(work_queue {
             port,
-            state: Arc::new(QueueState {
+            state: Arc::new(SharedQueueState {
                 manager,
                 tasks: Mutex::default(),
             }),
@@ -294,7 +294,7 @@ impl work_queue {
     }
 }
 
-impl QueueState {
+impl SharedQueueState {
     /// Cancels a task, and forgets it.
     pub fn cancel(&self, id: c_int) -> Result<Option<NonNull<work_queue_task>>, CallError> {
         let id = id.try_into().unwrap_or(0);

@@ -10,7 +10,7 @@ use super::constants::{
     WORK_QUEUE_RESULT_RESOURCE_EXHAUSTION, WORK_QUEUE_RESULT_STDOUT_MISSING,
     WORK_QUEUE_RESULT_UNKNOWN, work_queue_result_t, work_queue_schedule_t,
 };
-use super::queue::QueueState;
+use super::queue::SharedQueueState;
 use super::resources::{muster_rmsummary_create, rmsummary};
 use crate::text::OwnedText;
 
@@ -23,7 +23,7 @@ pub struct work_queue_task_private {
     /// What has no public field.
     pub spec: TaskSpec,
     /// The queue that has the task.
-    pub queue: Weak<QueueState>,
+    pub queue: Weak<SharedQueueState>,
 }
 
 /// A task. It owns its texts and summaries. Times are in microseconds. Its lists are NULL, and transfers take no time of their own.

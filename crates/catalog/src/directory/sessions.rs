@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 
 use muster_proto::Peer;
-use muster_proto::catalog::{Command, CommandId, CommandReply, Refusal};
+use muster_proto::catalog::{CatalogCommand, CommandId, CommandReply, Refusal};
 use muster_proto::limits::{CATALOG_SESSIONS_MAX, SESSIONS_PER_CLIENT_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +55,7 @@ impl Directory {
         index: u64,
         op: CommandId,
         by: &Peer,
-        command: &Command,
+        command: &CatalogCommand,
     ) -> CommandReply {
         let Some(session) = self.sessions.get(&op.session) else {
             return CommandReply::Refused(Refusal::UnknownSession);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use muster_catalog::{Directory, InvalidSnapshot, Proposal};
 use muster_proto::catalog::{
-    Command, CommandId, CommandReply, Filter, Grant, Item, Key, KeyKind, Pattern, Precondition,
-    Project, ProjectClaim, Refusal, Revision, SiteInfo, Value,
+    CatalogCommand, CommandId, CommandReply, Filter, Grant, Item, Key, KeyKind, Pattern,
+    Precondition, Project, ProjectClaim, Refusal, Revision, SiteInfo, Value,
 };
 use muster_proto::limits::{
     CATALOG_SESSIONS_MAX, CHANGES_KEPT_MAX, ITEMS_PER_KIND_MAX, PAGE_ITEMS_MAX,
@@ -25,7 +25,12 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn apply(&mut self, requester: &Peer, id: Option<CommandId>, command: Command) -> CommandReply {
+    fn apply(
+        &mut self,
+        requester: &Peer,
+        id: Option<CommandId>,
+        command: CatalogCommand,
+    ) -> CommandReply {
         self.index += 1;
         let requester = requester.clone();
         self.directory.apply(
@@ -39,7 +44,7 @@ impl Fixture {
     }
 
     fn open(&mut self, by: &Peer) -> u64 {
-        match self.apply(by, None, Command::OpenSession) {
+        match self.apply(by, None, CatalogCommand::OpenSession) {
             CommandReply::SessionOpened { session } => session,
             reply @ (CommandReply::Done { .. }
             | CommandReply::Granted { .. }
@@ -50,7 +55,7 @@ impl Fixture {
     }
 
     /// Runs a command in the session of its owner, and checks the whole while it is small.
-    fn run(&mut self, by: &Peer, command: Command) -> CommandReply {
+    fn run(&mut self, by: &Peer, command: CatalogCommand) -> CommandReply {
         let session = match self.sessions.get(by) {
             Some(session) => *session,
             None => self.open(by),
@@ -96,16 +101,16 @@ fn project(epoch: u32, waiting: u64) -> Value {
     })
 }
 
-fn register(name: &str, epoch: u32) -> Command {
-    Command::Register {
+fn register(name: &str, epoch: u32) -> CatalogCommand {
+    CatalogCommand::Register {
         key: key(KeyKind::Project, name),
         value: project(epoch, 5),
         lease: Span::secs(60),
     }
 }
 
-fn put(name: &str, bytes: &[u8], expect: Precondition) -> Command {
-    Command::Put {
+fn put(name: &str, bytes: &[u8], expect: Precondition) -> CatalogCommand {
+    CatalogCommand::Put {
         key: key(KeyKind::Setting, name),
         value: Value::Setting(bytes.to_vec()),
         expect,
@@ -133,7 +138,7 @@ fn a_name_belongs_to_its_holder_until_it_is_given_up() {
     let other = fixture.run(&master("other"), register("fold", 9));
     assert_eq!(refused(&other), Refusal::OwnedByOther);
     let key = key(KeyKind::Project, "fold");
-    let remove = Command::Remove { key: key.clone() };
+    let remove = CatalogCommand::Remove { key: key.clone() };
     assert_eq!(
         refused(&fixture.run(&master("other"), remove.clone())),
         Refusal::OwnedByOther
@@ -160,7 +165,7 @@ fn a_master_that_started_earlier_does_not_push_out_its_successor() {
         refused(&fixture.run(&master("fold"), register("fold", 2))),
         Refusal::Outdated
     );
-    let old = Command::Renew {
+    let old = CatalogCommand::Renew {
         key: key(KeyKind::Project, "fold"),
         value: Some(project(2, 0)),
     };
@@ -179,7 +184,7 @@ fn a_renewal_is_no_change_unless_it_says_something_else() {
     let mut fixture = Fixture::default();
     fixture.run(&master("fold"), register("fold", 1));
     let before = fixture.directory.revision();
-    let renew = |value| Command::Renew {
+    let renew = |value| CatalogCommand::Renew {
         key: key(KeyKind::Project, "fold"),
         value,
     };
@@ -191,7 +196,7 @@ fn a_renewal_is_no_change_unless_it_says_something_else() {
     assert_eq!(
         refused(&fixture.run(
             &master("fold"),
-            Command::Renew {
+            CatalogCommand::Renew {
                 key: key(KeyKind::Project, "gone"),
                 value: None
             }
@@ -205,13 +210,13 @@ fn the_end_of_a_lease_is_void_once_it_was_renewed() {
     let mut fixture = Fixture::default();
     fixture.run(&master("fold"), register("fold", 1));
     let key = key(KeyKind::Project, "fold");
-    let expire = |renewals| Command::Expire {
+    let expire = |renewals| CatalogCommand::Expire {
         key: key.clone(),
         renewals,
     };
     fixture.run(
         &master("fold"),
-        Command::Renew {
+        CatalogCommand::Renew {
             key: key.clone(),
             value: None,
         },
@@ -245,7 +250,7 @@ fn an_invitation_is_used_once() {
         site: "east".to_owned(),
         name: None,
     };
-    let invite = Command::Invite {
+    let invite = CatalogCommand::Invite {
         hash,
         grant: grant.clone(),
         lease,
@@ -255,7 +260,7 @@ fn an_invitation_is_used_once() {
         Refusal::NotAllowed
     );
     fixture.run(&user(), invite);
-    let redeem = Command::Redeem { hash };
+    let redeem = CatalogCommand::Redeem { hash };
     assert_eq!(
         fixture.run(&catalog(), redeem.clone()),
         CommandReply::Granted { grant }
@@ -286,7 +291,7 @@ fn settings_are_compared_and_set() {
         refused(&fixture.run(&master("m"), put("a", b"3", Precondition::Any))),
         Refusal::NotAllowed
     );
-    let delete = |expect| Command::Delete {
+    let delete = |expect| CatalogCommand::Delete {
         key: key(KeyKind::Setting, "a"),
         expect,
     };
@@ -355,14 +360,17 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
 fn a_fence_raises_the_meaning_by_one_and_by_a_user() {
     let mut fixture = Fixture::default();
     assert_eq!(
-        refused(&fixture.run(&user(), Command::SetCommandVersion { version: 3 })),
+        refused(&fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 3 })),
         Refusal::Outdated
     );
     assert_eq!(
-        refused(&fixture.run(&master("m"), Command::SetCommandVersion { version: 2 })),
+        refused(&fixture.run(
+            &master("m"),
+            CatalogCommand::SetCommandVersion { version: 2 }
+        )),
         Refusal::NotAllowed
     );
-    fixture.run(&user(), Command::SetCommandVersion { version: 2 });
+    fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 2 });
     assert_eq!(fixture.directory.command_version(), 2);
 }
 
@@ -370,7 +378,7 @@ fn a_fence_raises_the_meaning_by_one_and_by_a_user() {
 fn a_claimed_name_is_for_its_project_and_for_a_new_one_of_its_owner() {
     let (mut fixture, by) = (Fixture::default(), master("fold"));
     let name = key(KeyKind::Project, "fold");
-    let claim = |id, owner: &str, epoch, replaces| Command::Claim {
+    let claim = |id, owner: &str, epoch, replaces| CatalogCommand::Claim {
         key: name.clone(),
         value: project(epoch, 5),
         lease: Span::secs(60),
@@ -380,7 +388,7 @@ fn a_claimed_name_is_for_its_project_and_for_a_new_one_of_its_owner() {
         },
         replaces,
     };
-    let release = |id| Command::Release {
+    let release = |id| CatalogCommand::Release {
         key: name.clone(),
         master: MasterId(id),
         epoch: Epoch(1),
@@ -389,14 +397,14 @@ fn a_claimed_name_is_for_its_project_and_for_a_new_one_of_its_owner() {
         refused(&fixture.run(&by, claim(1, "ada", 1, false))),
         Refusal::NeedsUpgrade
     );
-    fixture.run(&catalog(), Command::SetCommandVersion { version: 2 });
+    fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
 
     for (command, is_done) in [
         (claim(1, "ada", 1, false), true),
         (claim(2, "eve", 9, true), false),
         (claim(2, "ada", 9, false), false),
         (register("fold", 9), false),
-        (Command::Remove { key: name.clone() }, false),
+        (CatalogCommand::Remove { key: name.clone() }, false),
         (claim(1, "ada", 2, false), true),
         (claim(3, "ada", 1, true), true),
         (claim(1, "ada", 3, false), false),
@@ -416,7 +424,7 @@ fn a_claimed_name_is_for_its_project_and_for_a_new_one_of_its_owner() {
     }
 }
 
-fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> Command {
+fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> CatalogCommand {
     let record = muster_proto::catalog::PrimaryRecord {
         project: "fold".to_owned(),
         epoch: Epoch(epoch),
@@ -424,7 +432,7 @@ fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> Comman
         process: 1,
         standby: standby.map(muster_proto::MirrorId),
     };
-    Command::SetPrimary {
+    CatalogCommand::SetPrimary {
         master: MasterId(id),
         record,
         expect,
@@ -434,9 +442,9 @@ fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> Comman
 #[test]
 fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
     let (mut fixture, by) = (Fixture::default(), master("fold"));
-    fixture.run(&catalog(), Command::SetCommandVersion { version: 2 });
+    fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
     let name = key(KeyKind::Project, "fold");
-    let claim = |id, epoch| Command::Claim {
+    let claim = |id, epoch| CatalogCommand::Claim {
         key: name.clone(),
         value: project(epoch, 5),
         lease: Span::secs(60),
@@ -446,7 +454,7 @@ fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
         },
         replaces: true,
     };
-    let release = |epoch| Command::Release {
+    let release = |epoch| CatalogCommand::Release {
         key: name.clone(),
         master: MasterId(1),
         epoch: Epoch(epoch),
@@ -470,7 +478,7 @@ fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
         (release(6), None),
         (claim(1, 5), Some(Refusal::Outdated)),
         (
-            Command::Remove {
+            CatalogCommand::Remove {
                 key: Key::of_primary(MasterId(1)),
             },
             Some(Refusal::NotAllowed),
@@ -486,7 +494,7 @@ fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
 #[test]
 fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
     let (mut fixture, by) = (Fixture::default(), master("fold"));
-    fixture.run(&catalog(), Command::SetCommandVersion { version: 2 });
+    fixture.run(&catalog(), CatalogCommand::SetCommandVersion { version: 2 });
 
     for id in 1..=muster_proto::limits::PRIMARIES_MAX as u64 + 1 {
         fixture.run(&by, set_primary(id, 1, (id == 1).then_some(9), 0));
@@ -654,7 +662,7 @@ fn c5_a_damaged_snapshot_is_refused() {
 }
 
 /// Draws a command, well-formed or not.
-fn draw(rng: &mut Rng) -> Command {
+fn draw(rng: &mut Rng) -> CatalogCommand {
     let kind = KeyKind::ALL[rng.below(KeyKind::ALL.len() as u64) as usize];
     let name = ["a", "b", "east/f1", "", "-", "0000000000000001", "x\n"][rng.below(7) as usize];
     let key = key(kind, name);
@@ -677,22 +685,22 @@ fn draw(rng: &mut Rng) -> Command {
         name: None,
     };
     match rng.below(11) {
-        0 => Command::OpenSession,
-        1 | 2 => Command::Register { key, value, lease },
-        3 => Command::Renew {
+        0 => CatalogCommand::OpenSession,
+        1 | 2 => CatalogCommand::Register { key, value, lease },
+        3 => CatalogCommand::Renew {
             key,
             value: rng.permille(500).then_some(value),
         },
-        4 => Command::Remove { key },
-        5 => Command::Invite { hash, grant, lease },
-        6 => Command::Redeem { hash },
-        7 => Command::Put { key, value, expect },
-        8 => Command::Delete { key, expect },
-        9 => Command::Expire {
+        4 => CatalogCommand::Remove { key },
+        5 => CatalogCommand::Invite { hash, grant, lease },
+        6 => CatalogCommand::Redeem { hash },
+        7 => CatalogCommand::Put { key, value, expect },
+        8 => CatalogCommand::Delete { key, expect },
+        9 => CatalogCommand::Expire {
             key,
             renewals: rng.below(3),
         },
-        _ => Command::CheckHash {
+        _ => CatalogCommand::CheckHash {
             index: rng.next(),
             hash: rng.next(),
         },

@@ -6,8 +6,8 @@ use muster_proto::catalog::raft::{
     VoteKind, VoteResult,
 };
 use muster_proto::catalog::{
-    Command, CommandId, CommandReply, Grant, Key, KeyKind, Member, NodeId, Precondition, Project,
-    ProjectClaim, SiteInfo, Value,
+    CatalogCommand, CommandId, CommandReply, Grant, Key, KeyKind, Member, NodeId, Precondition,
+    Project, ProjectClaim, SiteInfo, Value,
 };
 use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 
@@ -46,7 +46,7 @@ fn grant() -> Grant {
 }
 
 /// One command of each kind. The match keeps the list complete: a new kind does not build without it.
-fn next(command: &Command) -> Option<Command> {
+fn next(command: &CatalogCommand) -> Option<CatalogCommand> {
     let (project, lease) = (key(KeyKind::Project, "fold"), Span::secs(60));
     let value = Value::Project(Project {
         addresses: vec!["m1:7777".to_owned()],
@@ -61,41 +61,41 @@ fn next(command: &Command) -> Option<Command> {
     });
     let setting = key(KeyKind::Setting, "a/b");
     Some(match command {
-        Command::OpenSession => Command::Register {
+        CatalogCommand::OpenSession => CatalogCommand::Register {
             key: project,
             value,
             lease,
         },
-        Command::Register { .. } => Command::Renew {
+        CatalogCommand::Register { .. } => CatalogCommand::Renew {
             key: project,
             value: Some(value),
         },
-        Command::Renew { .. } => Command::Remove { key: project },
-        Command::Remove { .. } => Command::Invite {
+        CatalogCommand::Renew { .. } => CatalogCommand::Remove { key: project },
+        CatalogCommand::Remove { .. } => CatalogCommand::Invite {
             hash: [7; 32],
             grant: grant(),
             lease,
         },
-        Command::Invite { .. } => Command::Redeem { hash: [7; 32] },
-        Command::Redeem { .. } => Command::Put {
+        CatalogCommand::Invite { .. } => CatalogCommand::Redeem { hash: [7; 32] },
+        CatalogCommand::Redeem { .. } => CatalogCommand::Put {
             key: setting,
             value: Value::Setting(vec![1, 2]),
             expect: Precondition::Version(300),
         },
-        Command::Put { .. } => Command::Delete {
+        CatalogCommand::Put { .. } => CatalogCommand::Delete {
             key: setting,
             expect: Precondition::Absent,
         },
-        Command::Delete { .. } => Command::SetCommandVersion { version: 2 },
-        Command::SetCommandVersion { .. } => Command::Expire {
+        CatalogCommand::Delete { .. } => CatalogCommand::SetCommandVersion { version: 2 },
+        CatalogCommand::SetCommandVersion { .. } => CatalogCommand::Expire {
             key: project,
             renewals: 300,
         },
-        Command::Expire { .. } => Command::CheckHash {
+        CatalogCommand::Expire { .. } => CatalogCommand::CheckHash {
             index: 1_000,
             hash: 0x0102_0304_0506_0708,
         },
-        Command::CheckHash { .. } => Command::Claim {
+        CatalogCommand::CheckHash { .. } => CatalogCommand::Claim {
             key: project,
             value,
             lease,
@@ -105,17 +105,17 @@ fn next(command: &Command) -> Option<Command> {
             },
             replaces: true,
         },
-        Command::Claim { .. } => Command::Release {
+        CatalogCommand::Claim { .. } => CatalogCommand::Release {
             key: project,
             master: MasterId(300),
             epoch: Epoch(3),
         },
-        Command::Release { .. } => set_primary(),
-        Command::SetPrimary { .. } => return None,
+        CatalogCommand::Release { .. } => set_primary(),
+        CatalogCommand::SetPrimary { .. } => return None,
     })
 }
 
-fn set_primary() -> Command {
+fn set_primary() -> CatalogCommand {
     let record = muster_proto::catalog::PrimaryRecord {
         project: "fold".to_owned(),
         epoch: Epoch(3),
@@ -123,15 +123,15 @@ fn set_primary() -> Command {
         process: 500,
         standby: Some(muster_proto::MirrorId(600)),
     };
-    Command::SetPrimary {
+    CatalogCommand::SetPrimary {
         master: MasterId(300),
         record,
         expect: 2,
     }
 }
 
-fn commands() -> Vec<Command> {
-    std::iter::successors(Some(Command::OpenSession), next).collect()
+fn commands() -> Vec<CatalogCommand> {
+    std::iter::successors(Some(CatalogCommand::OpenSession), next).collect()
 }
 
 fn proposals(command_version: u16) -> Vec<u8> {
@@ -172,7 +172,7 @@ fn directory() -> Directory {
                 },
             )
         };
-        apply(index, None, Command::OpenSession);
+        apply(index, None, CatalogCommand::OpenSession);
         let id = Some(CommandId {
             session: index,
             seq: 1,
@@ -183,24 +183,24 @@ fn directory() -> Directory {
     directory
 }
 
-fn registrations() -> Vec<(Peer, Command)> {
+fn registrations() -> Vec<(Peer, CatalogCommand)> {
     let user = || identity(Role::User, "ada");
     let register = |kind, name, value| {
         let (key, lease) = (key(kind, name), Span::secs(60));
-        let command = Command::Register { key, value, lease };
+        let command = CatalogCommand::Register { key, value, lease };
         (identity(Role::Foreman, "f1"), command)
     };
     let put = |kind, name, value| {
         let (key, expect) = (key(kind, name), Precondition::Any);
-        (user(), Command::Put { key, value, expect })
+        (user(), CatalogCommand::Put { key, value, expect })
     };
     let one_of_each = commands();
     let project = one_of_each
         .iter()
-        .find(|command| matches!(command, Command::Register { .. }));
+        .find(|command| matches!(command, CatalogCommand::Register { .. }));
     let invite = one_of_each
         .iter()
-        .find(|command| matches!(command, Command::Invite { .. }));
+        .find(|command| matches!(command, CatalogCommand::Invite { .. }));
     let first = [(identity(Role::Master, "m1"), project), (user(), invite)];
     let first = first
         .into_iter()

@@ -2,7 +2,8 @@
 //! for what is far from it is easily refused.
 
 use muster_catalog::{
-    CatalogRecord, CatalogReplica, Config, Directory, InitialRole, Input, NewStorage, Output,
+    CatalogRecord, CatalogReplica, Config, Directory, InitialRole, NewStorage, ReplicaInput,
+    ReplicaOutput,
 };
 use muster_proto::catalog::NodeId;
 use muster_proto::catalog::raft::{
@@ -71,25 +72,27 @@ impl Victim {
         victim
     }
 
-    fn feed(&mut self, input: Input) {
+    fn feed(&mut self, input: ReplicaInput) {
         let mut out = Vec::new();
         self.node.handle(Time(self.now), input, &mut out);
         for output in out {
             match output {
-                Output::Record(event) => {
+                ReplicaOutput::Record(event) => {
                     self.lsn += 1;
                     let mut bytes = Vec::new();
                     event.encode(&mut bytes);
                     assert!(bytes.len() < 16 << 20, "a record fits the journal");
                     assert_eq!(CatalogRecord::decode(&bytes), Ok(event));
                 }
-                Output::Send { message, .. } => {
+                ReplicaOutput::Send { message, .. } => {
                     self.sent += 1;
                     let bytes = postcard::to_allocvec(&message).expect("plain data");
                     assert!(bytes.len() < 1 << 20, "a message fits a frame");
                 }
-                Output::Halt(_) => self.halted = true,
-                Output::Respond { .. } | Output::Close { .. } | Output::RewriteJournal => {}
+                ReplicaOutput::Halt(_) => self.halted = true,
+                ReplicaOutput::Respond { .. }
+                | ReplicaOutput::Close { .. }
+                | ReplicaOutput::RewriteJournal => {}
             }
         }
     }
@@ -107,25 +110,25 @@ impl Victim {
             frozen: self.node.directory(),
         };
         let (from, message) = draw.message();
-        self.feed(Input::Message { from, message });
+        self.feed(ReplicaInput::Message { from, message });
         self.now += rng.below(20_000);
         match rng.below(8) {
-            0..=2 => self.feed(Input::Tick),
+            0..=2 => self.feed(ReplicaInput::Tick),
             3 => {
                 let lsn = Lsn(self.lsn - rng.below(3).min(self.lsn));
-                self.feed(Input::Durable { lsn });
+                self.feed(ReplicaInput::Durable { lsn });
             }
             4 if rng.permille(100) => {
                 let node = self.others[0];
-                self.feed(Input::LinkDown { node });
+                self.feed(ReplicaInput::LinkDown { node });
                 let peer = identity(Role::Catalog, "c0");
-                self.feed(Input::LinkUp { node, peer });
+                self.feed(ReplicaInput::LinkUp { node, peer });
             }
             // A long silence: it stands for election.
             5 if rng.permille(300) => {
                 for _ in 0..25 {
                     self.now += 100_000;
-                    self.feed(Input::Tick);
+                    self.feed(ReplicaInput::Tick);
                 }
             }
             _ => {}

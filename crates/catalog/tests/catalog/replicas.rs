@@ -2,15 +2,15 @@
 
 use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{
-    Command, CommandId, CommandReply, Filter, Freshness, Key, KeyKind, MembershipChange, Pattern,
-    Precondition, Project, Query, Refusal, RequestError, Response, Revision, Value,
+    CatalogCommand, CommandId, CommandReply, Filter, Freshness, Key, KeyKind, MembershipChange,
+    Pattern, Precondition, Project, Query, Refusal, RequestError, Response, Revision, Value,
 };
 use muster_proto::wire::CatalogOperation;
 use muster_proto::{Peer, Role, Span};
 
 use muster_sim::catalog::clients::setting_key;
 use muster_sim::catalog::conditions::{CatalogMutant, GOOD};
-use muster_sim::catalog::operator::{OPERATOR_ID, Operator};
+use muster_sim::catalog::operator::{CatalogOperator, OPERATOR_ID};
 use muster_sim::catalog::world::{CatalogWorld, identity};
 
 const SECOND: u64 = 1_000_000;
@@ -19,7 +19,7 @@ const SECOND: u64 = 1_000_000;
 pub fn formed(seed: u64, hosts: usize, mutant: CatalogMutant) -> CatalogWorld {
     let mut world = CatalogWorld::new(seed, hosts, mutant, GOOD);
     world.start_all();
-    let mut operator = Operator::new(&mut world, hosts);
+    let mut operator = CatalogOperator::new(&mut world, hosts);
     let until = 20 * SECOND;
     while !operator.is_membership_durable(&world) && world.run_until_due(until) {
         let due = std::mem::take(&mut world.due_clients);
@@ -50,15 +50,15 @@ fn open(world: &mut CatalogWorld, host: usize, by: &Peer) -> u64 {
     match world.request_and_wait(
         host,
         by,
-        CatalogOperation::Command(None, Command::OpenSession),
+        CatalogOperation::Command(None, CatalogCommand::OpenSession),
     ) {
         Some(Response::Applied(CommandReply::SessionOpened { session })) => session,
         other => panic!("{other:?}"),
     }
 }
 
-fn put(key: u64, value: u8) -> Command {
-    Command::Put {
+fn put(key: u64, value: u8) -> CatalogCommand {
+    CatalogCommand::Put {
         key: setting_key(key),
         value: Value::Setting(vec![value]),
         expect: Precondition::Any,
@@ -127,7 +127,7 @@ fn every_replica_answers_reads_and_only_the_leader_takes_commands() {
             let response = world.request_and_wait(
                 host,
                 &user(),
-                CatalogOperation::Command(None, Command::OpenSession),
+                CatalogOperation::Command(None, CatalogCommand::OpenSession),
             );
             let Some(Response::Error(RequestError::NotLeader { hint: Some(hint) })) = response
             else {
@@ -157,7 +157,7 @@ fn c3_a_minority_says_so_before_the_deadline_and_gives_what_it_has_if_asked() {
     let command = world.request_and_wait(
         leader,
         &user(),
-        CatalogOperation::Command(None, Command::OpenSession),
+        CatalogOperation::Command(None, CatalogCommand::OpenSession),
     );
     assert_eq!(
         command,
@@ -234,7 +234,7 @@ fn a_lease_expires_unless_it_is_renewed() {
     for by in &masters {
         let session = open(&mut world, leader, by);
         sessions.push(session);
-        let command = Command::Register {
+        let command = CatalogCommand::Register {
             key: key(&by.name),
             value: Value::Project(Project::default()),
             lease: Span::secs(10),
@@ -251,7 +251,7 @@ fn a_lease_expires_unless_it_is_renewed() {
     }
     for seq in 2..6 {
         pass(&mut world, 5 * SECOND);
-        let renew = Command::Renew {
+        let renew = CatalogCommand::Renew {
             key: key("kept"),
             value: None,
         };
@@ -297,7 +297,7 @@ fn a_catalog_that_has_slept_does_not_take_it_out_on_its_tenants() {
         kind: KeyKind::Project,
         name: "fold".to_owned(),
     };
-    let command = Command::Register {
+    let command = CatalogCommand::Register {
         key: key.clone(),
         value: Value::Project(Project::default()),
         lease: Span::secs(10),
@@ -448,12 +448,12 @@ fn a_leader_that_is_removed_leaves_and_the_others_go_on() {
 fn what_is_too_long_or_would_stop_the_replica_is_not_proposed() {
     let mut world = formed(9, 1, CatalogMutant::None);
     let session = open(&mut world, 0, &user());
-    let long = Command::Put {
+    let long = CatalogCommand::Put {
         key: setting_key(1),
         value: Value::Setting(vec![0; 1 << 20]),
         expect: Precondition::Any,
     };
-    let fence = Command::SetCommandVersion {
+    let fence = CatalogCommand::SetCommandVersion {
         version: COMMAND_VERSION + 1,
     };
     for (seq, command, refusal) in [(1, long, Refusal::Malformed), (2, fence, Refusal::Outdated)] {
@@ -496,7 +496,7 @@ fn c7_a_replica_whose_state_is_not_the_leaders_stops() {
         world.request(0, &user(), Span::secs(5), what);
         pass(&mut world, u64::from(seq % 100 == 0) * SECOND);
     }
-    let lie = Command::CheckHash {
+    let lie = CatalogCommand::CheckHash {
         index: 1_000,
         hash: 1,
     };
@@ -551,7 +551,7 @@ fn a_newcomer_takes_a_directory_of_megabytes_over_links_that_lose_and_repeat() {
     world.start_process(0);
     let session = open(&mut world, 0, &user());
     for seq in 1..=200 {
-        let command = Command::Put {
+        let command = CatalogCommand::Put {
             key: setting_key(seq),
             value: Value::Setting(vec![seq as u8; 16 << 10]),
             expect: Precondition::Any,
@@ -569,7 +569,7 @@ fn a_newcomer_takes_a_directory_of_megabytes_over_links_that_lose_and_repeat() {
     world.start_process(1);
     world.conditions.loss_permille = 20;
     world.conditions.duplicate_permille = 100;
-    let mut operator = Operator::new(&mut world, 2);
+    let mut operator = CatalogOperator::new(&mut world, 2);
     let until = world.now + 120 * SECOND;
     while !operator.is_membership_durable(&world) && world.run_until_due(until) {
         let due = std::mem::take(&mut world.due_clients);

@@ -14,21 +14,21 @@ use crate::jobs::Calls;
 
 /// A function of two files.
 #[derive(Debug)]
-pub struct Comparison {
+pub struct CompareFunction {
     /// None counts different bytes.
     program: Option<PathBuf>,
     words: Vec<String>,
     files: [Vec<PathBuf>; 2],
 }
 
-impl Comparison {
+impl CompareFunction {
     /// Finds the program.
-    pub fn new(function: &str, words: &str, sets: &Sets) -> Result<Comparison, FileError> {
+    pub fn new(function: &str, words: &str, sets: &Sets) -> Result<CompareFunction, FileError> {
         let program = match function {
             "BITWISE" => None,
             function => Some(find_program(function)?),
         };
-        Ok(Comparison {
+        Ok(CompareFunction {
             program,
             words: shlex::split(words).unwrap_or_else(|| vec![words.to_owned()]),
             files: sets

@@ -13,14 +13,14 @@ use muster_frontend::describe::sandbox_path::local_path;
 #[derive(Debug)]
 pub struct Sets {
     /// Their members.
-    pub members: [Vec<Member>; 2],
+    pub members: [Vec<SetMember>; 2],
     /// The members of each name. A list may have a file several times.
     numbers: [BTreeMap<Vec<u8>, Vec<usize>>; 2],
 }
 
 /// A member of a set.
 #[derive(Clone, Debug)]
-pub struct Member {
+pub struct SetMember {
     /// Its file.
     pub path: PathBuf,
     /// Its name in results.
@@ -47,7 +47,7 @@ impl Sets {
         let members = lists.each_ref().map(|list| {
             let names: BTreeSet<&str> = list.iter().map(|path| base_name(path)).collect();
             let has_whole_names = has_whole_names || names.len() < list.len();
-            let member = |path: &String| Member {
+            let member = |path: &String| SetMember {
                 path: local_path(path),
                 name: if has_whole_names {
                     path.clone()
@@ -56,7 +56,7 @@ impl Sets {
                 },
                 there: there.get(&**path).cloned().unwrap_or_default(),
             };
-            list.iter().map(member).collect::<Vec<Member>>()
+            list.iter().map(member).collect::<Vec<SetMember>>()
         });
         let numbers = members.each_ref().map(|members| {
             let mut numbers: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();

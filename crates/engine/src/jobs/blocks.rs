@@ -11,7 +11,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_transport::clock::Clock;
 use rustix::process::Signal;
 
-use super::{Calls, Job, JobEnd, JobEvent, JobManager, send_interrupts};
+use super::{Calls, JobEnd, JobManager, WorkflowJob, WorkflowJobEvent, send_interrupts};
 use crate::{Place, Reporter};
 
 /// A computation on this host. What it returns is the block's output, and why some of it is missing.
@@ -22,7 +22,7 @@ pub struct Blocks {
     compute: Sender<(u64, Compute)>,
     calls: Arc<Calls>,
     manager: Option<JobManager>,
-    received: Receiver<JobEvent>,
+    received: Receiver<WorkflowJobEvent>,
     running: usize,
     limit: usize,
 }
@@ -108,9 +108,9 @@ impl Blocks {
     ///
     /// # Errors
     /// The job cannot be submitted.
-    pub fn submit(&mut self, number: u64, job: Job) -> Result<(), CommandError> {
+    pub fn submit(&mut self, number: u64, job: WorkflowJob) -> Result<(), CommandError> {
         if let Some(manager) = &mut self.manager {
-            manager.submit(&Job { number, ..job })?;
+            manager.submit(&WorkflowJob { number, ..job })?;
             self.running += 1;
         }
         Ok(())
@@ -131,14 +131,14 @@ impl Blocks {
                 return Ok(BlockEvent::Interrupted);
             }
             match self.received.recv_timeout(WAIT) {
-                Ok(JobEvent::Ended(end)) => {
+                Ok(WorkflowJobEvent::Ended(end)) => {
                     self.running -= 1;
                     if let Some(manager) = &self.manager {
                         manager.accept(end.task);
                     }
                     return Ok(BlockEvent::Ended(end));
                 }
-                Ok(JobEvent::Interrupted) => {
+                Ok(WorkflowJobEvent::Interrupted) => {
                     let signal = if self.calls.is_ended() {
                         Signal::KILL
                     } else {
@@ -146,7 +146,7 @@ impl Blocks {
                     };
                     self.calls.end(signal);
                 }
-                Ok(JobEvent::ManagerFailed(why)) => {
+                Ok(WorkflowJobEvent::ManagerFailed(why)) => {
                     return Err(why.into());
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
@@ -161,7 +161,7 @@ fn compute_blocks(
     blocks: &Mutex<Receiver<(u64, Compute)>>,
     calls: &Calls,
     clock: Clock,
-    events: &Sender<JobEvent>,
+    events: &Sender<WorkflowJobEvent>,
 ) {
     loop {
         let next = blocks.lock().unwrap_or_else(PoisonError::into_inner).recv();
@@ -188,7 +188,7 @@ fn compute_blocks(
             stderr: Vec::new(),
             wall: clock.now().since(start),
         };
-        if events.send(JobEvent::Ended(end)).is_err() {
+        if events.send(WorkflowJobEvent::Ended(end)).is_err() {
             return;
         }
     }

@@ -18,7 +18,7 @@ use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
 
-use super::{Job, JobEnd, JobEvent, JobSource};
+use super::{JobEnd, JobSource, WorkflowJob, WorkflowJobEvent};
 
 /// Processes that run at the same time, each in a slot.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ struct Slot {
 #[derive(Debug)]
 struct Started {
     child: Child,
-    job: Job,
+    job: WorkflowJob,
     /// Its own directory, if it has one.
     directory: Option<TempDir>,
     at: Time,
@@ -51,7 +51,7 @@ impl LocalJobs {
     ///
     /// # Errors
     /// The system refuses threads or files.
-    pub fn new(slots: usize, events: &Sender<JobEvent>) -> Result<LocalJobs, CommandError> {
+    pub fn new(slots: usize, events: &Sender<WorkflowJobEvent>) -> Result<LocalJobs, CommandError> {
         let clock = Clock::start();
         let slot = |_| {
             let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
@@ -61,7 +61,7 @@ impl LocalJobs {
             let wait = move || {
                 for job in receiver {
                     let end = wait(job, &clock, &mut streams);
-                    if events.send(JobEvent::Ended(end)).is_err() {
+                    if events.send(WorkflowJobEvent::Ended(end)).is_err() {
                         return;
                     }
                 }
@@ -97,7 +97,7 @@ impl LocalJobs {
     ///
     /// # Errors
     /// It cannot be started.
-    pub fn start(&mut self, job: Job) -> io::Result<u32> {
+    pub fn start(&mut self, job: WorkflowJob) -> io::Result<u32> {
         let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
         let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
         let directory = job.is_apart.then(|| own_directory(&job)).transpose()?;
@@ -153,7 +153,7 @@ fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
 }
 
 /// Makes a directory with the inputs of a job under their names there.
-fn own_directory(job: &Job) -> io::Result<TempDir> {
+fn own_directory(job: &WorkflowJob) -> io::Result<TempDir> {
     let here = std::env::current_dir()?;
     let directory = tempfile::Builder::new()
         .prefix(".makeflow-")

@@ -31,7 +31,7 @@ use muster_proto::task::{
 use muster_proto::{RelPath, TaskId};
 
 use super::batch_workers::BatchWorkers;
-use super::{Job, JobEnd, JobEvent, JobSource, Skipped};
+use super::{JobEnd, JobSource, Skipped, WorkflowJob, WorkflowJobEvent};
 
 /// Where the master is.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ impl JobManager {
         place: &ManagerPlace,
         keys: PathBuf,
         policy: Policy,
-        events: Sender<JobEvent>,
+        events: Sender<WorkflowJobEvent>,
     ) -> Result<JobManager, CommandError> {
         let queue = Arc::new(open_queue(place, keys.clone()).map_err(command_error)?);
         let ended = Arc::clone(&queue);
@@ -176,7 +176,7 @@ impl JobManager {
     ///
     /// # Errors
     /// One of its files cannot be read or has no name there.
-    pub fn submit(&mut self, job: &Job) -> Result<Vec<InputFile>, CommandError> {
+    pub fn submit(&mut self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
         let counted = self
             .batch
             .as_mut()
@@ -197,7 +197,7 @@ impl JobManager {
     ///
     /// # Errors
     /// One of its files cannot be read or has no name there.
-    pub fn hash_inputs(&self, job: &Job) -> Result<Vec<InputFile>, CommandError> {
+    pub fn hash_inputs(&self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
         Ok(self
             .queue
             .discard(self.prepare(job, Counted::NONE)?)
@@ -244,7 +244,7 @@ impl JobManager {
     ///
     /// # Errors
     /// An output has no name there.
-    pub fn adopt(&self, jobs: Vec<(Job, TaskId)>) -> Result<(), CommandError> {
+    pub fn adopt(&self, jobs: Vec<(WorkflowJob, TaskId)>) -> Result<(), CommandError> {
         let adopted = jobs.into_iter().map(|(job, task)| {
             let destinations = outputs(&job)?.into_iter().map(|output| OutputDestination {
                 required: output.when == ReturnWhen::Always,
@@ -258,7 +258,7 @@ impl JobManager {
         Ok(())
     }
 
-    fn prepare(&self, job: &Job, counted: Counted) -> Result<PendingTask, CommandError> {
+    fn prepare(&self, job: &WorkflowJob, counted: Counted) -> Result<PendingTask, CommandError> {
         let mut environment = job
             .in_place
             .as_ref()
@@ -336,7 +336,7 @@ fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallEr
 }
 
 /// Returns the inputs of a job that exist already.
-fn inputs(job: &Job) -> Result<Vec<NewInput>, CommandError> {
+fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
     let mut inputs = Vec::new();
     for input in &job.inputs {
         let source = match &input.here {
@@ -355,7 +355,7 @@ fn inputs(job: &Job) -> Result<Vec<NewInput>, CommandError> {
 }
 
 /// Returns the outputs of other jobs that a job waits for.
-fn dependencies(job: &Job) -> Result<Vec<Dependency>, CommandError> {
+fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
     let mut dependencies = Vec::new();
     for input in &job.inputs {
         if let JobSource::Made(maker) = input.here {
@@ -382,7 +382,7 @@ fn job_of(number: u64) -> u64 {
 const IDS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the outputs of a job, with the places to which they go.
-fn outputs(job: &Job) -> Result<Vec<NewOutput>, CommandError> {
+fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
     let mut outputs = Vec::with_capacity(job.outputs.len());
     for output in &job.outputs {
         let JobSource::Path(here) = &output.here else {
@@ -450,18 +450,18 @@ fn command_error(error: CallError) -> CommandError {
 }
 
 /// Passes ended jobs on until the connection is closed.
-fn pass_on(state: &QueueState, events: &Sender<JobEvent>) {
+fn pass_on(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
     loop {
         match state.wait_for_ended(WAIT) {
             Ok(_) => {}
             Err(failed) => {
                 // Nobody listens when the command ends.
-                events.send(JobEvent::ManagerFailed(failed)).ok();
+                events.send(WorkflowJobEvent::ManagerFailed(failed)).ok();
                 return;
             }
         }
         for ended in state.take_ended(usize::MAX) {
-            if events.send(JobEvent::Ended(end_of(ended))).is_err() {
+            if events.send(WorkflowJobEvent::Ended(end_of(ended))).is_err() {
                 return;
             }
         }

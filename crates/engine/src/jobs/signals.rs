@@ -7,20 +7,20 @@ use muster_node::runtime::SystemError;
 use muster_node::runtime::{Interrupt, runtime};
 use muster_proto::diagnostic::CommandError;
 
-use super::JobEvent;
+use super::WorkflowJobEvent;
 
 /// Sends an event for each SIGINT and SIGTERM.
 ///
 /// # Errors
 /// The system refuses.
-pub fn send_interrupts(events: Sender<JobEvent>) -> Result<(), CommandError> {
+pub fn send_interrupts(events: Sender<WorkflowJobEvent>) -> Result<(), CommandError> {
     let runtime = runtime()?;
     let mut interrupt = runtime.block_on(async { Interrupt::listen() })?;
     let listen = move || {
         runtime.block_on(async {
             loop {
                 interrupt.received().await;
-                if events.send(JobEvent::Interrupted).is_err() {
+                if events.send(WorkflowJobEvent::Interrupted).is_err() {
                     return;
                 }
             }

@@ -17,13 +17,13 @@ use muster_proto::task::InputFile;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::QueueSize;
 use muster_proto::{RelPath, TaskId};
-use muster_workflow::makeflow::log::{FORGET_TASKS, LoggedTask, fingerprint};
+use muster_workflow::makeflow::log::{FORGET_TASKS, RuleTask, fingerprint};
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Rule, RuleFile};
 
 use super::engine::Engine;
 use super::host_files::changed_us;
-use crate::jobs::Job;
+use crate::jobs::WorkflowJob;
 
 /// The task of an earlier run that a rule takes over.
 struct Adopted {
@@ -54,9 +54,9 @@ impl Engine<'_> {
         // Their readers decide which files stay at sites.
         let planned = self.plan_ahead();
         let jobs = adopted.iter().map(|(number, adopted)| {
-            let mut job = Job {
+            let mut job = WorkflowJob {
                 number: u64::from(*number),
-                ..Job::default()
+                ..WorkflowJob::default()
             };
             if !self.place_of(*number).is_in_place {
                 job.outputs = self.job_files(&self.makeflow.rules[*number as usize].outputs, false);
@@ -95,7 +95,7 @@ impl Engine<'_> {
     }
 
     /// Returns a digest of what a task is made from, except the files that other rules make.
-    pub fn task_key(&self, rule: &Rule, job: &Job, inputs: &[InputFile]) -> String {
+    pub fn task_key(&self, rule: &Rule, job: &WorkflowJob, inputs: &[InputFile]) -> String {
         let (sources, made): (Vec<&RuleFile>, _) =
             rule.inputs.iter().partition(|it| self.is_source(it));
         let made = made.iter().map(|input| self.name_there(input));
@@ -130,7 +130,7 @@ impl Engine<'_> {
     async fn reconcile(
         &mut self,
         client: &Client,
-        logged: &BTreeMap<u64, LoggedTask>,
+        logged: &BTreeMap<u64, RuleTask>,
     ) -> Result<BTreeMap<u32, Adopted>, CommandError> {
         let numbering = client.numbering().await?;
         let own = logged
@@ -160,7 +160,7 @@ impl Engine<'_> {
 
     fn choose(
         &self,
-        logged: &BTreeMap<u64, LoggedTask>,
+        logged: &BTreeMap<u64, RuleTask>,
         numbering: &Numbering,
         pending: &TaskSet,
     ) -> Result<BTreeMap<u32, Adopted>, CommandError> {
@@ -193,11 +193,7 @@ impl Engine<'_> {
     }
 
     /// Returns the key of a rule, if its logged task was made from the present files.
-    fn unchanged_key(
-        &self,
-        number: u32,
-        entry: &LoggedTask,
-    ) -> Result<Option<String>, CommandError> {
+    fn unchanged_key(&self, number: u32, entry: &RuleTask) -> Result<Option<String>, CommandError> {
         let (rule, Some(manager)) = (&self.makeflow.rules[number as usize], &self.manager) else {
             return Ok(None);
         };
@@ -223,7 +219,7 @@ impl Engine<'_> {
     /// Leaves only the adopted tasks in the log.
     fn replace_logged_tasks(
         &mut self,
-        logged: &BTreeMap<u64, LoggedTask>,
+        logged: &BTreeMap<u64, RuleTask>,
         adopted: &BTreeMap<u32, Adopted>,
     ) -> Result<(), CommandError> {
         if logged.len() == adopted.len() {
@@ -248,8 +244,8 @@ impl Engine<'_> {
 }
 
 /// Returns a task as the log has it.
-pub fn logged_task(task: TaskIdentity, key: String) -> LoggedTask {
-    LoggedTask {
+pub fn logged_task(task: TaskIdentity, key: String) -> RuleTask {
+    RuleTask {
         task: task.task.0,
         incarnation: format!("m{}", task.incarnation.0),
         key: Some(key),
@@ -258,7 +254,7 @@ pub fn logged_task(task: TaskIdentity, key: String) -> LoggedTask {
 }
 
 /// Returns the identity of a logged task, if the master has this very task.
-pub fn identify(logged: &LoggedTask, numbering: &Numbering) -> Option<TaskIdentity> {
+pub fn identify(logged: &RuleTask, numbering: &Numbering) -> Option<TaskIdentity> {
     let found = numbering.identify(TaskId(logged.task))?;
     (logged_task(found, String::new()).incarnation == logged.incarnation).then_some(found)
 }

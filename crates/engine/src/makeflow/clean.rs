@@ -14,7 +14,7 @@ use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_workflow::makeflow::jx::Decimals;
-use muster_workflow::makeflow::log::{self, LoggedTask};
+use muster_workflow::makeflow::log::{self, RuleTask};
 use muster_workflow::makeflow::{Action, Makeflow};
 
 use super::file_log::lock;
@@ -128,7 +128,7 @@ fn remove_log(path: &Path) -> Result<(), FileError> {
     let key = Some("cleaned".to_owned());
     let lines: String = open
         .map(|(rule, task)| {
-            LoggedTask {
+            RuleTask {
                 key: key.clone(),
                 ..task
             }

@@ -5,7 +5,7 @@ use std::fs;
 use muster_frontend::FileError;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
-use muster_workflow::makeflow::log::{RuleState, Stamp, fingerprint};
+use muster_workflow::makeflow::log::{RuleStamp, RuleState, fingerprint};
 use muster_workflow::makeflow::up_to_date::stamp_of_outputs;
 
 use super::clean::{failed_directory, remove};
@@ -131,7 +131,7 @@ impl Engine<'_> {
             remove(&failed_directory(number as usize))?;
         }
         self.close_outputs(number, true)?;
-        let stamp = Stamp {
+        let stamp = RuleStamp {
             inputs: running.inputs,
             directories: running.directories,
             outputs: stamp_of_outputs(self.makeflow, rule, &self.outputs.owned, &mut self.files),

@@ -21,7 +21,7 @@ use super::shared_directory::SharedDirectory;
 use super::site_files::SiteFiles;
 use super::starts::RunningRule;
 use crate::Reporter;
-use crate::jobs::{JobEvent, JobManager, LocalJobs};
+use crate::jobs::{JobManager, LocalJobs, WorkflowJobEvent};
 
 /// A run of a workflow.
 pub struct Engine<'a> {
@@ -43,7 +43,7 @@ pub struct Engine<'a> {
     pub nested_uses: NestedUses<'a>,
     pub local: LocalJobs,
     pub manager: Option<JobManager>,
-    pub received: Receiver<JobEvent>,
+    pub received: Receiver<WorkflowJobEvent>,
     /// The number of times that each rule has failed.
     pub tries: Vec<u16>,
     pub failures: Vec<(u32, String)>,
@@ -92,7 +92,7 @@ impl Engine<'_> {
                 };
             }
             match self.received.recv_timeout(PROGRESS_INTERVAL) {
-                Ok(JobEvent::Ended(end)) => {
+                Ok(WorkflowJobEvent::Ended(end)) => {
                     let (number, task) = (u32::try_from(end.number).unwrap_or(u32::MAX), end.task);
                     let is_too_deep = end.failure.is_some() && Nesting::is_refusal(&end.stderr);
                     if is_too_deep {
@@ -108,8 +108,8 @@ impl Engine<'_> {
                         return Err(self.nesting.refusal().into());
                     }
                 }
-                Ok(JobEvent::Interrupted) => return self.interrupt().map(Some),
-                Ok(JobEvent::ManagerFailed(why)) => {
+                Ok(WorkflowJobEvent::Interrupted) => return self.interrupt().map(Some),
+                Ok(WorkflowJobEvent::ManagerFailed(why)) => {
                     self.log.end("ABORTED")?;
                     return Err(why.into());
                 }
@@ -167,9 +167,9 @@ impl Engine<'_> {
         let mut signal = Signal::TERM;
         while self.local.running() > 0 {
             match self.received.recv_timeout(GRACE) {
-                Ok(JobEvent::Ended(end)) => self.local.free(end.number),
-                Ok(JobEvent::ManagerFailed(_)) => {}
-                Ok(JobEvent::Interrupted)
+                Ok(WorkflowJobEvent::Ended(end)) => self.local.free(end.number),
+                Ok(WorkflowJobEvent::ManagerFailed(_)) => {}
+                Ok(WorkflowJobEvent::Interrupted)
                 | Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                     if signal == Signal::KILL {
                         break;

@@ -13,7 +13,7 @@ use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::jx::Decimals;
-use muster_workflow::makeflow::log::{self, Logged, LoggedTask, RuleState, SiteTask};
+use muster_workflow::makeflow::log::{self, Logged, RuleAtSite, RuleState, RuleTask};
 use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 
 use super::MakeflowError;
@@ -24,8 +24,8 @@ use super::nesting::Nesting;
 pub struct FileLog {
     path: PathBuf,
     file: File,
-    tasks: BTreeMap<u64, LoggedTask>,
-    site_tasks: BTreeMap<u64, SiteTask>,
+    tasks: BTreeMap<u64, RuleTask>,
+    site_tasks: BTreeMap<u64, RuleAtSite>,
 }
 
 /// Returns how the workflow of a log spells decimals.
@@ -92,12 +92,12 @@ impl FileLog {
     }
 
     /// Removes and returns the task that each rule was, by fingerprint.
-    pub fn take_tasks(&mut self) -> BTreeMap<u64, LoggedTask> {
+    pub fn take_tasks(&mut self) -> BTreeMap<u64, RuleTask> {
         std::mem::take(&mut self.tasks)
     }
 
     /// Removes and returns the tasks whose outputs have stayed at their sites, by fingerprint.
-    pub fn take_site_tasks(&mut self) -> BTreeMap<u64, SiteTask> {
+    pub fn take_site_tasks(&mut self) -> BTreeMap<u64, RuleAtSite> {
         std::mem::take(&mut self.site_tasks)
     }
 

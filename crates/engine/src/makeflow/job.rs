@@ -16,7 +16,7 @@ use super::nesting::Nesting;
 use super::source::process_variable;
 use super::starts::RunningRule;
 use crate::Workers;
-use crate::jobs::{Job, JobFile, JobSource};
+use crate::jobs::{JobFile, JobSource, WorkflowJob};
 
 impl Engine<'_> {
     /// Returns a rule as a job.
@@ -25,13 +25,13 @@ impl Engine<'_> {
         number: u32,
         rule: &Rule,
         place: &RunningRule<'_>,
-    ) -> Result<Job, CommandError> {
+    ) -> Result<WorkflowJob, CommandError> {
         let (needs, is_local) = (self.makeflow.resources(rule), self.is_local(number));
         // The original lets a rule on this host run for as long as it takes.
         let wall_time = needs
             .wall_time
             .filter(|_| !(is_local && self.options.has_original_name));
-        let mut job = Job {
+        let mut job = WorkflowJob {
             number: u64::from(number),
             command: self.command(number, rule, is_local || place.is_in_place)?,
             environment: self
@@ -54,7 +54,7 @@ impl Engine<'_> {
             },
             category: rule.category.to_string(),
             has_side_effects: self.has_side_effects(number),
-            ..Job::default()
+            ..WorkflowJob::default()
         };
         if !place.is_in_place {
             self.add_files(number, rule, &mut job)?;
@@ -63,7 +63,12 @@ impl Engine<'_> {
     }
 
     /// Gives a job the files of its rule, of the wrappers, and of a nested workflow.
-    fn add_files(&self, number: u32, rule: &Rule, job: &mut Job) -> Result<(), CommandError> {
+    fn add_files(
+        &self,
+        number: u32,
+        rule: &Rule,
+        job: &mut WorkflowJob,
+    ) -> Result<(), CommandError> {
         let is_local = self.is_local(number);
         let of_wrappers = |names: &[String]| {
             let names = names

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use muster_proto::diagnostic::CommandError;
-use muster_workflow::makeflow::log::{self, Logged, RuleState, Stamp, fingerprint, name_hash};
+use muster_workflow::makeflow::log::{self, Logged, RuleStamp, RuleState, fingerprint, name_hash};
 use muster_workflow::makeflow::up_to_date::{
     RuleStatus, last_success, stamp_of_directories, stamp_of_inputs, stamp_of_outputs, up_to_date,
 };
@@ -86,7 +86,7 @@ fn inherit(
             lines += &outputs.inherit(number, period_us);
         }
         if success.is_some() && statuses[number as usize] != RuleStatus::Outdated {
-            let stamp = Stamp {
+            let stamp = RuleStamp {
                 inputs: stamp_of_inputs(makeflow, graph, number, files),
                 outputs: stamp_of_outputs(makeflow, rule, &outputs.owned, files),
                 directories: stamp_of_directories(makeflow, graph, rule, files),

@@ -16,7 +16,7 @@ use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::ChangedOutputs;
-use muster_workflow::makeflow::log::{SiteTask, begin_line, fingerprint};
+use muster_workflow::makeflow::log::{RuleAtSite, begin_line, fingerprint};
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Collection, RuleFile};
 
@@ -33,7 +33,7 @@ pub struct SiteFiles {
     /// The task of each rule at the project, until it has succeeded.
     pub identities: BTreeMap<u32, TaskIdentity>,
     /// The tasks that have made some, by the fingerprints of their rules.
-    pub tasks: BTreeMap<u64, SiteTask>,
+    pub tasks: BTreeMap<u64, RuleAtSite>,
     /// Rules whose outputs are too many to stay at a site.
     pub too_many: BTreeSet<u32>,
     /// Rules that have run again because their files were lost for good. That happens once.
@@ -91,7 +91,7 @@ impl Engine<'_> {
         let Some((task, checksum)) = task.zip(end.site_checksum.clone()) else {
             return String::new();
         };
-        let task = SiteTask {
+        let task = RuleAtSite {
             task: logged_task(task, checksum),
             is_checked: false,
         };

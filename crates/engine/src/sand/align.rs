@@ -12,9 +12,9 @@ use muster_sand::kernel::{self, Format, KernelOptions};
 use muster_sand::reads::{Read, read_packed, write_packed};
 
 use super::filter::file_stamp;
-use super::ordered::{Block, BlockSource, Output, run_blocks};
+use super::ordered::{Block, BlockSource, OrderedOutput, run_blocks};
 use super::{open, open_or_stdin, reads_error};
-use crate::jobs::{Calls, Job, JobFile};
+use crate::jobs::{Calls, JobFile, WorkflowJob};
 use crate::{Place, Reporter};
 
 /// The options of a run.
@@ -80,7 +80,7 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
         pairs: open(pairs)?,
         is_ended: false,
     };
-    let output = Output {
+    let output = OrderedOutput {
         path: &options.output,
         progress: None,
         inputs: format!(
@@ -206,7 +206,7 @@ impl Lists<'_> {
         Ok(list)
     }
 
-    fn job(&self, list: Vec<u8>) -> Job {
+    fn job(&self, list: Vec<u8>) -> WorkflowJob {
         let (program, name, command) = match &self.options.program {
             None => (&self.own, "muster", "./muster sand align-kernel"),
             Some(program) => (program, "align", "./align"),
@@ -216,6 +216,6 @@ impl Lists<'_> {
             JobFile::bytes(list, "aligndata"),
         ];
         let command = format!("{command} {} aligndata", self.options.arguments);
-        Job::of_block(command, inputs, "sand-align")
+        WorkflowJob::of_block(command, inputs, "sand-align")
     }
 }

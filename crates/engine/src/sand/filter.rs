@@ -11,9 +11,9 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sand::filter::{Pieces, candidates, write_candidates};
 use muster_sand::reads::{Read, read_all, read_packed, write_packed};
 
-use super::ordered::{Block, BlockSource, Output, run_blocks};
+use super::ordered::{Block, BlockSource, OrderedOutput, run_blocks};
 use super::{open, reads_error};
-use crate::jobs::{Calls, Job, JobFile};
+use crate::jobs::{Calls, JobFile, WorkflowJob};
 use crate::{Place, Reporter};
 
 /// The options of a run.
@@ -114,7 +114,7 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
         program: std::env::current_exe().map_err(SystemError)?,
     };
     let PieceOptions { k, window, repeats } = &options.pieces;
-    let output = Output {
+    let output = OrderedOutput {
         path: &options.output,
         progress: options.checkpoint.as_deref(),
         // Progress files of earlier releases begin with this text.
@@ -188,7 +188,7 @@ impl BlockSource for Groups<'_> {
 }
 
 impl Groups<'_> {
-    fn job(&self, later: usize, earlier: usize) -> Job {
+    fn job(&self, later: usize, earlier: usize) -> WorkflowJob {
         let packed = |group: usize, there| JobFile::bytes(Arc::clone(&self.packed[group]), there);
         let pieces = &self.options.pieces;
         let mut command = format!(
@@ -208,6 +208,6 @@ impl Groups<'_> {
             command += " second.cfa";
             inputs.push(packed(earlier, "second.cfa"));
         }
-        Job::of_block(command, inputs, "sand-filter")
+        WorkflowJob::of_block(command, inputs, "sand-filter")
     }
 }

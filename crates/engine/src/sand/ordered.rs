@@ -11,7 +11,7 @@ use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
 
-use crate::jobs::{BlockEvent, Blocks, Compute, Job, JobEnd};
+use crate::jobs::{BlockEvent, Blocks, Compute, JobEnd, WorkflowJob};
 use crate::{Place, Reporter};
 
 /// A result that is made of blocks.
@@ -30,11 +30,11 @@ pub enum Block {
     /// Computed here.
     Here(Compute),
     /// Computed at a worker.
-    There(Box<Job>),
+    There(Box<WorkflowJob>),
 }
 
 /// Where the result goes.
-pub struct Output<'a> {
+pub struct OrderedOutput<'a> {
     /// The file.
     pub path: &'a Path,
     /// The file beside it, if it has another name than usual.
@@ -58,7 +58,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn open(output: &Output<'_>) -> Result<Writer, FileError> {
+    fn open(output: &OrderedOutput<'_>) -> Result<Writer, FileError> {
         let failed = |source| FileError::new(output.path, source);
         let progress_path = output.progress.map_or_else(
             || {
@@ -130,7 +130,7 @@ impl Writer {
 pub fn run_blocks(
     place: &Place,
     source: &mut impl BlockSource,
-    output: &Output<'_>,
+    output: &OrderedOutput<'_>,
     reporter: &dyn Reporter,
 ) -> Result<ExitCode, CommandError> {
     let mut writer = Writer::open(output)?;

@@ -13,7 +13,7 @@ use crate::matrix::Matrix;
 
 /// The values of a table. Row and column 0 are the borders.
 #[derive(Debug)]
-pub struct Table {
+pub struct WavefrontTable {
     size: [usize; 2],
     /// The numbers that the first column and row beside the borders have.
     start: [usize; 2],
@@ -29,16 +29,16 @@ pub enum Values {
     Files,
 }
 
-impl Table {
+impl WavefrontTable {
     /// A table whose values are in files. The borders must be there.
-    pub fn of_files(size: [usize; 2]) -> Result<Table, FileError> {
+    pub fn of_files(size: [usize; 2]) -> Result<WavefrontTable, FileError> {
         let columns = (0..=size[0]).map(|x| (x, 0));
         let rows = (0..=size[1]).map(|y| (0, y));
         for (x, y) in columns.chain(rows) {
             let path = value_file(x, y);
             fs::metadata(&path).map_err(|source| FileError::new(path, source))?;
         }
-        Ok(Table {
+        Ok(WavefrontTable {
             size,
             start: [1, 1],
             values: Values::Files,
@@ -51,9 +51,9 @@ impl Table {
         known: &[u8],
         size: [usize; 2],
         start: [usize; 2],
-    ) -> Result<Table, FileError> {
+    ) -> Result<WavefrontTable, FileError> {
         let borders = fs::read(input).map_err(|source| FileError::new(input, source))?;
-        let mut table = Table {
+        let mut table = WavefrontTable {
             size,
             start,
             values: Values::Memory(vec![None; (size[0] + 1) * (size[1] + 1)]),

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use muster_proto::Span;
-use muster_proto::task::GO_ON;
+use muster_proto::task::EXIT_CODE_RESTART;
 
 use super::{LinkState, SlotSupervisor};
 use crate::checkpoint::{Layout, NamedState, SavedFiles, named_outputs};
@@ -105,7 +105,8 @@ impl SlotSupervisor<'_> {
                 || self.sandbox.staged.has_changed_above(dir)
                 || self.has_lacked_space(program.started)?);
         let has_saved = named_outputs(run).next().is_none()
-            || is_whole && before.has_changed(dir, run, program.exit_code() == Some(GO_ON));
+            || is_whole
+                && before.has_changed(dir, run, program.exit_code() == Some(EXIT_CODE_RESTART));
         Ok(if has_saved {
             Saving::Snapshot
         } else if is_whole {

@@ -4,7 +4,7 @@ use muster_proto::Role;
 use muster_proto::limits::FAN_OUT_TIMEOUT;
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::wire::{
-    CacheStatus, Explain, ExplainReply, ExplainSubject, FileUse, Frame, Status, StatusReply,
+    CacheStatus, Explain, ExplainReply, ExplainSubject, FileStatistics, Frame, Status, StatusReply,
 };
 
 use crate::harness::{Harness, MASTER, digest, first, peer};
@@ -40,7 +40,7 @@ fn the_status_reports_what_the_cache_has_saved() {
     } = *reply(&mut harness, master).cache;
     assert_eq!((files, wanted, hits, joined, fetches), (1, 3, 1, 1, 1));
     assert_eq!(fetched_bytes, bytes);
-    let used = FileUse {
+    let used = FileStatistics {
         digest: digest(7),
         bytes,
         wanted: 3,

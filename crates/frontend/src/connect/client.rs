@@ -59,7 +59,7 @@ pub(crate) use local_store::buffer_name;
 pub use master_address::Relocation;
 pub use muster_proto::task_set::TaskRange;
 pub use muster_transfer::host_share::ShareDir;
-pub use outcome_watch::{Arrivals, OutcomeWatch};
+pub use outcome_watch::{OutcomeWatch, WatchedOutcomes};
 pub use receive_files::DownloadTarget;
 pub use submits::NewTasks;
 pub use write_files::ResultFile;

@@ -246,7 +246,7 @@ pub async fn find_in_catalog(
     project: &str,
     credentials: &Arc<Credentials>,
 ) -> Result<Option<SocketAddr>, CatalogError> {
-    let client = catalog::Client::new(catalog, Arc::clone(credentials));
+    let client = catalog::CatalogClient::new(catalog, Arc::clone(credentials));
     let found = catalog::find_project::find_project(&client, project, CONNECT_TIMEOUT).await;
     client.close().await;
     Ok(found?.first().copied())

@@ -49,7 +49,7 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
     let replicas = catalog(keys)?;
     let credentials = Arc::new(user_credentials(keys.map(Path::to_owned)).ok()?);
     let listed = block_on(async {
-        let client = catalog::Client::new(replicas, credentials);
+        let client = catalog::CatalogClient::new(replicas, credentials);
         let filter = Filter {
             kind: KeyKind::Project,
             names: Pattern::All,

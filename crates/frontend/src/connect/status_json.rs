@@ -1,7 +1,7 @@
 //! The status of a master or foreman as JSON, by the contract `muster.status/1`.
 
 use muster_proto::Role;
-use muster_proto::wire::{CacheStatus, FileUse, SiteActivity, SiteStatus, StatusReply};
+use muster_proto::wire::{CacheStatus, FileStatistics, SiteActivity, SiteStatus, StatusReply};
 use serde_json::{Map, Value, json};
 
 /// Returns the status as JSON. `project` is the name that the caller used.
@@ -116,7 +116,7 @@ fn cache_json(cache: &CacheStatus) -> Value {
     })
 }
 
-fn file_json(file: &FileUse) -> Value {
+fn file_json(file: &FileStatistics) -> Value {
     json!({
         "digest": file.digest.to_string(),
         "bytes": file.bytes,

@@ -40,7 +40,7 @@ pub use placeholders::PlaceholderText;
 pub use script_words::CommandWord;
 pub use shell_line::{Shell, is_shell_line};
 pub use sources::{ArgumentSources, Column, Group, Row, split_command_line};
-pub use table::{Cells, Header, TableOptions, read_measurements, read_table};
+pub use table::{Cells, HeaderPlace, TableOptions, read_measurements, read_table};
 pub use text_file::plain_text;
 
 #[cfg(test)]

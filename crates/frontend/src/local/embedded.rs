@@ -48,9 +48,9 @@ pub struct FederationPlan {
 /// A running federation.
 ///
 /// It must run on a current-thread runtime whose thread outlives it: children exit with the thread that started them.
-/// Dropped, it kills its children; [`Federation::stop`] lets them exit first.
+/// Dropped, it kills its children; [`EmbeddedFederation::stop`] lets them exit first.
 #[derive(Debug)]
-pub struct Federation {
+pub struct EmbeddedFederation {
     client: Client,
     children: ChildProcesses,
 }
@@ -115,7 +115,7 @@ impl Diagnostic for EmbeddedError {
     }
 }
 
-impl Federation {
+impl EmbeddedFederation {
     /// Starts master, foremen and workers. Returns when tasks can be submitted; the workers may still be connecting.
     ///
     /// # Errors
@@ -123,7 +123,7 @@ impl Federation {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub async fn start(plan: FederationPlan) -> Result<Federation, EmbeddedError> {
+    pub async fn start(plan: FederationPlan) -> Result<EmbeddedFederation, EmbeddedError> {
         create_private_dir(&plan.dir)?;
         let keys = plan.keys();
         let authority = Authority::open_or_create(&keys)?;
@@ -158,7 +158,7 @@ impl Federation {
             share_dir: ShareDir::Path(share_dir.into()),
         })
         .await?;
-        Ok(Federation { client, children })
+        Ok(EmbeddedFederation { client, children })
     }
 
     /// Kills worker `n`, counted from 0, as a crash would. It is restarted after [`RESTART_DELAY`], or later if it

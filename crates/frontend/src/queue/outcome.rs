@@ -13,7 +13,7 @@ use crate::StreamContents;
 #[derive(Debug, Default)]
 pub struct EndedTask {
     /// The queue's record of the task.
-    pub record: TaskRecord,
+    pub record: QueueTaskRecord,
     /// The master's number; 0 for a task that no master took.
     pub task: u64,
     /// Why it has not succeeded.
@@ -38,7 +38,7 @@ pub struct EndedTask {
 
 /// A queue's record of a task, without its outcome.
 #[derive(Debug, Default)]
-pub struct TaskRecord {
+pub struct QueueTaskRecord {
     /// The queue's number of the task.
     pub number: u64,
     /// Milliseconds since 1970 when it was submitted; 0 if an earlier process did that.
@@ -106,7 +106,7 @@ impl EndedTask {
 
     /// A task with an outcome of its master.
     pub fn with_outcome(
-        record: TaskRecord,
+        record: QueueTaskRecord,
         outcome: &Outcome,
         mut downloaded: DownloadedFiles,
     ) -> EndedTask {
@@ -142,7 +142,7 @@ impl EndedTask {
     }
 
     /// A task that was not submitted.
-    pub fn not_submitted(record: TaskRecord, error: TaskError) -> EndedTask {
+    pub fn not_submitted(record: QueueTaskRecord, error: TaskError) -> EndedTask {
         EndedTask {
             record,
             error: Some(error),

@@ -20,8 +20,8 @@ use tokio::sync::Notify;
 use super::QueueError;
 use super::awaited::AwaitedTasks;
 use super::live_output::{WatchedOutput, WatchedTask, WrittenPart};
-use super::outcome::{EndedTask, TaskRecord};
-use super::submission_log::LoggedTask;
+use super::outcome::{EndedTask, QueueTaskRecord};
+use super::submission_log::LoggedSubmission;
 use super::{OutputDestination, TaskError};
 use crate::{ClientError, TaskRange, to_ranges};
 
@@ -90,7 +90,7 @@ pub struct PendingTask {
 
 /// A task without an outcome here.
 #[derive(Clone, Debug, Default)]
-pub struct OpenTask {
+pub struct OpenQueueTask {
     /// The destinations of its outputs.
     pub destinations: Vec<OutputDestination>,
     submitted_ms: u64,
@@ -103,7 +103,7 @@ pub struct OpenTask {
 struct StateFields {
     requests: Vec<QueueRequest>,
     /// Tasks without an outcome here, by number.
-    tasks: BTreeMap<u64, OpenTask>,
+    tasks: BTreeMap<u64, OpenQueueTask>,
     /// Numbers of submitted tasks by id.
     numbers: BTreeMap<TaskId, u64>,
     /// Outputs to follow while their tasks run, by task number.
@@ -123,10 +123,10 @@ struct StateFields {
     /// Number of earlier tasks whose outcome the program has not taken, without the dormant ones.
     earlier_untaken: u64,
     /// The earlier tasks that are awaited.
-    earlier: BTreeMap<TaskId, LoggedTask>,
+    earlier: BTreeMap<TaskId, LoggedSubmission>,
     /// Earlier tasks with keys. They are awaited only if the program waits for any result before
     /// it has submitted a key.
-    dormant: BTreeMap<TaskId, LoggedTask>,
+    dormant: BTreeMap<TaskId, LoggedSubmission>,
     /// The tasks whose results the program has taken. None if its keys outlast the queue.
     taken: Option<TaskSet>,
     awaited: AwaitedTasks,
@@ -210,7 +210,7 @@ impl QueueState {
 
     /// Continues a project: an earlier process submitted the tasks up to `last_earlier`, of which
     /// the `pending` ones have no delivered outcome.
-    pub fn resume(&self, last_earlier: TaskId, pending: BTreeMap<TaskId, LoggedTask>) {
+    pub fn resume(&self, last_earlier: TaskId, pending: BTreeMap<TaskId, LoggedSubmission>) {
         let mut state = self.lock();
         state.last_number = last_earlier.0;
         state.last_earlier = last_earlier;
@@ -270,11 +270,11 @@ impl QueueState {
             return Err(failure.clone());
         }
         if let QueueRequest::Submit(pending) = &request {
-            let open_task = OpenTask {
+            let open_task = OpenQueueTask {
                 destinations: pending.destinations.clone(),
                 submitted_ms: wall_ms(),
                 note: pending.note.clone(),
-                ..OpenTask::default()
+                ..OpenQueueTask::default()
             };
             state.tasks.insert(pending.number, open_task);
             if pending.key.is_some() {
@@ -294,12 +294,12 @@ impl QueueState {
     pub fn adopt(&self, adopted: Vec<(u64, TaskId, Vec<OutputDestination>)>) {
         let mut state = self.lock();
         for (number, task, destinations) in adopted {
-            let open_task = OpenTask {
+            let open_task = OpenQueueTask {
                 destinations,
                 // It is one of this process now.
                 submitted_ms: wall_ms(),
                 task: Some(task),
-                ..OpenTask::default()
+                ..OpenQueueTask::default()
             };
             state.tasks.insert(number, open_task);
             state.numbers.insert(task, number);
@@ -487,7 +487,7 @@ impl QueueState {
 
     /// Ends a task whose outcome has arrived; returns its record. `None` if it is not a task of this queue, or not
     /// registered yet.
-    pub fn end_task(&self, task: TaskId) -> Option<(TaskRecord, Vec<OutputDestination>)> {
+    pub fn end_task(&self, task: TaskId) -> Option<(QueueTaskRecord, Vec<OutputDestination>)> {
         let mut state = self.lock();
         let (number, open_task) = if let Some(number) = state.numbers.remove(&task) {
             state.watched.remove(&number);
@@ -495,7 +495,7 @@ impl QueueState {
         } else {
             (task.0, state.earlier.remove(&task)?.into())
         };
-        let record = TaskRecord {
+        let record = QueueTaskRecord {
             number,
             submitted_ms: open_task.submitted_ms,
             finished_ms: wall_ms(),
@@ -510,7 +510,7 @@ impl QueueState {
         let mut state = self.lock();
         state.watched.remove(&number);
         let open_task = state.tasks.remove(&number).unwrap_or_default();
-        let record = TaskRecord {
+        let record = QueueTaskRecord {
             number,
             submitted_ms: open_task.submitted_ms,
             finished_ms: wall_ms(),
@@ -672,7 +672,7 @@ impl QueueState {
 }
 
 impl StateFields {
-    fn await_earlier(&mut self, tasks: BTreeMap<TaskId, LoggedTask>) {
+    fn await_earlier(&mut self, tasks: BTreeMap<TaskId, LoggedSubmission>) {
         self.earlier_untaken += tasks.len() as u64;
         self.unwatched.extend(to_ranges(tasks.keys().copied()));
         self.earlier.extend(tasks);
@@ -692,12 +692,12 @@ impl StateFields {
     }
 }
 
-impl From<LoggedTask> for OpenTask {
-    fn from(entry: LoggedTask) -> OpenTask {
-        OpenTask {
+impl From<LoggedSubmission> for OpenQueueTask {
+    fn from(entry: LoggedSubmission) -> OpenQueueTask {
+        OpenQueueTask {
             destinations: entry.destinations,
             note: entry.note,
-            ..OpenTask::default()
+            ..OpenQueueTask::default()
         }
     }
 }
@@ -720,7 +720,7 @@ mod tests {
     fn watching(count: u64) -> QueueState {
         let state = QueueState::default();
         for number in 1..=count {
-            state.lock().tasks.insert(number, OpenTask::default());
+            state.lock().tasks.insert(number, OpenQueueTask::default());
             let output = WatchedOutput {
                 source: OutputSource::Stdout,
                 receiver: OutputReceiver::Program,

@@ -16,7 +16,7 @@ use super::{OutputDestination, PendingTask};
 
 /// The record of one task.
 #[derive(Clone, Debug, Default)]
-pub struct LoggedTask {
+pub struct LoggedSubmission {
     /// The destinations of its outputs.
     pub destinations: Vec<OutputDestination>,
     /// The program's note.
@@ -38,7 +38,7 @@ impl SubmissionLog {
     pub fn open(
         path: &Path,
         pending: &TaskSet,
-    ) -> io::Result<(SubmissionLog, BTreeMap<TaskId, LoggedTask>)> {
+    ) -> io::Result<(SubmissionLog, BTreeMap<TaskId, LoggedSubmission>)> {
         let file = OpenOptions::new().append(true).create(true).open(path)?;
         if pending.is_empty() {
             file.set_len(0)?;
@@ -86,9 +86,11 @@ impl SubmissionLog {
 }
 
 /// Returns tasks of which nothing is recorded.
-pub fn without_entries(tasks: &TaskSet) -> BTreeMap<TaskId, LoggedTask> {
+pub fn without_entries(tasks: &TaskSet) -> BTreeMap<TaskId, LoggedSubmission> {
     let tasks = tasks.ranges().flat_map(tasks_of);
-    tasks.map(|task| (task, LoggedTask::default())).collect()
+    tasks
+        .map(|task| (task, LoggedSubmission::default()))
+        .collect()
 }
 
 fn to_line(id: TaskId, task: &PendingTask) -> Value {
@@ -105,7 +107,7 @@ fn to_line(id: TaskId, task: &PendingTask) -> Value {
 }
 
 /// Parses a line; `None` if it is incomplete. Later lines replace earlier ones of the same task.
-fn parse_line(line: &str) -> Option<(TaskId, LoggedTask)> {
+fn parse_line(line: &str) -> Option<(TaskId, LoggedSubmission)> {
     let line: Value = serde_json::from_str(line).ok()?;
     let destination = |value: &Value| {
         Some(OutputDestination {
@@ -114,7 +116,7 @@ fn parse_line(line: &str) -> Option<(TaskId, LoggedTask)> {
             required: value[2].as_bool()?,
         })
     };
-    let logged = LoggedTask {
+    let logged = LoggedSubmission {
         destinations: line["outputs"]
             .as_array()?
             .iter()

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use muster_proto::outcome::{ArchiveFault, Failure, Resource};
-use muster_proto::task::GO_ON;
+use muster_proto::task::EXIT_CODE_RESTART;
 use muster_proto::text::failure_text::describe_cause;
 
 /// Why a task has not succeeded. It prints as words that follow "the task".
@@ -62,7 +62,7 @@ impl TaskError {
     pub fn exit_code(&self) -> Option<i32> {
         match self {
             TaskError::Failed(Failure::Exit(code)) => Some(*code),
-            TaskError::Failed(Failure::NoCheckpoint(_)) => Some(GO_ON),
+            TaskError::Failed(Failure::NoCheckpoint(_)) => Some(EXIT_CODE_RESTART),
             TaskError::Failed(Failure::NotFound | Failure::NoInterpreter(_)) => Some(127),
             TaskError::Failed(Failure::NotExecutable) => Some(126),
             TaskError::Failed(_)

@@ -11,7 +11,7 @@ use muster_store::Durability;
 use tar::{Archive, Entry, EntryType};
 
 use crate::connect::client::write_files::{
-    BATCH_FILES_MAX, OutputDir, TempFile, path_of, publish_all,
+    BATCH_FILES_MAX, DownloadDir, TempFile, path_of, publish_all,
 };
 use crate::receive::destinations::Destinations;
 use crate::receive::result_places::ResultPlaces;
@@ -125,7 +125,7 @@ fn write_entry(
     durability: Durability,
 ) -> io::Result<Option<TempFile>> {
     let path = dir.join(path_of(&file.target.name));
-    let dir = OutputDir::open(dir, places, durability)?;
+    let dir = DownloadDir::open(dir, places, durability)?;
     let attributes = file.attributes.unwrap_or_default();
     let kind = entry.header().entry_type();
     if kind.is_dir() {

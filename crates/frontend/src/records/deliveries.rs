@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::TaskId;
 
-use super::run_record::{Entry, RunRecord, TaskEntry, run_numbers};
+use super::run_record::{RunEntry, RunRecord, TaskEntry, run_numbers};
 use crate::FileError;
 
 /// The task that a result comes from.
@@ -77,7 +77,7 @@ impl Deliveries {
                 continue;
             };
             while let Some(entry) = record.next_entry()? {
-                if let Entry::Task(task) = entry {
+                if let RunEntry::Task(task) = entry {
                     found.add(&record, &task);
                 }
             }

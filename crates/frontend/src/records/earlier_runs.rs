@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::{fs::File, io};
 
-use super::run_record::{Entry, RunRecord, RunStart, TaskEntry, run_numbers};
+use super::run_record::{RunEntry, RunRecord, RunStart, TaskEntry, run_numbers};
 use crate::FileError;
 use crate::describe::ensemble::short_digest;
 use crate::describe::sandbox_path::local_path;
@@ -86,21 +86,21 @@ impl EarlierRuns {
         }
         while let Some(entry) = record.next_entry()? {
             match entry {
-                Entry::Open(identities) => {
+                RunEntry::Open(identities) => {
                     let open = identities
                         .into_iter()
                         .map(|it| (it, RecordedTask { run, end: None }));
                     self.tasks.extend(open);
                 }
-                Entry::Planned(task) => drop(
+                RunEntry::Planned(task) => drop(
                     self.tasks
                         .insert(task.identity, RecordedTask { run, end: None }),
                 ),
-                Entry::Task(task) => {
+                RunEntry::Task(task) => {
                     delivered_ms = task.delivered_ms.max(delivered_ms);
                     self.add_task(run, task);
                 }
-                Entry::Exit(_) => {}
+                RunEntry::Exit(_) => {}
             }
         }
         self.runs.push(EarlierRun {

@@ -11,7 +11,7 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::{MasterId, TaskId};
 
 use super::dirs;
-use super::run_record::{Entry, PlannedTask, RunRecord, RunStart, TaskEntry};
+use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry};
 use super::submitted_tasks::{RunPart, SubmittedTasks};
 use crate::receive::result_places::{FileTime, is_after};
 use crate::{Client, FileError};
@@ -200,10 +200,10 @@ impl RecordedRun {
         let (mut planned, mut ended, mut exit) = (HashMap::new(), BTreeMap::new(), None);
         while let Some(entry) = record.next_entry()? {
             match entry {
-                Entry::Planned(task) => drop(planned.insert(task.number, task)),
-                Entry::Task(task) => drop(ended.insert((task.number, task.task), task)),
-                Entry::Exit(code) => exit = Some(code),
-                Entry::Open(_) => {}
+                RunEntry::Planned(task) => drop(planned.insert(task.number, task)),
+                RunEntry::Task(task) => drop(ended.insert((task.number, task.task), task)),
+                RunEntry::Exit(code) => exit = Some(code),
+                RunEntry::Open(_) => {}
             }
         }
         Ok(Some(RecordedRun {

@@ -1,6 +1,6 @@
 //! The record of one run: a file of JSON lines that only grows, and that its command holds locked.
 //!
-//! The first line is the [`RunStart`], and each other one an [`Entry`]. A line that a crash has
+//! The first line is the [`RunStart`], and each other one an [`RunEntry`]. A line that a crash has
 //! cut, or that a later release has added, is skipped.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -34,7 +34,7 @@ pub struct RunStart {
     pub job_log: String,
     /// The number of tasks that it runs.
     pub tasks: u64,
-    /// Whether it runs all its tasks anew, and these are too many for an [`Entry::Open`].
+    /// Whether it runs all its tasks anew, and these are too many for an [`RunEntry::Open`].
     pub replaces_earlier: bool,
     /// Whether its tasks run in its directory.
     pub is_in_place: bool,
@@ -72,7 +72,7 @@ impl RunStart {
 /// Something that a run has done.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Entry {
+pub enum RunEntry {
     /// It is going to run the tasks with these identities.
     Open(Vec<u64>),
     /// It is going to submit this task to a running master.
@@ -235,7 +235,7 @@ impl RecordWriter {
     ///
     /// # Errors
     /// The record cannot be written.
-    pub fn add(&mut self, entries: &[Entry]) -> Result<(), FileError> {
+    pub fn add(&mut self, entries: &[RunEntry]) -> Result<(), FileError> {
         self.write(entries)
     }
 
@@ -290,7 +290,7 @@ impl RunRecord {
     ///
     /// # Errors
     /// The record cannot be read.
-    pub fn next_entry(&mut self) -> Result<Option<Entry>, FileError> {
+    pub fn next_entry(&mut self) -> Result<Option<RunEntry>, FileError> {
         loop {
             let mut line = Vec::new();
             let read = self.rest.read_until(b'\n', &mut line);
@@ -349,7 +349,7 @@ mod tests {
         let state = tempfile::tempdir().unwrap();
         let create = || RecordWriter::create(state.path(), &RunStart::default()).unwrap();
         let mut first = create();
-        first.add(&[Entry::Exit(3)]).unwrap();
+        first.add(&[RunEntry::Exit(3)]).unwrap();
         first.file.write_all(b"{\"task\":{\"num").unwrap();
         let written = first.file.metadata().unwrap();
         first
@@ -359,7 +359,7 @@ mod tests {
 
         let mut read = RunRecord::open(state.path(), 1).unwrap().unwrap();
         assert!(read.is_running);
-        assert!(matches!(read.next_entry(), Ok(Some(Entry::Exit(3)))));
+        assert!(matches!(read.next_entry(), Ok(Some(RunEntry::Exit(3)))));
         assert!(matches!(read.next_entry(), Ok(None)));
         assert_eq!(written.permissions().mode() & 0o077, 0);
 

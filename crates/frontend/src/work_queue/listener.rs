@@ -27,7 +27,7 @@ pub enum ListenerChange {
 
 /// The master of a queue.
 #[derive(Debug)]
-pub struct Listener {
+pub struct QueueListener {
     /// The connection to it.
     pub queue: Arc<QueueHandle>,
     /// The name that the program has given it.
@@ -40,9 +40,12 @@ pub struct Listener {
     pub(super) block_count: u64,
 }
 
-impl Listener {
+impl QueueListener {
     /// Starts a master. Without ports or a name, those of the environment hold.
-    pub(super) fn start(ports: PortRange, name: Option<String>) -> Result<Listener, CallError> {
+    pub(super) fn start(
+        ports: PortRange,
+        name: Option<String>,
+    ) -> Result<QueueListener, CallError> {
         let ports = if ports == (0, 0) {
             ports_of_environment()?
         } else {
@@ -55,7 +58,7 @@ impl Listener {
         }
         let queue = Arc::new(QueueHandle::open(&settings, "work_queue")?);
         settings.ports = (queue.address().port(), queue.address().port());
-        Ok(Listener {
+        Ok(QueueListener {
             queue,
             name,
             settings,

@@ -13,7 +13,7 @@ use muster_proto::text::escape::escape_control;
 use muster_transport::clock::{Clock, wall_ms};
 
 use super::fixed_inputs::FixedInputs;
-use super::listener::Listener;
+use super::listener::QueueListener;
 use super::logs::Logs;
 use super::open_inputs::OpenInputs;
 use super::task_table::{Entry, Stage, TaskTable};
@@ -46,7 +46,7 @@ pub enum Waited {
 #[derive(Debug)]
 pub struct Manager {
     /// Its master.
-    pub listener: Listener,
+    pub listener: QueueListener,
     /// The settings for the next tasks.
     pub settings: Settings,
     /// Its log files.
@@ -85,7 +85,7 @@ impl SharedManager {
     /// Starts a master on the first free port of a range; `(0, 0)` for any.
     pub fn start(ports: PortRange, name: Option<String>) -> Result<SharedManager, CallError> {
         let manager = Manager {
-            listener: Listener::start(ports, name)?,
+            listener: QueueListener::start(ports, name)?,
             settings: Settings::default(),
             logs: Logs::default(),
             tasks: TaskTable::default(),

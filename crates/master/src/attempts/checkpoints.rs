@@ -1,6 +1,6 @@
 //! Continues interrupted tasks from their checkpoints (M13).
 //!
-//! A program ends with [`GO_ON`] to be started again, or is stopped: by its worker, its site, a fast
+//! A program ends with [`EXIT_CODE_RESTART`] to be started again, or is stopped: by its worker, its site, a fast
 //! abort or its interval. Its worker reports a snapshot, which replaces the task's previous one. The
 //! task keeps its slot while the files arrive, and runs again without being charged.
 
@@ -11,7 +11,8 @@ use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{CapturedStream, Failure, Loss, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{
-    Checkpoint, GO_ON, InputFile, InputKind, OutputFile, OutputLocation, ReturnWhen, Template,
+    Checkpoint, EXIT_CODE_RESTART, InputFile, InputKind, OutputFile, OutputLocation, ReturnWhen,
+    Template,
 };
 use muster_proto::{AttemptId, AttemptNo, RelPath, Span, TaskId, Time};
 
@@ -80,7 +81,7 @@ impl Master {
         if has_saved {
             // A task that runs for months may lose any number of workers.
             (live.stalls, live.losses, live.worker_ends) = Default::default();
-        } else if let (Some(named), Err(Failure::Exit(GO_ON))) = (named, &ran.result) {
+        } else if let (Some(named), Err(Failure::Exit(EXIT_CODE_RESTART))) = (named, &ran.result) {
             if live.stalls >= STALLS_MAX {
                 return Err(Failure::NoCheckpoint(named));
             }
@@ -305,7 +306,7 @@ fn named_files<'a>(
 
 /// Stands for the worker in a result that is made from a snapshot.
 const SAVED_BY: &str = "checkpoint";
-/// The pause after the first exit with [`GO_ON`] that saved nothing. It doubles with each.
+/// The pause after the first exit with [`EXIT_CODE_RESTART`] that saved nothing. It doubles with each.
 const FIRST_BACK_OFF: Span = Span::millis(160);
 /// The number of these pauses: 4.96 s in all.
 const STALLS_MAX: u8 = 5;

@@ -81,7 +81,7 @@ pub enum LogEvent {
     /// A span of the project's load has ended.
     Sampled(LoadSample),
     /// Tasks have their outcomes.
-    Ended(Vec<EndedTask>),
+    Ended(Vec<TaskWithOutcome>),
     /// Failed tasks run again under these numbers.
     Retried(Vec<(TaskId, TaskId)>),
     /// A worker, or the workers of a foreman, can run so many one-core tasks now; none if it has left.
@@ -111,7 +111,7 @@ pub struct LogReply {
 
 /// A task with its outcome.
 #[derive(Clone, Debug)]
-pub struct EndedTask {
+pub struct TaskWithOutcome {
     /// The outcome.
     pub outcome: Outcome,
     /// The command line.
@@ -124,15 +124,15 @@ pub struct EndedTask {
     pub input_bytes: u64,
 }
 
-impl EndedTask {
-    fn new(state: &DurableState, outcome: &Outcome) -> Option<EndedTask> {
+impl TaskWithOutcome {
+    fn new(state: &DurableState, outcome: &Outcome) -> Option<TaskWithOutcome> {
         let open = state.open.get(&outcome.task)?;
         let inputs = if outcome.is_done() {
             Box::default()
         } else {
             open.body.submitted_files().cloned().collect()
         };
-        Some(EndedTask {
+        Some(TaskWithOutcome {
             outcome: outcome.clone(),
             argv: state.argv(open),
             template: Arc::clone(&state.templates.get(&open.template)?.template),
@@ -174,7 +174,7 @@ impl LogEntry {
             },
             MasterEvent::Accounted(outcomes) => {
                 let tasks = outcomes.iter();
-                let tasks = tasks.filter_map(|outcome| EndedTask::new(state, outcome));
+                let tasks = tasks.filter_map(|outcome| TaskWithOutcome::new(state, outcome));
                 LogEvent::Ended(tasks.collect())
             }
             MasterEvent::Retried(tasks) => LogEvent::Retried(tasks.clone()),

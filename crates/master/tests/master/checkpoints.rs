@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, Interruption, OutcomeKind};
 use muster_proto::task::{
-    Checkpoint, GO_ON, OutputFile, OutputLocation, OutputNeed, ReturnWhen, Template,
+    Checkpoint, EXIT_CODE_RESTART, OutputFile, OutputLocation, OutputNeed, ReturnWhen, Template,
 };
 use muster_proto::wire::StopTasks;
 use muster_proto::{LinkId, RelPath, Role, Span, TaskId};
@@ -199,7 +199,7 @@ fn snapshot(seconds: u8) -> Checkpoint {
 }
 
 fn interrupted(checkpoint: Option<Checkpoint>) -> AttemptEnd {
-    let mut ran = ran(Err(Failure::Exit(GO_ON)), &[]);
+    let mut ran = ran(Err(Failure::Exit(EXIT_CODE_RESTART)), &[]);
     Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption { checkpoint }));
     AttemptEnd::Ran(ran)
 }

@@ -18,7 +18,7 @@ pub struct Access {
 
 /// The reason why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum AccessRefusal {
     /// It names another server, or comes from another site.
     Alien,
     /// It has no token.
@@ -79,12 +79,12 @@ impl Access {
     ///
     /// # Errors
     /// It may not be answered.
-    pub fn check(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+    pub fn check(&self, headers: &HeaderMap) -> Result<(), AccessRefusal> {
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = header(HOST).unwrap_or_default();
         let origin = header(ORIGIN).map(|origin| origin.trim_start_matches("http://"));
         if !self.is_own_name(host) || origin.is_some_and(|origin| origin != host) {
-            return Err(Refusal::Alien);
+            return Err(AccessRefusal::Alien);
         }
         let bearer = header(AUTHORIZATION).and_then(|value| value.strip_prefix("Bearer "));
         let mut cookies = headers
@@ -100,7 +100,7 @@ impl Access {
         if has_cookie || bearer.is_some_and(|bearer| self.is_token(bearer.trim())) {
             Ok(())
         } else {
-            Err(Refusal::NoToken)
+            Err(AccessRefusal::NoToken)
         }
     }
 
@@ -159,7 +159,7 @@ mod tests {
 
     const TOKEN: &str = "0123456789abcdef";
 
-    fn check(listen: &str, headers: &[(&'static str, &str)]) -> Result<(), Refusal> {
+    fn check(listen: &str, headers: &[(&'static str, &str)]) -> Result<(), AccessRefusal> {
         let address = listen.parse().expect("an address");
         let access = Access::new("p.1", address, Some(TOKEN.to_owned()))
             .expect("no random numbers are needed");
@@ -185,13 +185,13 @@ mod tests {
             ),
             Ok(())
         );
-        assert_eq!(check("127.0.0.1:80", &[here]), Err(Refusal::NoToken));
+        assert_eq!(check("127.0.0.1:80", &[here]), Err(AccessRefusal::NoToken));
         assert_eq!(
             check(
                 "127.0.0.1:80",
                 &[here, ("cookie", "muster-p-1=0123456789abcdee")]
             ),
-            Err(Refusal::NoToken)
+            Err(AccessRefusal::NoToken)
         );
         for host in ["127.0.0.1:9000", "localhost", "[::1]", "[::1]:9000"] {
             assert_eq!(
@@ -203,7 +203,7 @@ mod tests {
         for host in ["evil.example:80", "10.0.0.1:80", ""] {
             assert_eq!(
                 check("127.0.0.1:80", &[("host", host), cookie]),
-                Err(Refusal::Alien),
+                Err(AccessRefusal::Alien),
                 "{host}"
             );
         }
@@ -212,7 +212,7 @@ mod tests {
                 "127.0.0.1:80",
                 &[here, cookie, ("origin", "http://evil.example")]
             ),
-            Err(Refusal::Alien)
+            Err(AccessRefusal::Alien)
         );
         assert_eq!(
             check("0.0.0.0:80", &[("host", "10.0.0.1:80"), cookie]),

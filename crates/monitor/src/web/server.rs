@@ -19,7 +19,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::Views;
-use super::access::{Access, Refusal};
+use super::access::{Access, AccessRefusal};
 use super::body::PageBody;
 
 /// The server of the pages.
@@ -84,7 +84,7 @@ impl Server {
             .header("x-content-type-options", "nosniff");
         let (path, query) = (request.uri().path(), request.uri().query());
         let refusal = self.access.check(request.headers()).err();
-        if self.access.is_in_query(query) && refusal != Some(Refusal::Alien) {
+        if self.access.is_in_query(query) && refusal != Some(AccessRefusal::Alien) {
             // The link stays in no history and no log of another server.
             let moved = response
                 .status(StatusCode::SEE_OTHER)
@@ -98,8 +98,10 @@ impl Server {
             .get(ACCEPT)
             .and_then(|accept| accept.to_str().ok());
         let reply = match refusal {
-            Some(Refusal::Alien) => text(StatusCode::FORBIDDEN, "this server has another name\n"),
-            Some(Refusal::NoToken) => text(
+            Some(AccessRefusal::Alien) => {
+                text(StatusCode::FORBIDDEN, "this server has another name\n")
+            }
+            Some(AccessRefusal::NoToken) => text(
                 StatusCode::UNAUTHORIZED,
                 "open the link that `muster web` has printed\n",
             ),

@@ -8,7 +8,7 @@ use clap::Args;
 use muster_frontend::connect::find_master;
 use muster_frontend::connect::joined;
 use muster_frontend::user_credentials;
-use muster_node::catalog::Client;
+use muster_node::catalog::CatalogClient;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, NamedItem, Pattern};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 
@@ -80,14 +80,15 @@ impl CatalogClientArgs {
     /// Those of `action`; or no address was given, or there are no keys.
     pub fn with_client<T>(
         &self,
-        action: impl AsyncFnOnce(&Client, Duration) -> Result<T, CommandError>,
+        action: impl AsyncFnOnce(&CatalogClient, Duration) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
         runtime()?.block_on(async {
             let catalog = self
                 .catalog
                 .replicas_or_joined(self.keys.as_deref())
                 .ok_or(NoCatalog)?;
-            let client = Client::new(catalog, Arc::new(user_credentials(self.keys.clone())?));
+            let client =
+                CatalogClient::new(catalog, Arc::new(user_credentials(self.keys.clone())?));
             let result = action(&client, self.time_limit()).await;
             client.close().await;
             result

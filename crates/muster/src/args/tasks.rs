@@ -4,7 +4,9 @@
 mod parity;
 
 use clap::Args;
-use muster_frontend::describe::arguments::{Cells, ColumnSeparator, Header, Shell, TableOptions};
+use muster_frontend::describe::arguments::{
+    Cells, ColumnSeparator, HeaderPlace, Shell, TableOptions,
+};
 use muster_frontend::describe::ensemble::{ArgumentOptions, EnsembleSpec};
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_frontend::describe::task_options::values::{
@@ -71,7 +73,7 @@ pub struct TaskArgs {
     separator: Option<ColumnSeparator>,
     /// With :, the first entry of each list names its arguments. For a table, the line of its header, or none
     #[arg(long, value_name = ":|LINE|none", value_parser = parse_header, help_heading = "Sources of arguments")]
-    header: Option<Header>,
+    header: Option<HeaderPlace>,
     /// Take the rows and values of a table as they are, without converting decimal commas and without warnings
     #[arg(long, requires = "from_csv", help_heading = "Sources of arguments")]
     verbatim: bool,
@@ -386,11 +388,11 @@ fn split_limit(text: &str) -> (&str, Option<u32>) {
     })
 }
 
-fn parse_header(text: &str) -> Result<Header, String> {
+fn parse_header(text: &str) -> Result<HeaderPlace, String> {
     match (text, text.parse()) {
-        (":", _) => Ok(Header::First),
-        ("none", _) | (_, Ok(0)) => Ok(Header::Absent),
-        (_, Ok(line)) => Ok(Header::Line(line)),
+        (":", _) => Ok(HeaderPlace::First),
+        ("none", _) | (_, Ok(0)) => Ok(HeaderPlace::Absent),
+        (_, Ok(line)) => Ok(HeaderPlace::Line(line)),
         (_, Err(_)) => {
             Err("expected : for the first entry, the number of a table's line, or none".to_owned())
         }

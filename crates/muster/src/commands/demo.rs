@@ -9,7 +9,7 @@ use muster_demo::rounds::{Ending, Rounds};
 use muster_demo::tasks::DemoTasks;
 use muster_demo::{Exchange, ensemble, page, summary};
 use muster_frontend::FileError;
-use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::Clock;
 use tempfile::TempDir;
@@ -67,7 +67,7 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     let home = federation_home(&dir)?;
     let tasks = DemoTasks::new(home.path())?;
     let mut record = Record::new(&exchange, args.workers);
-    let federation = Federation::start(FederationPlan {
+    let federation = EmbeddedFederation::start(FederationPlan {
         sites: args.sites,
         workers: args.workers,
         cores_per_worker: 1,

@@ -18,7 +18,7 @@ use serde_json::json;
 use walkdir::WalkDir;
 
 use crate::output::print;
-use places::Place;
+use places::DiskPlace;
 
 /// Show the disk space that Muster takes on this host, by purpose
 #[derive(Args, Debug)]
@@ -57,10 +57,10 @@ pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
 
 /// Returns the bytes of each place without those of the places in it. A file with several names
 /// counts once. One that vanishes meanwhile does not count.
-fn measure(places: &[Place]) -> Vec<u64> {
+fn measure(places: &[DiskPlace]) -> Vec<u64> {
     let roots: BTreeSet<&Path> = places.iter().map(|place| &*place.path).collect();
     let mut linked = HashSet::new();
-    let bytes_of = |place: &Place| {
+    let bytes_of = |place: &DiskPlace| {
         let entries = WalkDir::new(&place.path)
             .into_iter()
             .filter_entry(|it| it.depth() == 0 || !roots.contains(it.path()));
@@ -75,7 +75,7 @@ fn measure(places: &[Place]) -> Vec<u64> {
     places.iter().map(bytes_of).collect()
 }
 
-fn to_table(rows: &[(&Place, u64)], total: u64, freed: Option<u64>) -> String {
+fn to_table(rows: &[(&DiskPlace, u64)], total: u64, freed: Option<u64>) -> String {
     let size = |bytes: u64| amounts::bytes(bytes as f64);
     let mut table = TextTable::new([Left, Right, Right, Left]);
     table.row([&"purpose", &"size", &"disk free", &"directory"]);
@@ -95,8 +95,8 @@ fn to_table(rows: &[(&Place, u64)], total: u64, freed: Option<u64>) -> String {
     }
 }
 
-fn to_json(rows: &[(&Place, u64)], total: u64, freed: Option<u64>) -> String {
-    let row = |(place, bytes): &(&Place, u64)| {
+fn to_json(rows: &[(&DiskPlace, u64)], total: u64, freed: Option<u64>) -> String {
+    let row = |(place, bytes): &(&DiskPlace, u64)| {
         json!({
             "purpose": place.purpose,
             "path": place.path.to_string_lossy(),

@@ -12,7 +12,7 @@ use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, EnsembleTask};
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_frontend::describe::task_options::values::{GpuAmount, parse_gpus};
 use muster_frontend::describe::task_options::{PassedVariables, TaskOptions, select_variables};
-use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::destinations::Destinations;
 use muster_frontend::receive::download::TaskStreams;
@@ -185,7 +185,7 @@ impl ExecArgs {
             return code;
         }
         let plan = HostCapacity::of_this_host().plan(ensemble.resources(), 0, Some(1))?;
-        let federation = Federation::start(FederationPlan {
+        let federation = EmbeddedFederation::start(FederationPlan {
             has_event_log: false,
             dir: scratch.path().join("federation"),
             ..plan

@@ -20,7 +20,7 @@ use crate::output::stdout_error;
 
 /// Check or print the journal of a master, a foreman or a replica of the catalog
 #[derive(Subcommand, Debug)]
-pub enum Journal {
+pub enum JournalArgs {
     /// Check every record; exit code 4 if it is damaged
     Verify {
         /// A state directory, or the journal in it
@@ -34,10 +34,10 @@ pub enum Journal {
 }
 
 /// Runs the command.
-pub fn run(command: &Journal) -> Result<ExitCode, CommandError> {
+pub fn run(command: &JournalArgs) -> Result<ExitCode, CommandError> {
     match command {
-        Journal::Verify { path } => verify(&journal_dir(path)),
-        Journal::Export { path } => export(&journal_dir(path)),
+        JournalArgs::Verify { path } => verify(&journal_dir(path)),
+        JournalArgs::Export { path } => export(&journal_dir(path)),
     }
 }
 

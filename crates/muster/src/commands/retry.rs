@@ -37,7 +37,7 @@ use crate::submission::SubmitArgs;
 use crate::task_list::TaskFilter;
 use muster_frontend::receive::result_places::FileTime;
 use read_again::Reading;
-use selection::{Selection, find_superseded, prevented_by};
+use selection::{RetrySelection, find_superseded, prevented_by};
 
 /// Submit tasks again, such as those that have failed
 ///
@@ -115,7 +115,7 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
     let numbering = runtime.block_on(client.numbering())?;
     let (mut submits, submitted_again) = RememberedSubmits::of_master(&name).read(&numbering);
     let mut records = RecordedTasks::open(numbering.master)?;
-    let selection = Selection::find(
+    let selection = RetrySelection::find(
         &client,
         &text,
         &filter,
@@ -188,7 +188,7 @@ impl RetryArgs {
 
     /// Returns the tasks that get other options: not those that have only failed because of others,
     /// unless they are named. Says which cannot be continued.
-    fn changed_tasks(&self, selection: &Selection) -> TaskSet {
+    fn changed_tasks(&self, selection: &RetrySelection) -> TaskSet {
         let is_meant = |it: &&TaskRecord| {
             self.changes() != OptionChanges::default()
                 && !selection.followers.contains(it.task)

@@ -24,7 +24,7 @@ use muster_frontend::describe::arguments::PlaceholderText;
 use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities, TaskVersions};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::download::KeptResults;
 use muster_frontend::receive::notes::{RunNotes, Syntax};
@@ -57,7 +57,7 @@ use crate::runtime::{Interrupt, runtime};
 use crate::output::Tally;
 use dry_run::dry_run;
 use execution::{Completion, Execution, StreamFormat, WaitingHint};
-use failure_limit::{FailureLimit, HaltCondition, RunningTasks, parse_failure_limit, parse_halt};
+use failure_limit::{AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt};
 use job_log::{JobLog, JobLogPath};
 use muster_frontend::OutcomeWatch;
 use muster_frontend::records::earlier_runs::EarlierRuns;
@@ -65,8 +65,8 @@ use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::signer::Signer;
 use muster_proto::earlier_work::Resumed;
-use plan::{KeptTasks, Plan};
-use progress::Progress;
+use plan::{KeptTasks, RunPlan};
+use progress::ProgressPrinter;
 use result_files::ResultFiles;
 use resume::Resumption;
 use std::env;
@@ -164,7 +164,7 @@ const JOBS_HERE_MAX: u32 = 1_000;
 
 /// The federation that runs the tasks.
 enum Backend {
-    Embedded(Federation),
+    Embedded(EmbeddedFederation),
     RunningMaster(Client),
 }
 
@@ -413,7 +413,7 @@ impl RunArgs {
     fn halt_condition(&self) -> Option<HaltCondition> {
         let max_fails = self.max_fails.map(|limit| HaltCondition {
             limit,
-            running_tasks: RunningTasks::Stopped,
+            running_tasks: AtFailureLimit::Stopped,
         });
         max_fails.or(self.halt)
     }
@@ -426,8 +426,8 @@ impl RunArgs {
         output_dir: &PlaceholderText,
         start: &RunStart,
         job_log: &JobLogPath,
-    ) -> Result<Plan, CommandError> {
-        let mut plan = Plan {
+    ) -> Result<RunPlan, CommandError> {
+        let mut plan = RunPlan {
             identities: TaskIdentities::new(spec, ensemble),
             versions: TaskVersions::default(),
             last_start: None,
@@ -503,7 +503,7 @@ impl RunArgs {
 
     fn lets_running_tasks_end(&self) -> bool {
         let halt = self.halt_condition();
-        halt.is_some_and(|halt| halt.running_tasks == RunningTasks::Kept)
+        halt.is_some_and(|halt| halt.running_tasks == AtFailureLimit::Kept)
     }
 
     /// Begins or resumes the run's submit, if it is at a running master.
@@ -534,11 +534,11 @@ impl RunArgs {
         }
     }
 
-    fn progress(&self, clock: Clock) -> Progress {
+    fn progress(&self, clock: Clock) -> ProgressPrinter {
         if self.quiet {
-            Progress::silent(clock)
+            ProgressPrinter::silent(clock)
         } else {
-            Progress::detect(clock)
+            ProgressPrinter::detect(clock)
         }
     }
 
@@ -593,7 +593,7 @@ impl RunArgs {
         mut start: RunStart,
         ensemble: &Ensemble,
         output_dir: &PlaceholderText,
-        plan: Plan,
+        plan: RunPlan,
     ) -> Result<Recorder, CommandError> {
         let is_large = ensemble.task_count() > Recorder::LISTED_TASKS_MAX;
         start.replaces_earlier = is_large && self.resumed() == Resumed::Nothing;
@@ -648,7 +648,7 @@ impl RunArgs {
             dir: scratch.path().join("federation"),
             ..plan
         };
-        Ok(Backend::Embedded(Federation::start(plan).await?))
+        Ok(Backend::Embedded(EmbeddedFederation::start(plan).await?))
     }
 }
 

@@ -20,7 +20,7 @@ use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 use rustix::process::{Pid, Signal, kill_process};
 
-use self::definition::{Definition, OtherHost, Whereabouts};
+use self::definition::{OtherHost, ServiceDefinition, Whereabouts};
 use crate::output::{print, shell_quote};
 
 /// Keep a master, foreman or catalog replica running on this host
@@ -119,7 +119,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
         return Err(OtherHost { name, host }.into());
     }
     let manager = Manager::find()?;
-    let definition = Definition::new(&name, &args.words)?;
+    let definition = ServiceDefinition::new(&name, &args.words)?;
     definition.save()?;
     match manager {
         Manager::Systemd => {
@@ -157,7 +157,7 @@ fn name_of(parsed: &ArgMatches) -> Option<String> {
 }
 
 /// Starts a service in a session of its own, which the end of this terminal does not touch.
-fn start_detached(definition: &Definition) -> Result<(), CommandError> {
+fn start_detached(definition: &ServiceDefinition) -> Result<(), CommandError> {
     let path = definition.log();
     let log = File::options().create(true).append(true).open(&path);
     let log = log.map_err(|source| FileError::new(&path, source))?;

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use crate::args::{RECONNECT_TIMEOUT, ReceiveArgs, format_ranges};
 use crate::output::{UnreadPipe, hint_at_expanded_input, print_warnings, stdout_error};
-use crate::receive::{self, Selection};
+use crate::receive::{self, WaitSelection};
 use crate::recorder::{Recorder, describe_start};
 use crate::runtime::runtime;
 use crate::submission::{SentRows, Submission};
@@ -95,7 +95,7 @@ impl NewSubmit<'_> {
                 output_dir: None,
                 ..args.receive
             };
-            let selection = async { Ok(Selection::submitted(master, ranges)) };
+            let selection = async { Ok(WaitSelection::submitted(master, ranges)) };
             exit = receive::receive(&receive, &client, selection, places).await?;
         }
         client.close().await;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued};
 use crate::output::run_on_done;
-use crate::receive::{People, Selection, note_results_of_others, receive};
+use crate::receive::{People, WaitSelection, note_results_of_others, receive};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
@@ -53,7 +53,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
         let people = args.people(&client)?;
         let places = ResultPlaces::begin(args.receive.output_dir());
-        let selection = Selection::find(&client, &text, &filter, &name, people);
+        let selection = WaitSelection::find(&client, &text, &filter, &name, people);
         let exit = receive(&args.receive, &client, selection, places).await;
         if matches!(exit, Ok(ExitCode::Interrupted | ExitCode::TimedOut)) {
             // The master may be gone.

@@ -27,7 +27,7 @@ pub struct Tally {
     pub reports: FailureReports,
     /// What the first failed task that says so did not find.
     missing: Option<MissingPart>,
-    sites: BTreeMap<String, Site>,
+    sites: BTreeMap<String, SiteTally>,
     losses: Vec<(String, u64)>,
     /// Tasks that no worker has.
     waiting: u64,
@@ -37,7 +37,7 @@ pub struct Tally {
 
 /// The tasks of a site.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Site {
+pub struct SiteTally {
     /// Tasks that ended there.
     pub done: u64,
     /// Tasks that run there.
@@ -142,7 +142,7 @@ impl Tally {
     }
 
     /// Iterates over the sites by name.
-    pub fn sites(&self) -> impl Iterator<Item = (&str, &Site)> {
+    pub fn sites(&self) -> impl Iterator<Item = (&str, &SiteTally)> {
         self.sites.iter().map(|(name, site)| (name.as_str(), site))
     }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::recorded_tasks::TaskInRun;
-use muster_frontend::records::run_record::{Entry, RecordWriter};
+use muster_frontend::records::run_record::{RecordWriter, RunEntry};
 use muster_proto::outcome::Outcome;
 
 use crate::output::{print_warnings, shell_quote};
@@ -19,7 +19,7 @@ pub struct LateEntries {
     state: PathBuf,
     ends: EndRecorder,
     /// The entries that are not written yet, by the number of their run.
-    pending: BTreeMap<u64, Vec<Entry>>,
+    pending: BTreeMap<u64, Vec<RunEntry>>,
     writers: BTreeMap<u64, RecordWriter>,
     has_warned: bool,
 }
@@ -73,7 +73,7 @@ impl LateEntries {
         self.pending
             .entry(found.run.number)
             .or_default()
-            .push(Entry::Task(entry));
+            .push(RunEntry::Task(entry));
     }
 
     /// Writes the added ends. A record that cannot be written holds up no result.

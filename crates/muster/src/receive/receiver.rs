@@ -31,7 +31,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::late_entries::{LateEntries, ReceivedTask};
 use super::selection::note_left_results;
-use super::{People, Selection, other_tasks, worse};
+use super::{People, WaitSelection, other_tasks, worse};
 use crate::args::{ReceiveArgs, describe_tasks};
 use crate::output::outcome_json;
 use crate::output::{
@@ -78,7 +78,7 @@ impl<'a> Receiver<'a> {
     pub fn new(
         args: &'a ReceiveArgs,
         client: &'a Client,
-        selection: &Selection,
+        selection: &WaitSelection,
         places: ResultPlaces,
     ) -> Result<Receiver<'a>, CommandError> {
         let clock = Clock::start();
@@ -117,7 +117,10 @@ impl<'a> Receiver<'a> {
     }
 
     /// Receives the outcomes of a selection that the master still has or will have.
-    pub async fn receive_all(&mut self, selection: &Selection) -> Result<ExitCode, CommandError> {
+    pub async fn receive_all(
+        &mut self,
+        selection: &WaitSelection,
+    ) -> Result<ExitCode, CommandError> {
         let mut watch = OutcomeWatch::of(self.client, selection.watched.ranges());
         let (mut known, mut left) = (selection.last_known, TaskSet::default());
         let mut look_for_new = interval(NEW_TASKS_INTERVAL);

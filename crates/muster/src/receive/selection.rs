@@ -28,7 +28,7 @@ impl People {
 
 /// The tasks of a wait.
 #[derive(Debug, Default)]
-pub struct Selection {
+pub struct WaitSelection {
     pub(super) master: MasterId,
     pub(super) people: People,
     /// The tasks whose results it takes.
@@ -45,14 +45,14 @@ pub struct Selection {
     lost: TaskSet,
 }
 
-impl Selection {
+impl WaitSelection {
     /// Selects tasks that this command has submitted.
-    pub fn submitted(master: MasterId, ranges: Vec<TaskRange>) -> Selection {
-        Selection {
+    pub fn submitted(master: MasterId, ranges: Vec<TaskRange>) -> WaitSelection {
+        WaitSelection {
             master,
             awaited: ranges.iter().copied().collect(),
             watched: ranges.into_iter().collect(),
-            ..Selection::default()
+            ..WaitSelection::default()
         }
     }
 
@@ -63,13 +63,13 @@ impl Selection {
         filter: &TaskFilter,
         name: &str,
         people: People,
-    ) -> Result<Selection, CommandError> {
+    ) -> Result<WaitSelection, CommandError> {
         let numbering = client.numbering().await?;
-        let mut selection = Selection {
+        let mut selection = WaitSelection {
             master: numbering.master,
             people,
             last_known: numbering.last_used,
-            ..Selection::default()
+            ..WaitSelection::default()
         };
         if let Some(category) = filter.category() {
             selection.lost = SubmitHistory::read(name, &numbering)?.lost_of_category(category);

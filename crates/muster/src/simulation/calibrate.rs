@@ -7,7 +7,7 @@ use std::path::Path;
 use muster_frontend::Client;
 use muster_frontend::FileError;
 use muster_frontend::local::embedded::RESTART_DELAY;
-use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::TaskBody;
@@ -33,7 +33,7 @@ pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, Com
         has_event_log: false,
         dir: dir.join("federation"),
     };
-    let federation = Federation::start(plan).await?;
+    let federation = EmbeddedFederation::start(plan).await?;
     let client = federation.client();
     ready(client, 1).await?;
     let parameters = HostParameters {
@@ -118,7 +118,7 @@ async fn overhead_us(client: &Client, staged: &StagedWorkload) -> Result<u64, Co
 }
 
 /// Measures by how much killing the only worker delays a task.
-async fn back_us(federation: &Federation) -> Result<u64, CommandError> {
+async fn back_us(federation: &EmbeddedFederation) -> Result<u64, CommandError> {
     let client = federation.client();
     let nothing = WorkloadTasks {
         template: template("nothing".to_owned()),

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::{Client, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::StatusReply;
@@ -32,7 +32,7 @@ pub async fn run(
         has_event_log: false,
         dir: dir.join("federation"),
     };
-    let federation = Federation::start(plan).await?;
+    let federation = EmbeddedFederation::start(plan).await?;
     let client = federation.client();
     ready(client, WORKERS * workload.cores).await?;
     client.put_files(&staged.files).await?;

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_proto::catalog::{
-    Change, Command, CommandId, CommandReply, Filter, Freshness, Item, ItemPage, Key, Member,
-    MembershipChange, NamedItem, Query, Refusal, ReplicaStatus, RequestError, Response, Revision,
+    CatalogCommand, Change, CommandId, CommandReply, Filter, Freshness, Item, ItemPage, Key,
+    Member, MembershipChange, NamedItem, Query, Refusal, ReplicaStatus, RequestError, Response,
+    Revision,
 };
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::limits::{ASK_WAIT_MAX, PAGE_ITEMS_MAX};
@@ -25,7 +26,7 @@ use muster_transport::tasks::Tasks;
 
 /// A client. Clones share one connection, which is opened at the first request and reopened when needed.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct CatalogClient {
     requests: mpsc::Sender<PendingRequest>,
     clock: Clock,
     sessions: Arc<Mutex<Vec<Session>>>,
@@ -96,20 +97,20 @@ impl Diagnostic for CatalogError {
     }
 }
 
-impl Client {
+impl CatalogClient {
     /// Creates a client of the replicas at `members`, a minority of which may be down. `credentials` determine the
     /// federation.
     ///
     /// # Panics
     /// There are no members; outside a tokio runtime.
-    pub fn new(members: Vec<String>, credentials: Arc<Credentials>) -> Client {
+    pub fn new(members: Vec<String>, credentials: Arc<Credentials>) -> CatalogClient {
         assert!(!members.is_empty(), "a catalog has a replica");
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let clock = Clock::start();
         let mut tasks = Tasks::new();
         let line = ClientConnection::new(members, credentials, clock, receiver);
         tasks.spawn("catalog client", line.run());
-        Client {
+        CatalogClient {
             requests,
             clock,
             sessions: Arc::default(),
@@ -127,7 +128,7 @@ impl Client {
         patience: Duration,
     ) -> Result<Member, CatalogError> {
         let addresses = vec![address.to_owned()];
-        let client = Client::new(addresses.clone(), Arc::clone(credentials));
+        let client = CatalogClient::new(addresses.clone(), Arc::clone(credentials));
         let status = client.status(patience).await?;
         client.close().await;
         let peer = connection::identity_at(address, credentials).await;
@@ -144,7 +145,7 @@ impl Client {
     /// See [`CatalogError`]; [`CatalogError::Refused`] if the command was received and not executed.
     pub async fn command(
         &self,
-        command: Command,
+        command: CatalogCommand,
         patience: Duration,
     ) -> Result<CommandReply, CatalogError> {
         let until = self.deadline_after(patience);
@@ -309,7 +310,7 @@ impl Client {
     }
 
     async fn open_session(&self, until: Time) -> Result<Session, CatalogError> {
-        let operation = CatalogOperation::Command(None, Command::OpenSession);
+        let operation = CatalogOperation::Command(None, CatalogCommand::OpenSession);
         let response = self.request(operation, until).await?.0;
         let Response::Applied(CommandReply::SessionOpened { session: number }) = response else {
             return Err(unexpected_response(&response));

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_catalog::COMMAND_VERSION;
-use muster_proto::catalog::{Command, Filter, Freshness, KeyKind, Member, Pattern, Refusal, Value};
+use muster_proto::catalog::{
+    CatalogCommand, Filter, Freshness, KeyKind, Member, Pattern, Refusal, Value,
+};
 use muster_proto::legacy::LAST_VERSION;
 use muster_proto::wire::CloseCode;
 use muster_transport::identity::Credentials;
@@ -14,14 +16,14 @@ use tokio::time::{sleep, timeout};
 
 use super::addresses::resolve;
 use super::connection::connect_to;
-use super::{CatalogError, Client};
+use super::{CatalogClient, CatalogError};
 
 /// Runs in the replica that listens at `address`, until the catalog has this release's version.
 pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Arc<Credentials>) {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    let client = Client::new(vec![address.to_string()], Arc::clone(&credentials));
+    let client = CatalogClient::new(vec![address.to_string()], Arc::clone(&credentials));
     loop {
         sleep(INTERVAL).await;
         match try_to_raise(&client, &credentials).await {
@@ -40,7 +42,10 @@ enum Step {
     Raised,
 }
 
-async fn try_to_raise(client: &Client, credentials: &Credentials) -> Result<Step, CatalogError> {
+async fn try_to_raise(
+    client: &CatalogClient,
+    credentials: &Credentials,
+) -> Result<Step, CatalogError> {
     let all = |kind| Filter {
         kind,
         names: Pattern::All,
@@ -66,7 +71,7 @@ async fn try_to_raise(client: &Client, credentials: &Credentials) -> Result<Step
     }
     client
         .command(
-            Command::SetCommandVersion {
+            CatalogCommand::SetCommandVersion {
                 version: COMMAND_VERSION,
             },
             TIMEOUT,

@@ -8,14 +8,14 @@ use muster_proto::catalog::{Filter, Freshness, Key, KeyKind, Pattern, Value};
 use muster_standby::Recorded;
 
 use super::addresses::resolve;
-use super::{CatalogError, Client};
+use super::{CatalogClient, CatalogError};
 
 /// Returns the addresses of a project's master; none if the name is not registered.
 ///
 /// # Errors
 /// The catalog does not answer.
 pub async fn find_project(
-    client: &Client,
+    client: &CatalogClient,
     project: &str,
     timeout: Duration,
 ) -> Result<Vec<SocketAddr>, CatalogError> {
@@ -31,7 +31,7 @@ pub async fn find_project(
 }
 
 /// Returns the id of the project that has a name; none if the catalog does not say.
-pub async fn find_id(client: &Client, project: &str, timeout: Duration) -> Option<MasterId> {
+pub async fn find_id(client: &CatalogClient, project: &str, timeout: Duration) -> Option<MasterId> {
     let key = Key {
         kind: KeyKind::Claim,
         name: project.to_owned(),
@@ -47,7 +47,7 @@ pub async fn find_id(client: &Client, project: &str, timeout: Duration) -> Optio
 }
 
 /// Returns whether a project of this name has a standby in sync, even if its name is free; false if the catalog does not say.
-pub async fn has_standby(client: &Client, project: &str, timeout: Duration) -> bool {
+pub async fn has_standby(client: &CatalogClient, project: &str, timeout: Duration) -> bool {
     let filter = Filter {
         kind: KeyKind::Primary,
         names: Pattern::All,
@@ -64,7 +64,7 @@ pub async fn has_standby(client: &Client, project: &str, timeout: Duration) -> b
 /// # Errors
 /// The catalog does not answer, or is of an earlier release.
 pub async fn find_primary(
-    client: &Client,
+    client: &CatalogClient,
     master: MasterId,
     timeout: Duration,
 ) -> Result<Option<Recorded>, CatalogError> {

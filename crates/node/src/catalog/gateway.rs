@@ -32,7 +32,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use self::expression::Expression;
-use super::replica::LocalRequest;
+use super::replica::LocalReplicaRequest;
 use muster_transport::tasks::Tasks;
 
 /// An HTTP gateway.
@@ -59,7 +59,7 @@ impl Gateway {
     }
 
     /// Serves requests until it is dropped, with data from the replica behind `local_requests`.
-    pub async fn serve(self, local_requests: mpsc::Sender<LocalRequest>) {
+    pub async fn serve(self, local_requests: mpsc::Sender<LocalReplicaRequest>) {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut visits = Tasks::new();
         loop {
@@ -88,7 +88,7 @@ impl Gateway {
 
 async fn respond(
     request: Request<Incoming>,
-    local_requests: mpsc::Sender<LocalRequest>,
+    local_requests: mpsc::Sender<LocalReplicaRequest>,
 ) -> Result<HttpResponse<Full<Bytes>>, Infallible> {
     let (status, kind, text) = if matches!(*request.method(), Method::GET | Method::HEAD) {
         read(request.uri().path(), &local_requests).await
@@ -108,7 +108,7 @@ async fn respond(
 /// Returns the status, the type and the text of the resource at `path`.
 async fn read(
     path: &str,
-    local_requests: &mpsc::Sender<LocalRequest>,
+    local_requests: &mpsc::Sender<LocalReplicaRequest>,
 ) -> (StatusCode, &'static str, String) {
     let mut filter = None;
     let (kind, format): (_, fn(&[Record]) -> String) = match path {
@@ -177,7 +177,7 @@ fn format_value(value: &serde_json::Value) -> String {
 type Record = serde_json::Map<String, serde_json::Value>;
 
 /// Returns all listed items as known to this replica.
-async fn list_records(local_requests: &mpsc::Sender<LocalRequest>) -> Option<Vec<Record>> {
+async fn list_records(local_requests: &mpsc::Sender<LocalReplicaRequest>) -> Option<Vec<Record>> {
     let mut records = Vec::new();
     for kind in [KeyKind::Project, KeyKind::Foreman, KeyKind::Member] {
         let mut after = None;
@@ -195,7 +195,7 @@ async fn list_records(local_requests: &mpsc::Sender<LocalRequest>) -> Option<Vec
 }
 
 async fn fetch_page(
-    local_requests: &mpsc::Sender<LocalRequest>,
+    local_requests: &mpsc::Sender<LocalReplicaRequest>,
     kind: KeyKind,
     after: Option<String>,
 ) -> Option<ItemPage> {
@@ -208,7 +208,7 @@ async fn fetch_page(
         limit: u32::try_from(PAGE_ITEMS_MAX).unwrap_or(u32::MAX),
     };
     let (response, answered) = oneshot::channel();
-    let local = LocalRequest {
+    let local = LocalReplicaRequest {
         timeout: Span::secs(5),
         operation: CatalogOperation::Query(query, Freshness::Stale),
         response,

@@ -22,7 +22,7 @@ use muster_transport::Backoff;
 use muster_transport::endpoint::{Link, LinkKind, Listener};
 use muster_transport::frames::{FrameReader, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
-use muster_transport::outbox::{self, Outbox};
+use muster_transport::outbox::{self, LinkOutbox};
 use muster_transport::tasks::Tasks;
 
 /// The number of a client's link, unique in this process.
@@ -52,7 +52,7 @@ pub(super) enum CatalogLinkEvent {
     ClientLinked {
         client: ClientId,
         peer: Peer,
-        outbox: Arc<Outbox>,
+        outbox: Arc<LinkOutbox>,
     },
     /// A client has sent a request.
     ClientRequest {
@@ -71,7 +71,7 @@ pub(super) struct ReplicaLink {
     pub(super) node: NodeId,
     pub(super) link: Link,
     number: ReplicaLinkId,
-    outbox: Arc<Outbox>,
+    outbox: Arc<LinkOutbox>,
     is_dialled: bool,
 }
 
@@ -360,7 +360,7 @@ impl LinkContext {
         is_dialled: bool,
     ) {
         let number = ReplicaLinkId(next_link_number());
-        let outbox = Arc::new(Outbox::new(frames.version()));
+        let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let mut tasks = Tasks::new();
         let (writer, writing) = (Arc::clone(&outbox), link.clone());
         tasks.spawn("catalog writer", async move {
@@ -409,7 +409,7 @@ impl LinkContext {
         first: Frame,
     ) {
         let client = ClientId(next_link_number());
-        let outbox = Arc::new(Outbox::new(frames.version()));
+        let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let mut tasks = Tasks::new();
         let (writer, writing) = (Arc::clone(&outbox), link.clone());
         tasks.spawn("catalog writer", async move {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use muster_proto::catalog::{Command, Freshness, Key, ProjectClaim, Refusal, Value};
+use muster_proto::catalog::{CatalogCommand, Freshness, Key, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, Span};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use super::{CatalogError, Client};
+use super::{CatalogClient, CatalogError};
 
 /// How a project asks for its name.
 #[derive(Clone, Debug)]
@@ -24,8 +24,8 @@ pub struct Claim {
 
 impl Claim {
     /// Returns the command that registers or renews the name.
-    pub fn command(&self, key: Key, value: Value) -> Command {
-        Command::Claim {
+    pub fn command(&self, key: Key, value: Value) -> CatalogCommand {
+        CatalogCommand::Claim {
             key,
             value,
             lease: LEASE,
@@ -41,7 +41,7 @@ impl Claim {
 /// Retries after every error: until the catalog is reachable again, or the name is free. Logs each new error once.
 /// With a claim, it binds the name to a project as soon as the catalog can do that.
 pub async fn keep_claimed(
-    client: Client,
+    client: CatalogClient,
     key: Key,
     claim: Option<Claim>,
     mut values: watch::Receiver<Value>,
@@ -92,7 +92,7 @@ pub async fn keep_claimed(
 }
 
 struct Registration {
-    client: Client,
+    client: CatalogClient,
     key: Key,
     claim: Option<Claim>,
     is_registered: bool,
@@ -154,12 +154,12 @@ impl Registration {
             }
         }
         let command = if self.is_registered {
-            Command::Renew {
+            CatalogCommand::Renew {
                 key,
                 value: (self.told.as_ref() != Some(value)).then(|| value.clone()),
             }
         } else {
-            Command::Register {
+            CatalogCommand::Register {
                 key,
                 value: value.clone(),
                 lease: LEASE,
@@ -177,7 +177,7 @@ impl Registration {
             return;
         }
         if let Some(claim) = self.claim {
-            let release = Command::Release {
+            let release = CatalogCommand::Release {
                 key: self.key.clone(),
                 master: claim.project.master,
                 epoch: self.epoch.unwrap_or_default(),
@@ -189,7 +189,7 @@ impl Registration {
             }
         }
         self.client
-            .command(Command::Remove { key: self.key }, REMOVE_TIMEOUT)
+            .command(CatalogCommand::Remove { key: self.key }, REMOVE_TIMEOUT)
             .await
             .ok();
     }

@@ -9,7 +9,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_catalog::{CatalogReplica, HaltReason, Input, Output, Request, RequestId};
+use muster_catalog::{
+    CatalogReplica, HaltReason, IncomingRequest, ReplicaInput, ReplicaOutput, RequestId,
+};
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{NodeId, RequestError, Response};
 use muster_proto::limits::INPUTS_PER_TURN_MAX;
@@ -28,7 +30,7 @@ use crate::driver::{DriverError, JournalBackend, JournalLost};
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::Listener;
 use muster_transport::identity::Credentials;
-use muster_transport::outbox::Outbox;
+use muster_transport::outbox::LinkOutbox;
 use muster_transport::tasks::Tasks;
 
 /// The environment of a replica.
@@ -42,14 +44,14 @@ pub struct ReplicaResources {
     /// The endpoint for replicas and clients.
     pub listener: Listener,
     /// Requests from within this process.
-    pub local_requests: mpsc::Receiver<LocalRequest>,
+    pub local_requests: mpsc::Receiver<LocalReplicaRequest>,
     /// The replica stops when this future is ready.
     pub stop: Pin<Box<dyn Future<Output = ()> + Send>>,
 }
 
 /// A request from within this process.
 #[derive(Debug)]
-pub struct LocalRequest {
+pub struct LocalReplicaRequest {
     /// The time that its caller waits.
     pub timeout: Span,
     /// The requested operation.
@@ -78,7 +80,7 @@ struct Replica {
     clock: Clock,
     peer: Peer,
     journal: JournalWriter,
-    out: Vec<Output>,
+    out: Vec<ReplicaOutput>,
     gates: PendingEffects<(NodeId, Message)>,
     replica_links: ReplicaLinks,
     clients: BTreeMap<ClientId, ClientState>,
@@ -87,7 +89,7 @@ struct Replica {
     /// Clients that got responses in this turn.
     clients_to_flush: BTreeSet<ClientId>,
     link_events: mpsc::Receiver<CatalogLinkEvent>,
-    local_requests: mpsc::Receiver<LocalRequest>,
+    local_requests: mpsc::Receiver<LocalReplicaRequest>,
     stop: Pin<Box<dyn Future<Output = ()> + Send>>,
     wants_compaction: bool,
     halt: Option<HaltReason>,
@@ -98,7 +100,7 @@ struct Replica {
 /// A connected client.
 struct ClientState {
     peer: Peer,
-    outbox: Arc<Outbox>,
+    outbox: Arc<LinkOutbox>,
     /// Its pending requests, by its own numbers.
     requests: BTreeMap<u64, RequestId>,
 }
@@ -112,7 +114,7 @@ enum Requester {
 /// The reason why the driver woke up.
 enum ReplicaWake {
     Link(Box<CatalogLinkEvent>),
-    LocalRequest(Box<LocalRequest>),
+    LocalRequest(Box<LocalReplicaRequest>),
     Journal,
     Deadline,
     Stop,
@@ -219,7 +221,7 @@ impl Replica {
             .deadline()
             .is_some_and(|deadline| deadline.at <= now)
         {
-            self.handle_input(Input::Tick);
+            self.handle_input(ReplicaInput::Tick);
         }
         self.journal.flush()?;
         for client in std::mem::take(&mut self.clients_to_flush) {
@@ -232,7 +234,7 @@ impl Replica {
         Ok(())
     }
 
-    fn handle_input(&mut self, input: Input) {
+    fn handle_input(&mut self, input: ReplicaInput) {
         let mut out = std::mem::take(&mut self.out);
         self.catalog.handle(self.clock.now(), input, &mut out);
         for output in out.drain(..) {
@@ -241,10 +243,10 @@ impl Replica {
         self.out = out;
     }
 
-    fn perform(&mut self, output: Output) {
+    fn perform(&mut self, output: ReplicaOutput) {
         match output {
-            Output::Record(event) => self.journal.record(&event),
-            Output::Send {
+            ReplicaOutput::Record(event) => self.journal.record(&event),
+            ReplicaOutput::Send {
                 node,
                 message,
                 gate,
@@ -254,10 +256,12 @@ impl Replica {
                 }
                 Gate::Durable(_) | Gate::Now => self.send_message(node, message),
             },
-            Output::Respond { request, response } => self.respond(request, response),
-            Output::Close { node } => self.replica_links.close_link(node, CloseCode::WrongRole),
-            Output::RewriteJournal => self.wants_compaction = true,
-            Output::Halt(why) => self.halt = Some(why),
+            ReplicaOutput::Respond { request, response } => self.respond(request, response),
+            ReplicaOutput::Close { node } => {
+                self.replica_links.close_link(node, CloseCode::WrongRole)
+            }
+            ReplicaOutput::RewriteJournal => self.wants_compaction = true,
+            ReplicaOutput::Halt(why) => self.halt = Some(why),
         }
     }
 
@@ -269,7 +273,7 @@ impl Replica {
     /// Reports the progress of the journal, then sends the messages that waited for it.
     fn journal_advanced(&mut self) {
         let lsn = self.journal.state().durable;
-        self.handle_input(Input::Durable { lsn });
+        self.handle_input(ReplicaInput::Durable { lsn });
         while let Some((node, message)) = self.gates.pop_durable(lsn) {
             self.send_message(node, message);
         }
@@ -285,12 +289,12 @@ impl Replica {
             } => {
                 if self.replica_links.is_current(node, link) {
                     let from = node;
-                    self.handle_input(Input::Message { from, message });
+                    self.handle_input(ReplicaInput::Message { from, message });
                 }
             }
             CatalogLinkEvent::ReplicaLinkLost { node, link } => {
                 if self.replica_links.remove(node, link) {
-                    self.handle_input(Input::LinkDown { node });
+                    self.handle_input(ReplicaInput::LinkDown { node });
                 }
             }
             CatalogLinkEvent::DialFailed { node } => {
@@ -339,11 +343,11 @@ impl Replica {
         let (node, peer) = (link_in.node, link_in.link.peer().clone());
         match self.replica_links.insert(self.clock.now(), link_in) {
             links::InsertResult::Rejected => return,
-            links::InsertResult::Replaced => self.handle_input(Input::LinkDown { node }),
+            links::InsertResult::Replaced => self.handle_input(ReplicaInput::LinkDown { node }),
             links::InsertResult::New => {}
         }
         tracing::info!(%peer, node = node.0, "connected to a replica");
-        self.handle_input(Input::LinkUp { node, peer });
+        self.handle_input(ReplicaInput::LinkUp { node, peer });
     }
 
     fn handle_client_request(&mut self, id: ClientId, request: CatalogRequest) {
@@ -382,7 +386,7 @@ impl Replica {
             client.requests.insert(*number, request);
         }
         self.requesters.insert(request, asker);
-        self.handle_input(Input::Request(Request {
+        self.handle_input(ReplicaInput::Request(IncomingRequest {
             id: request,
             requester,
             timeout,
@@ -393,7 +397,7 @@ impl Replica {
     fn cancel_request(&mut self, request: Option<RequestId>) {
         if let Some(request) = request {
             self.requesters.remove(&request);
-            self.handle_input(Input::CancelRequest { request });
+            self.handle_input(ReplicaInput::CancelRequest { request });
         }
     }
 
@@ -436,7 +440,7 @@ impl Replica {
             bytes
         });
         if let Some(lsn) = self.journal.rewrite(encoded.collect()).await? {
-            self.handle_input(Input::Rewritten { lsn });
+            self.handle_input(ReplicaInput::Rewritten { lsn });
             self.journal_advanced();
             self.end_turn()?;
         }

@@ -7,7 +7,7 @@ use muster_proto::catalog::{Filter, Freshness, Item, KeyKind, Pattern};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::{CatalogError, Client};
+use super::{CatalogClient, CatalogError};
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
 
@@ -17,7 +17,7 @@ pub type KnownItems = Option<BTreeMap<String, Item>>;
 /// Keeps `known` up to date with the registered items of `kind`, until its receivers are dropped.
 ///
 /// While the catalog is unreachable the last known items stay (C8).
-pub async fn watch_items(client: Client, kind: KeyKind, known: watch::Sender<KnownItems>) {
+pub async fn watch_items(client: CatalogClient, kind: KeyKind, known: watch::Sender<KnownItems>) {
     let filter = Filter {
         kind,
         names: Pattern::All,
@@ -45,7 +45,7 @@ pub async fn watch_items(client: Client, kind: KeyKind, known: watch::Sender<Kno
 /// Lists and then watches; returns when the receivers are dropped, or the connection was lost. The catalog may
 /// have been founded anew then, and counts its revisions from the start.
 async fn list_and_watch(
-    client: &Client,
+    client: &CatalogClient,
     filter: &Filter,
     known: &watch::Sender<KnownItems>,
     said: &mut Option<CatalogError>,

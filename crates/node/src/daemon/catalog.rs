@@ -16,7 +16,7 @@ use super::{DaemonError, DaemonOptions, open_listener, report_ready, runtime, st
 use crate::catalog::addresses::{advertised_addresses, any_address, is_own_address, resolve};
 use crate::catalog::command_version::raise_when_upgraded;
 use crate::catalog::replica::{self, ReplicaResources};
-use crate::catalog::{CatalogError, Client, gateway};
+use crate::catalog::{CatalogClient, CatalogError, gateway};
 use crate::driver::listen_for_shutdown;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::trust_exchange::keep_exchanging;
@@ -90,7 +90,7 @@ InitialRole::Joiner
         let stop = listen_for_shutdown().map_err(DaemonError::System)?;
         let mut tasks = start_upkeep(options, &credentials, address).await;
         if !join.is_empty() {
-            let client = Client::new(join, Arc::clone(&credentials));
+            let client = CatalogClient::new(join, Arc::clone(&credentials));
             let own = Member {
                 node: catalog.id(),
                 peer: credentials.peer().clone(),
@@ -176,7 +176,7 @@ async fn find_others(
     }
     let mut is_answered = others.is_empty();
     for other in &others {
-        let client = Client::new(vec![other.clone()], Arc::clone(credentials));
+        let client = CatalogClient::new(vec![other.clone()], Arc::clone(credentials));
         let status = client.status(FIND_TIMEOUT).await;
         client.close().await;
         is_answered |= status.is_ok();
@@ -213,7 +213,7 @@ fn replica_config(credentials: &Credentials, next: Lsn, role: InitialRole) -> Co
 
 /// Joins the catalog: first as a learner, then as a voter. Replaces the previous storage of the same identity, if its
 /// disk was lost.
-async fn join_catalog(client: Client, own: Member) {
+async fn join_catalog(client: CatalogClient, own: Member) {
     let mut said = None;
     loop {
         match join_step(&client, &own).await {
@@ -239,7 +239,7 @@ enum JoinStep {
     Voter,
 }
 
-async fn join_step(client: &Client, own: &Member) -> Result<JoinStep, CatalogError> {
+async fn join_step(client: &CatalogClient, own: &Member) -> Result<JoinStep, CatalogError> {
     let status = client.status(JOIN_STEP_TIMEOUT).await?;
     if status.voters.contains(&own.node) {
         return Ok(JoinStep::Voter);

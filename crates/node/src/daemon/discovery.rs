@@ -14,7 +14,7 @@ use super::{Discovery, state};
 use crate::catalog::addresses::{advertised_addresses, resolve};
 use crate::catalog::register::{Claim, keep_claimed};
 use crate::catalog::watch::{KnownItems, watch_items};
-use crate::catalog::{Client, NamePattern};
+use crate::catalog::{CatalogClient, NamePattern};
 use crate::driver::{Parent, Parents};
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
@@ -33,7 +33,7 @@ impl CatalogSession {
     /// Registers `value` under `key`, and later values that the returned sender is given.
     pub(super) fn announce(
         &mut self,
-        client: &Client,
+        client: &CatalogClient,
         key: Key,
         claim: Option<Claim>,
         value: Value,
@@ -59,7 +59,7 @@ impl CatalogSession {
     /// Finds masters for a foreman, in addition to the `given` parents.
     pub(super) fn find_masters(
         &mut self,
-        client: &Client,
+        client: &CatalogClient,
         projects: NamePattern,
         given: Vec<Parent>,
     ) -> Parents {
@@ -97,7 +97,7 @@ impl CatalogSession {
     /// the worker may change from a master to a foreman.
     pub(super) fn find_parent(
         &mut self,
-        client: &Client,
+        client: &CatalogClient,
         projects: NamePattern,
         site: String,
         idle: watch::Receiver<bool>,
@@ -127,7 +127,11 @@ impl CatalogSession {
     }
 
     /// Returns the items of a kind, as the catalog has them.
-    pub(super) fn known(&mut self, client: &Client, kind: KeyKind) -> watch::Receiver<KnownItems> {
+    pub(super) fn known(
+        &mut self,
+        client: &CatalogClient,
+        kind: KeyKind,
+    ) -> watch::Receiver<KnownItems> {
         let (known, news) = watch::channel(KnownItems::None);
         self.watch_tasks
             .spawn("seeker", watch_items(client.clone(), kind, known));
@@ -367,8 +371,8 @@ pub(super) async fn open(
     discovery: &Discovery,
     credentials: &Arc<Credentials>,
     local: Option<SocketAddr>,
-) -> (Client, Vec<String>) {
-    let client = Client::new(discovery.catalog.clone(), Arc::clone(credentials));
+) -> (CatalogClient, Vec<String>) {
+    let client = CatalogClient::new(discovery.catalog.clone(), Arc::clone(credentials));
     // Replicas pass on requests for certificates, and the list of trusted keys.
     for address in resolve(&discovery.catalog).await {
         credentials.add_parent(address);

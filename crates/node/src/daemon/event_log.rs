@@ -404,7 +404,7 @@ const AGE_MAX_MS: u64 = 90 * 24 * 60 * 60 * 1_000;
 mod tests {
     use std::sync::Arc;
 
-    use muster_master::EndedTask;
+    use muster_master::TaskWithOutcome;
     use muster_proto::Resources;
     use muster_proto::outcome::{Outcome, OutcomeKind};
     use muster_proto::task::{Argv, Command, Policy, Template};
@@ -433,7 +433,7 @@ mod tests {
                 category: String::new(),
                 ..Template::default()
             };
-            EndedTask {
+            TaskWithOutcome {
                 outcome,
                 argv,
                 template: Arc::new(template),

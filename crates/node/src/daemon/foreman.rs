@@ -21,7 +21,7 @@ use super::{
     report_ready, runtime, state,
 };
 use crate::catalog::watch::KnownItems;
-use crate::catalog::{Client, NamePattern};
+use crate::catalog::{CatalogClient, NamePattern};
 use crate::driver::{
     self, DriverConfig, GivenAddress, Observer, Parent, Parents, ProjectRules, listen_for_shutdown,
 };
@@ -300,7 +300,7 @@ async fn find_parents(
 /// Registers the foreman, and updates the entry as its workers change.
 fn register(
     session: &mut CatalogSession,
-    client: &Client,
+    client: &CatalogClient,
     name: String,
     addresses: Vec<String>,
 ) -> Observer<Foreman> {

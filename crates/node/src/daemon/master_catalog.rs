@@ -15,14 +15,14 @@ use super::master_roles::MasterKind;
 use super::project_name::{self, ANSWER_TIMEOUT, Registered};
 use super::standby_driver::primary::PrimaryTasks;
 use super::{DaemonError, OBSERVE_INTERVAL};
-use crate::catalog::Client;
+use crate::catalog::CatalogClient;
 use crate::catalog::find_project::{find_primary, has_standby};
 use crate::catalog::register::Claim;
-use crate::driver::{Observer, Successor};
+use crate::driver::{Observer, SuccessorNotice};
 
 /// The catalog as a master uses it.
 pub(super) struct MasterCatalog {
-    pub client: Client,
+    pub client: CatalogClient,
     /// The addresses to register.
     addresses: Vec<String>,
     /// What had the project's name at the start.
@@ -94,7 +94,7 @@ impl MasterCatalog {
         }
         match find_primary(&self.client, master, ANSWER_TIMEOUT).await {
             Ok(Some(found)) if !primary.may_replace(&found.record) => Err(DaemonError::Replaced(
-                Successor::Catalog(Some(found.record.epoch)).to_string(),
+                SuccessorNotice::Catalog(Some(found.record.epoch)).to_string(),
             )),
             Ok(_) | Err(_) => Ok(()),
         }

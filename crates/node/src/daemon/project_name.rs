@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::DaemonError;
 use crate::catalog::addresses::resolve;
 use crate::catalog::register::Claim;
-use crate::catalog::{CatalogError, Client};
+use crate::catalog::{CatalogClient, CatalogError};
 
 /// What the catalog has under a project's name.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub(super) struct Registered {
 /// # Errors
 /// A copy of this master runs there.
 pub(super) async fn look_up(
-    client: &Client,
+    client: &CatalogClient,
     credentials: &Credentials,
     own_addresses: &[String],
     takes_over: bool,
@@ -84,7 +84,7 @@ impl Registered {
     /// Another project uses it.
     pub(super) async fn claim(
         &self,
-        client: &Client,
+        client: &CatalogClient,
         name: &str,
         claim: &Claim,
         value: Value,

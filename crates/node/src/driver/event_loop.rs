@@ -20,7 +20,7 @@ use super::journal_writer::JournalWriter;
 use super::link_table::{LinkTable, NewLink};
 use super::link_task::{self, LinkContext, LinkEvent};
 use super::linked_masters::LinkedMasters;
-use super::mirror_feed::{MirrorFeed, Successor};
+use super::mirror_feed::{MirrorFeed, SuccessorNotice};
 use super::pending_effects::{Effect, PendingEffects};
 use super::pushed_files::{may_name_files, push_files};
 use super::store_tasks::{self, SpaceNote};
@@ -350,7 +350,7 @@ where
             LinkEvent::NameTaken => self.is_name_taken = true,
             LinkEvent::OtherCopy(foreman) => {
                 if let Some(feed) = &self.feed {
-                    feed.fence(Successor::Foreman(foreman));
+                    feed.fence(SuccessorNotice::Foreman(foreman));
                 }
             }
             LinkEvent::Stored { link, digests } => {

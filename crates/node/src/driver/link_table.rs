@@ -9,7 +9,7 @@ use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{LinkId, Peer, Role};
 
 use muster_transport::endpoint::Link;
-use muster_transport::outbox::{Outbox, Overflow};
+use muster_transport::outbox::{LinkOutbox, Overflow};
 
 /// A control connection that the state machine has yet to be told about.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub(super) struct NewLink {
     pub(super) id: LinkId,
     pub(super) link: Link,
     pub(super) relation: Relation,
-    pub(super) outbox: Arc<Outbox>,
+    pub(super) outbox: Arc<LinkOutbox>,
 }
 
 /// All links for which the state machine has got `LinkUp` and not yet `LinkDown`.
@@ -28,13 +28,13 @@ pub(super) struct LinkTable {
     /// Links that got frames in this turn.
     unflushed: Vec<LinkId>,
     /// Links that are closing and still have frames to send.
-    closing: Vec<Arc<Outbox>>,
+    closing: Vec<Arc<LinkOutbox>>,
 }
 
 #[derive(Debug)]
 struct LinkEntry {
     link: Link,
-    outbox: Arc<Outbox>,
+    outbox: Arc<LinkOutbox>,
     is_unflushed: bool,
 }
 
@@ -121,7 +121,7 @@ impl LinkTable {
     fn queue(
         &mut self,
         id: LinkId,
-        push: impl FnOnce(&Outbox) -> Result<(), Overflow>,
+        push: impl FnOnce(&LinkOutbox) -> Result<(), Overflow>,
     ) -> Result<(), Overflow> {
         let Some(entry) = self.links.get_mut(&id) else {
             return Ok(());

@@ -23,7 +23,7 @@ use muster_transport::Backoff;
 use muster_transport::endpoint::{CloseReason, Link, LinkKind, LinkRate};
 use muster_transport::frames::{FrameError, FrameReader, HelloError, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
-use muster_transport::outbox::{self, Outbox};
+use muster_transport::outbox::{self, LinkOutbox};
 use muster_transport::tasks::Tasks;
 
 /// An event that a link or a transfer reports to the event loop.
@@ -175,7 +175,7 @@ impl LinkContext {
         }
         let (sending, frames) = greeted?;
         let id = LinkId(self.next_link_id.fetch_add(1, Ordering::Relaxed));
-        let outbox = Arc::new(Outbox::new(frames.version()));
+        let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let new_link = NewLink {
             id,
             link: link.clone(),

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_proto::wire::copies::{Reply, Request};
+use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::wire::{CloseCode, MasterProcess};
 use muster_proto::{Peer, Role, Time};
 use muster_transfer::stream;
@@ -85,7 +85,9 @@ impl LinkedMasters {
         address: SocketAddr,
         credentials: &Credentials,
     ) -> Option<()> {
-        let mut other = ask(address, credentials, &Request::Identify).await.ok()?;
+        let mut other = ask(address, credentials, &CopyRequest::Identify)
+            .await
+            .ok()?;
         let (Reply::Process(running), true) = (&other.reply, other.link.peer() == peer) else {
             return None;
         };

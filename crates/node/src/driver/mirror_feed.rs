@@ -40,19 +40,19 @@ pub(crate) struct FeedState {
     /// Whether users are to be disconnected, so that they look for a successor.
     pub redirects_users: bool,
     /// The reason to stop.
-    pub successor: Option<Successor>,
+    pub successor: Option<SuccessorNotice>,
 }
 
 impl FeedState {
     /// Stops the master. The first reason counts.
-    pub fn fence(&mut self, successor: Successor) {
+    pub fn fence(&mut self, successor: SuccessorNotice) {
         self.successor.get_or_insert(successor);
     }
 }
 
 /// How a master has learned that another process has taken its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Successor {
+pub enum SuccessorNotice {
     /// The catalog names it, with this epoch if that is known.
     Catalog(Option<Epoch>),
     /// It is another project, and has the name in the catalog. Sites have followed the name.
@@ -63,24 +63,28 @@ pub enum Successor {
     Lock(String),
 }
 
-impl fmt::Display for Successor {
+impl fmt::Display for SuccessorNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Successor::Catalog(Some(epoch)) => write!(
+            SuccessorNotice::Catalog(Some(epoch)) => write!(
                 f,
                 "the catalog names another master of this project, with epoch {}",
                 epoch.0
             ),
-            Successor::Catalog(None) => {
+            SuccessorNotice::Catalog(None) => {
                 f.write_str("the catalog names a later master of this project")
             }
-            Successor::Name => f.write_str("another project has taken its name in the catalog"),
-            Successor::Foreman(peer) => write!(
+            SuccessorNotice::Name => {
+                f.write_str("another project has taken its name in the catalog")
+            }
+            SuccessorNotice::Foreman(peer) => write!(
                 f,
                 "the foreman {}/{} serves another master with a copy of this state",
                 peer.site, peer.name
             ),
-            Successor::Lock(holder) => write!(f, "it has lost the lock of its state: {holder}"),
+            SuccessorNotice::Lock(holder) => {
+                write!(f, "it has lost the lock of its state: {holder}")
+            }
         }
     }
 }
@@ -118,7 +122,7 @@ impl MirrorFeed {
     }
 
     /// Stops the master.
-    pub(crate) fn fence(&self, successor: Successor) {
+    pub(crate) fn fence(&self, successor: SuccessorNotice) {
         self.change(|state| state.fence(successor));
     }
 

@@ -181,7 +181,8 @@ impl LinkRules {
         credentials: &Arc<Credentials>,
     ) {
         if !self.catalog.is_empty() {
-            let client = crate::catalog::Client::new(self.catalog.clone(), Arc::clone(credentials));
+            let client =
+                crate::catalog::CatalogClient::new(self.catalog.clone(), Arc::clone(credentials));
             let mut found = find_project(&client, project, CATALOG_TIMEOUT)
                 .await
                 .unwrap_or_default();

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use muster_pool::systems::{CommandLine, Input};
+use muster_pool::systems::{CommandInput, CommandLine};
 use muster_proto::text::shell::quote_line;
 
 use crate::host::real_program;
@@ -74,14 +74,14 @@ fn try_run(
         .split_first()
         .ok_or(io::ErrorKind::InvalidInput)?;
     let input = match &line.input {
-        Input::Nothing => Stdio::null(),
-        Input::Text(text) => {
+        CommandInput::Nothing => Stdio::null(),
+        CommandInput::Text(text) => {
             let mut file = tempfile::tempfile()?;
             file.write_all(text.as_bytes())?;
             file.rewind()?;
             file.into()
         }
-        Input::Program => File::open("/proc/self/exe")?.into(),
+        CommandInput::Program => File::open("/proc/self/exe")?.into(),
     };
     // A command may leave processes behind that keep a pipe open.
     let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);

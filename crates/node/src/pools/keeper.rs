@@ -9,7 +9,7 @@ use std::thread;
 
 use muster_pool::systems::ListCommand;
 use muster_pool::{
-    BatchSystem, Definition, Desired, Job, JobRequest, ListedJob, Listing, Plan, Pool,
+    BatchSystem, Definition, Desired, Job, JobListing, JobRequest, ListedJob, Pool, PoolPlan,
 };
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
@@ -18,7 +18,7 @@ use muster_store::{DirLock, FileError, create_private};
 use muster_transport::clock::{Clock, wall_ms};
 
 use super::job_output::explain_starts;
-use super::site_state::{SiteAnswer, SiteState};
+use super::site_state::{SiteAnswer, SiteLoad};
 use super::{PoolDir, Ran, Submitter, excluded_nodes, run_command, trial};
 use crate::catalog::addresses::{addresses_for_nodes, near_address};
 use crate::runtime::runtime;
@@ -88,7 +88,7 @@ pub trait ParentLink {
     fn disconnect(&mut self);
 }
 
-type SharedSite = Arc<Mutex<SiteState>>;
+type SharedSite = Arc<Mutex<SiteLoad>>;
 
 /// Keeps all pools below a directory, those too that are defined later. Returns when `is_over`.
 pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl Fn() -> bool) {
@@ -185,7 +185,7 @@ fn pause() {
     }
 }
 
-fn lock(site_state: &SharedSite) -> MutexGuard<'_, SiteState> {
+fn lock(site_state: &SharedSite) -> MutexGuard<'_, SiteLoad> {
     site_state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -245,7 +245,7 @@ fn carry_out(
     dir: &PoolDir,
     definition: &Definition,
     pool: &mut Pool,
-    plan: &Plan,
+    plan: &PoolPlan,
 ) -> Result<(), FileError> {
     if !plan.submit.is_empty() {
         // From here on the jobs may exist.
@@ -305,9 +305,9 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
 }
 
 /// Asks the batch system for the jobs of a pool.
-fn list(definition: &Definition, pool: &Pool) -> Result<Listing, String> {
+fn list(definition: &Definition, pool: &Pool) -> Result<JobListing, String> {
     let system = &definition.system;
-    let mut listing = Listing::default();
+    let mut listing = JobListing::default();
     for ListCommand {
         line,
         host,

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_pool::{Definition, Desired, Job, Plan, Pool, WallMs, WorkerUse};
+use muster_pool::{Definition, Desired, Job, Pool, PoolPlan, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::{POOL_NOTES_MAX, POOLS_MAX};
 use muster_proto::wire::{PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks};
 
 /// The tasks and workers of a site, and its pools.
 #[derive(Debug, Default)]
-pub struct SiteState {
+pub struct SiteLoad {
     /// The time at which the foreman last answered.
     seen_ms: WallMs,
     workers: BTreeMap<String, WorkerUse>,
@@ -21,10 +21,10 @@ pub struct SiteState {
     pub jobs_max: Option<u32>,
 }
 
-impl SiteState {
+impl SiteLoad {
     /// Lets a pool decide, with the tasks that no other pool has workers for. Without a recent answer of the foreman, a pool only
     /// cancels jobs, if it is paused or being removed.
-    pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> Plan {
+    pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> PoolPlan {
         let is_fresh = now.saturating_sub(self.seen_ms) < FRESH_MS;
         if !is_fresh {
             pool.jobs
@@ -32,7 +32,7 @@ impl SiteState {
                 .for_each(|job| job.was_unobserved = true);
         }
         if !is_fresh && definition.desired == Desired::Running {
-            return Plan::default();
+            return PoolPlan::default();
         }
         if is_fresh {
             pool.observe(now, definition, &self.workers);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use muster_pool::systems::Submission;
+use muster_pool::systems::JobSubmission;
 use muster_pool::{BatchSystem, Definition, Job, JobFiles, JobId, job_script};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role};
@@ -76,8 +76,8 @@ impl Submitter<'_> {
         self.dir.job(self.definition, name)
     }
 
-    fn submission<'a>(&'a self, job: &'a Job, prepared: &'a Prepared) -> Submission<'a> {
-        Submission {
+    fn submission<'a>(&'a self, job: &'a Job, prepared: &'a Prepared) -> JobSubmission<'a> {
+        JobSubmission {
             definition: self.definition,
             job,
             files: &prepared.files,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_proto::limits::OUTPUT_BYTES_MAX;
 use muster_proto::machine::{FetchResult, Gate, Input, Output, Urgency};
-use muster_proto::wire::bulk::{ABSENT, Request};
+use muster_proto::wire::bulk::{ABSENT, BulkRequest};
 use muster_proto::{Digest, LinkId, Role};
 use muster_store::ContentStore;
 use muster_transport::endpoint::{Link, LinkKind};
@@ -133,7 +133,7 @@ async fn hostile_requests_cost_a_stream_and_nothing_else() {
     let digest = digest_of(b"x");
     let put_of = |length: u64| {
         [
-            Request::Put(vec![digest]).encode(),
+            BulkRequest::Put(vec![digest]).encode(),
             length.to_le_bytes().to_vec(),
         ]
         .concat()
@@ -208,7 +208,7 @@ fn all_there(store: &Arc<ContentStore>, files: &[Vec<u8>]) {
 
 async fn have(bulk: &Link, digests: &[Digest]) -> Vec<u8> {
     let (mut sending, mut receiving) = bulk.open().await.expect("a stream");
-    let request = Request::Have(digests.to_vec()).encode();
+    let request = BulkRequest::Have(digests.to_vec()).encode();
     sending.write_all(&request).await.expect("written");
     receiving.read_to_end(1_000).await.expect("an answer")
 }
@@ -216,7 +216,7 @@ async fn have(bulk: &Link, digests: &[Digest]) -> Vec<u8> {
 /// Puts `files` under `digests`. Returns `None` if the master refused.
 async fn put(bulk: &Link, digests: &[Digest], files: &[&[u8]]) -> Option<u8> {
     let (mut sending, mut receiving) = bulk.open().await.expect("a stream");
-    let request = Request::Put(digests.to_vec()).encode();
+    let request = BulkRequest::Put(digests.to_vec()).encode();
     sending.write_all(&request).await.expect("written");
     for bytes in files {
         sending

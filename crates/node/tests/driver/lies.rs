@@ -7,7 +7,7 @@ use std::process::Command;
 
 use muster_frontend::{Client, ClientError, ClientOptions, ShareDir};
 use muster_proto::machine::{FetchResult, Input, Output, Urgency};
-use muster_proto::wire::bulk::{ABSENT, Groups, Request};
+use muster_proto::wire::bulk::{ABSENT, BulkRequest, Groups};
 use muster_proto::{Digest, LinkId, Role};
 use muster_store::ContentStore;
 use muster_testkit::{ProtectedTree, assert_listed};
@@ -265,15 +265,15 @@ impl Liar {
     }
 
     /// Returns the correct answer.
-    fn truth(&self, request: &Request) -> Said {
+    fn truth(&self, request: &BulkRequest) -> Said {
         let (bytes, alien, length) = match request {
-            Request::Get(digests) => {
+            BulkRequest::Get(digests) => {
                 let read = |digest| fs::read(self.store.path(digest)).expect("it has them");
                 let bytes = read(digests[0]);
                 let length = bytes.len();
                 (bytes, read(digest_of(&pattern(1, SMALL))), length)
             }
-            Request::Parts { digest, groups } => {
+            BulkRequest::Parts { digest, groups } => {
                 let read = |digest| {
                     let mut reader = self
                         .store
@@ -308,12 +308,12 @@ async fn say(mut sending: SendStream, mut said: Said, lie: fn(&mut Said)) {
     };
 }
 
-async fn request(receiving: &mut RecvStream) -> Request {
+async fn request(receiving: &mut RecvStream) -> BulkRequest {
     let mut length = [0; 4];
     receiving.read_exact(&mut length).await.expect("a length");
     let mut request = vec![0; u32::from_le_bytes(length) as usize];
     receiving.read_exact(&mut request).await.expect("a request");
-    Request::decode(&request).expect("well formed")
+    BulkRequest::decode(&request).expect("well formed")
 }
 
 fn ranges(groups: &[Groups]) -> Vec<std::ops::Range<u64>> {
@@ -375,7 +375,7 @@ async fn put_lies(world: &World, master: &Node) -> Vec<&'static str> {
 }
 
 fn put_of(digest: Digest, parts: &[&[u8]]) -> Vec<u8> {
-    [Request::Put(vec![digest]).encode(), parts.concat()].concat()
+    [BulkRequest::Put(vec![digest]).encode(), parts.concat()].concat()
 }
 
 /// A case: its name, and the change to a user's file after it was hashed.

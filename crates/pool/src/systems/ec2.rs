@@ -4,7 +4,7 @@
 use muster_proto::text::shell::quote;
 use serde_json::{Value, json};
 
-use super::{CommandLine, Submission};
+use super::{CommandLine, JobSubmission};
 use crate::plan::INSTANCE_START_MS;
 use crate::{Definition, Ec2Settings, JobNumber, ListedJob, ListedState};
 
@@ -18,7 +18,7 @@ const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "-
 
 /// Returns the script that an instance runs at its first boot. However it ends, the instance shuts
 /// down, which terminates it.
-pub(super) fn user_data(settings: &Ec2Settings, submission: &Submission<'_>) -> String {
+pub(super) fn user_data(settings: &Ec2Settings, submission: &JobSubmission<'_>) -> String {
     let (url, name) = (quote(&settings.program_url), &submission.files.name);
     format!(
         r#"#!/bin/sh
@@ -58,7 +58,7 @@ sh ./script
 
 pub(super) fn submit(
     settings: &Ec2Settings,
-    submission: &Submission<'_>,
+    submission: &JobSubmission<'_>,
     more: &[&str],
 ) -> CommandLine {
     let (definition, name) = (submission.definition, &submission.files.name);

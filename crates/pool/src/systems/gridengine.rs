@@ -1,9 +1,9 @@
 //! Grid Engine.
 
-use super::{CommandLine, Submission};
+use super::{CommandLine, JobSubmission};
 use crate::{ListedJob, ListedState};
 
-pub(super) fn submit(submission: &Submission<'_>, more: &[&str]) -> CommandLine {
+pub(super) fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let definition = submission.definition;
     let (directory, output) = (&submission.files.directory, submission.path("output"));
     let fixed = [

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::text::shell::quote;
 
-use super::{CommandLine, Input, ListCommand, Submission};
+use super::{CommandInput, CommandLine, JobSubmission, ListCommand};
 use crate::{BatchSystem, Definition, ENDED_MAX, Job, ListedJob, ListedState};
 
 /// Where files of workers are on their hosts.
@@ -31,7 +31,7 @@ fn on_host(definition: &Definition, host: &str, words: &[&str]) -> CommandLine {
 
 /// Returns the command that runs a script on a host.
 fn script_on(definition: &Definition, host: &str, script: String) -> CommandLine {
-    on_host(definition, host, &["sh", "-s"]).reading(Input::Text(script))
+    on_host(definition, host, &["sh", "-s"]).reading(CommandInput::Text(script))
 }
 
 /// Returns the command that prints what a job has written.
@@ -43,7 +43,7 @@ pub(super) fn output(definition: &Definition, host: &str, name: &str) -> Command
     )
 }
 
-pub(super) fn trial(submission: &Submission<'_>) -> Option<CommandLine> {
+pub(super) fn trial(submission: &JobSubmission<'_>) -> Option<CommandLine> {
     let script = check_machine(submission) + "\nuname -sm\n";
     Some(script_on(
         submission.definition,
@@ -53,14 +53,14 @@ pub(super) fn trial(submission: &Submission<'_>) -> Option<CommandLine> {
 }
 
 /// Returns a line that ends its script on a host where the program cannot run.
-fn check_machine(submission: &Submission<'_>) -> String {
+fn check_machine(submission: &JobSubmission<'_>) -> String {
     let wanted = format!("Linux {}", submission.machine);
     format!(
         "test \"$(uname -sm)\" = \"{wanted}\" || {{ echo \"the host is $(uname -sm), and the program is for {wanted}\" >&2; exit 1; }}"
     )
 }
 
-pub(super) fn submit(submission: &Submission<'_>, version: &str) -> Vec<CommandLine> {
+pub(super) fn submit(submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine> {
     let (definition, name) = (submission.definition, &submission.files.name);
     let host = submission.job.host.as_deref().unwrap_or("localhost");
     let start = format!(
@@ -79,7 +79,7 @@ pub(super) fn submit(submission: &Submission<'_>, version: &str) -> Vec<CommandL
         check_machine(submission)
     );
     vec![
-        on_host(definition, host, &["sh", "-c", &copy]).reading(Input::Program),
+        on_host(definition, host, &["sh", "-c", &copy]).reading(CommandInput::Program),
         script_on(
             definition,
             host,
@@ -94,7 +94,7 @@ const OWN_SCOPE: &str = "r='systemd-run --user --scope --quiet --collect --prope
                          test -n \"${INVOCATION_ID-}\" && $r true < /dev/null > /dev/null 2>&1 || r=\n";
 
 /// Writes the files of a job on its host, and removes those of old ones.
-fn files(submission: &Submission<'_>) -> String {
+fn files(submission: &JobSubmission<'_>) -> String {
     let name = &submission.files.name;
     let prefix = submission.definition.job_prefix();
     format!(

@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use super::{CommandLine, Submission, is_number};
+use super::{CommandLine, JobSubmission, is_number};
 use crate::{Definition, JobId, ListedJob, ListedState};
 
 /// Returns the description of a job.
-pub(super) fn description(submission: &Submission<'_>) -> String {
+pub(super) fn description(submission: &JobSubmission<'_>) -> String {
     let directory = &submission.files.directory;
     let program = submission.path("muster");
     let mut text = format!(
@@ -35,7 +35,7 @@ pub(super) fn description(submission: &Submission<'_>) -> String {
     text + "queue\n"
 }
 
-pub(super) fn submit(submission: &Submission<'_>, more: &[&str]) -> CommandLine {
+pub(super) fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let mut words = vec!["condor_submit".to_owned(), "-terse".to_owned()];
     words.extend(submission.definition.options.iter().cloned());
     // The last name counts.

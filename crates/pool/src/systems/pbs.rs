@@ -2,10 +2,10 @@
 
 use muster_proto::text::shell::quote;
 
-use super::{CommandLine, Submission, is_number};
+use super::{CommandLine, JobSubmission, is_number};
 use crate::{Definition, JobFiles, JobId, ListedJob, ListedState};
 
-pub(super) fn submit(submission: &Submission<'_>) -> CommandLine {
+pub(super) fn submit(submission: &JobSubmission<'_>) -> CommandLine {
     let definition = submission.definition;
     let mut line = CommandLine::new([
         "qsub",
@@ -50,7 +50,7 @@ pub(super) fn submit(submission: &Submission<'_>) -> CommandLine {
 }
 
 /// Returns the request of one chunk for each node.
-fn select(submission: &Submission<'_>) -> String {
+fn select(submission: &JobSubmission<'_>) -> String {
     let shape = &submission.job.shape;
     let mut parts = vec![format!(
         "select={}",

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::text::shell::quote;
 
-use super::{CommandLine, ListCommand, Submission, is_number};
+use super::{CommandLine, JobSubmission, ListCommand, is_number};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};
 
-pub(super) fn submit(submission: &Submission<'_>, more: &[&str]) -> CommandLine {
+pub(super) fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let definition = submission.definition;
     let mut words = vec![
         "sbatch".to_owned(),
@@ -29,7 +29,7 @@ pub(super) fn submit(submission: &Submission<'_>, more: &[&str]) -> CommandLine 
     CommandLine::new(words)
 }
 
-fn size_options(submission: &Submission<'_>) -> Vec<String> {
+fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
     let (definition, shape) = (submission.definition, &submission.job.shape);
     let mut words = match definition.nodes {
         // The job goes on when a node fails.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::text::shell::quote;
 
-use super::{CommandLine, Submission};
+use super::{CommandLine, JobSubmission};
 use crate::{Definition, Job, JobNumber, ListedJob, ListedState};
 
 /// A command of the user, run by a shell.
@@ -12,7 +12,7 @@ pub(super) fn shell(command: &str) -> CommandLine {
     CommandLine::new(["sh", "-c", command])
 }
 
-pub(super) fn submit(template: &str, submission: &Submission<'_>) -> CommandLine {
+pub(super) fn submit(template: &str, submission: &JobSubmission<'_>) -> CommandLine {
     let minutes = submission.minutes().unwrap_or(DEFAULT_MINUTES);
     let options: Vec<String> = submission
         .definition

@@ -1,7 +1,7 @@
 //! Checks the limits of catalog data.
 
 use super::{
-    Command, Filter, Grant, Key, KeyKind, Member, Pattern, Project, Query, SiteInfo, Value,
+    CatalogCommand, Filter, Grant, Key, KeyKind, Member, Pattern, Project, Query, SiteInfo, Value,
 };
 use crate::limits::{
     ADDRESS_BYTES_MAX, ADDRESSES_MAX, LEASE_MAX, LEASE_MIN, NAME_BYTES_MAX,
@@ -70,18 +70,18 @@ impl Member {
     }
 }
 
-impl Command {
+impl CatalogCommand {
     /// Returns whether each part is within its limit, and each value fits its key.
     pub fn is_within(&self) -> bool {
         match self {
-            Command::OpenSession
-            | Command::SetCommandVersion { .. }
-            | Command::CheckHash { .. }
-            | Command::Redeem { .. } => true,
-            Command::Register { key, value, lease } => {
+            CatalogCommand::OpenSession
+            | CatalogCommand::SetCommandVersion { .. }
+            | CatalogCommand::CheckHash { .. }
+            | CatalogCommand::Redeem { .. } => true,
+            CatalogCommand::Register { key, value, lease } => {
                 is_valid_pair(key, value) && is_valid_lease(*lease)
             }
-            Command::Claim {
+            CatalogCommand::Claim {
                 key,
                 value,
                 lease,
@@ -93,16 +93,20 @@ impl Command {
                     && is_valid_lease(*lease)
                     && is_name(&claim.owner)
             }
-            Command::SetPrimary { record, .. } => is_name(&record.project),
-            Command::Release { key, .. } => key.kind == KeyKind::Project && key.is_well_formed(),
-            Command::Renew { key, value } => {
+            CatalogCommand::SetPrimary { record, .. } => is_name(&record.project),
+            CatalogCommand::Release { key, .. } => {
+                key.kind == KeyKind::Project && key.is_well_formed()
+            }
+            CatalogCommand::Renew { key, value } => {
                 key.is_well_formed() && value.as_ref().is_none_or(|value| is_valid_pair(key, value))
             }
-            Command::Invite { grant, lease, .. } => grant.is_within() && is_valid_lease(*lease),
-            Command::Put { key, value, .. } => is_valid_pair(key, value),
-            Command::Remove { key } | Command::Delete { key, .. } | Command::Expire { key, .. } => {
-                key.is_well_formed()
+            CatalogCommand::Invite { grant, lease, .. } => {
+                grant.is_within() && is_valid_lease(*lease)
             }
+            CatalogCommand::Put { key, value, .. } => is_valid_pair(key, value),
+            CatalogCommand::Remove { key }
+            | CatalogCommand::Delete { key, .. }
+            | CatalogCommand::Expire { key, .. } => key.is_well_formed(),
         }
     }
 }

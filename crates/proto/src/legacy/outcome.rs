@@ -192,7 +192,7 @@ impl Outcome {
 /// Returns the nearest failure that wire version 8 has.
 fn known_failure(failure: &Failure) -> Failure {
     if let Failure::NoCheckpoint(_) = failure {
-        Failure::Exit(crate::task::GO_ON)
+        Failure::Exit(crate::task::EXIT_CODE_RESTART)
     } else if let Failure::OutputGone(_, name) = failure {
         Failure::InputMissing(name.clone())
     } else {

@@ -9,7 +9,7 @@ use crate::limits::{FILES_PER_TASK_MAX, OUTPUT_BYTES_MAX, STREAM_BYTES_MAX};
 use crate::os_text;
 use crate::outcome::{ArchiveFault, Failure, Resource, RunResult};
 use crate::path::RelPath;
-use crate::task::GO_ON;
+use crate::task::EXIT_CODE_RESTART;
 use crate::text::escape::escape_control;
 
 /// Describes why a task failed, and what to do about it on the command line.
@@ -51,7 +51,7 @@ pub fn describe_cause(failure: &Failure) -> String {
             shown(name)
         ),
         Failure::NoCheckpoint(name) => format!(
-            "ended with exit code {GO_ON} repeatedly without changing its checkpoint {}",
+            "ended with exit code {EXIT_CODE_RESTART} repeatedly without changing its checkpoint {}",
             shown(name)
         ),
         Failure::OutputMissing(name) => format!("did not leave its output {}", shown(name)),

@@ -1,6 +1,6 @@
 //! The protocol on a stream of a bulk connection: one request and its answer.
 //!
-//! A stream opens with `length u32` and a [`Request`] in postcard. The answer depends on the request:
+//! A stream opens with `length u32` and a [`BulkRequest`] in postcard. The answer depends on the request:
 //!
 //! * `Get`: for each digest in order, `bytes u64` ([`ABSENT`] if the answerer does not have the contents) and that
 //!   many bytes. For contents that were pushed it is [`PUSHED`] and the number of that push as `u64`.
@@ -51,7 +51,7 @@ pub const REQUEST_BYTES_MAX: usize = 16 + 32 * DIGESTS_PER_REQUEST_MAX;
 
 /// A request on a bulk stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum BulkRequest {
     /// Requests these contents.
     Get(Vec<Digest>),
     /// Announces contents that the sender will send.
@@ -118,7 +118,7 @@ impl SitePeer {
     }
 }
 
-/// Bytes of the answer to [`Request::SitePeers`] at most: for each a name, an address and what stands before them.
+/// Bytes of the answer to [`BulkRequest::SitePeers`] at most: for each a name, an address and what stands before them.
 pub const SITE_PEERS_BYTES_MAX: usize = 1 + SITE_PEERS_MAX * (NAME_BYTES_MAX + 24);
 
 /// Groups whose proof is asked for at once: 256 MiB of contents, a mebibyte of proof.
@@ -136,23 +136,23 @@ pub struct Groups {
     pub count: u32,
 }
 
-impl Request {
+impl BulkRequest {
     /// Decodes a request.
     ///
     /// Returns `None` for anything malformed, left over, or beyond [`DIGESTS_PER_REQUEST_MAX`] or
     /// [`PARTS_PER_REQUEST_MAX`].
-    pub fn decode(bytes: &[u8]) -> Option<Request> {
-        let (request, left) = bounded_decoder::take::<Request>(bytes).ok()?;
+    pub fn decode(bytes: &[u8]) -> Option<BulkRequest> {
+        let (request, left) = bounded_decoder::take::<BulkRequest>(bytes).ok()?;
         let is_within = match &request {
-            Request::Get(digests) | Request::Put(digests) | Request::Have(digests) => {
+            BulkRequest::Get(digests) | BulkRequest::Put(digests) | BulkRequest::Have(digests) => {
                 digests.len() <= DIGESTS_PER_REQUEST_MAX
             }
-            Request::Parts { groups, .. } => groups.len() <= PARTS_PER_REQUEST_MAX,
-            Request::Proof { groups, .. } => groups.count <= PROOF_GROUPS_MAX,
-            Request::SitePeers { .. }
-            | Request::SourceUrl(_)
-            | Request::PutSourceUrl(..)
-            | Request::Push => true,
+            BulkRequest::Parts { groups, .. } => groups.len() <= PARTS_PER_REQUEST_MAX,
+            BulkRequest::Proof { groups, .. } => groups.count <= PROOF_GROUPS_MAX,
+            BulkRequest::SitePeers { .. }
+            | BulkRequest::SourceUrl(_)
+            | BulkRequest::PutSourceUrl(..)
+            | BulkRequest::Push => true,
         };
         (left == 0 && is_within).then_some(request)
     }
@@ -171,17 +171,17 @@ impl Request {
     }
 }
 
-/// The bytes of an answer to [`Request::SourceUrl`], its length before it.
+/// The bytes of an answer to [`BulkRequest::SourceUrl`], its length before it.
 pub fn encode_source_url(source_url: Option<&SourceUrl>) -> Vec<u8> {
     framed(source_url.map_or("", SourceUrl::as_str).as_bytes())
 }
 
-/// Decodes an answer to [`Request::SourceUrl`] without its length; `None` for what is not to be passed on, too.
+/// Decodes an answer to [`BulkRequest::SourceUrl`] without its length; `None` for what is not to be passed on, too.
 pub fn decode_source_url(bytes: &[u8]) -> Option<SourceUrl> {
     SourceUrl::new(std::str::from_utf8(bytes).ok()?)
 }
 
-/// The bytes of an answer to [`Request::Proof`], its length before it.
+/// The bytes of an answer to [`BulkRequest::Proof`], its length before it.
 ///
 /// # Panics
 /// If it is longer than [`PROOF_BYTES_MAX`].

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::raft::Message;
 use crate::catalog::{
-    Command, CommandId, Filter, Freshness, MembershipChange, NodeId, Query, Response, Revision,
+    CatalogCommand, CommandId, Filter, Freshness, MembershipChange, NodeId, Query, Response,
+    Revision,
 };
 use crate::time::Span;
 
@@ -27,7 +28,7 @@ pub struct CatalogRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CatalogOperation {
     /// Changes the directory. The id is missing only when a session is opened.
-    Command(Option<CommandId>, Command),
+    Command(Option<CommandId>, CatalogCommand),
     /// Queries the directory.
     Query(Query, Freshness),
     /// Waits for changes after a revision.

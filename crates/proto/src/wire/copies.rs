@@ -1,11 +1,11 @@
 //! The protocol of connections about copies of a master's state: standbys, backups and fencing.
 //!
-//! A message is `length u32` and a value in postcard. The dialer opens a stream with a [`Request`]
+//! A message is `length u32` and a value in postcard. The dialer opens a stream with a [`CopyRequest`]
 //! and gets a [`Reply`]. What follows depends on the request:
 //!
 //! * `Mirror`: [`Signal`]s from the primary and [`Progress`] from the standby. On a second stream
-//!   the standby lists the digests that it has, and the primary sends [`Item`]s.
-//! * `Backup`: [`Item`]s, which are also the format of the file.
+//!   the standby lists the digests that it has, and the primary sends [`CopyItem`]s.
+//! * `Backup`: [`CopyItem`]s, which are also the format of the file.
 //! * `Identify`: one byte from the foreman, if it serves a successor of this master.
 
 use serde::de::DeserializeOwned;
@@ -36,7 +36,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 
 /// The first message of a connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum CopyRequest {
     /// A standby asks for the records and files.
     Mirror {
         /// The name of its host.
@@ -69,11 +69,11 @@ pub struct MirrorPosition {
     pub durable: Lsn,
 }
 
-/// The reply to a [`Request`].
+/// The reply to a [`CopyRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// The request is refused.
-    Refused(Refusal),
+    Refused(CopyRefusal),
     /// The backup follows, or the standby has taken over.
     Accepted,
     /// The mirror follows.
@@ -84,7 +84,7 @@ pub enum Reply {
     Process(RunningMaster),
 }
 
-/// What a standby is told before the first [`Item`].
+/// What a standby is told before the first [`CopyItem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorStart {
     /// The master.
@@ -97,9 +97,9 @@ pub struct MirrorStart {
     pub mirror: MirrorId,
 }
 
-/// The reason why a master refuses a [`Request`].
+/// The reason why a master refuses a [`CopyRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum CopyRefusal {
     /// The peer's role may not ask that.
     #[error("only the owner of the project may ask for that")]
     NotOwner,
@@ -156,7 +156,7 @@ pub struct Progress {
 
 /// One step of a copy. It is followed by `length u32` and that many bytes of payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Item {
+pub enum CopyItem {
     /// The first item of a backup.
     Backup {
         /// The name of the project.
@@ -165,7 +165,7 @@ pub enum Item {
         at_ms: u64,
     },
     /// What the state directory says beside the journal.
-    Settings(Settings),
+    Settings(ProjectSettings),
     /// Begins contents of the store.
     File {
         /// Their digest.
@@ -177,7 +177,7 @@ pub enum Item {
     FilePart,
     /// Contents are deleted.
     Forget(Digest),
-    /// The parts up to [`Item::LogEnd`] or [`Item::SnapshotEnd`] replace the event log.
+    /// The parts up to [`CopyItem::LogEnd`] or [`CopyItem::SnapshotEnd`] replace the event log.
     LogStart,
     /// The payload is the next lines of the event log.
     LogPart,
@@ -195,7 +195,7 @@ pub enum Item {
 
 /// The settings of a project that are not in its journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
+pub struct ProjectSettings {
     /// The person who owns it.
     pub owner: String,
     /// The keys of the hosts that may be its standby.

@@ -288,12 +288,12 @@ pub struct CacheStatus {
     /// Files that were found gone or spoiled.
     pub spoiled: u64,
     /// Of the files that are here or coming, the [`BUSIEST_MAX`](crate::limits::BUSIEST_MAX) whose wishes come to the most bytes, the busiest first.
-    pub busiest: Vec<FileUse>,
+    pub busiest: Vec<FileStatistics>,
 }
 
 /// The statistics of one file since it came to a cache's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileUse {
+pub struct FileStatistics {
     /// The digest.
     pub digest: Digest,
     /// Its length.
@@ -304,7 +304,7 @@ pub struct FileUse {
     pub fetches: u32,
 }
 
-impl FileUse {
+impl FileStatistics {
     /// Returns the bytes that would have been transferred without a cache.
     pub fn wanted_bytes(&self) -> u64 {
         self.bytes.saturating_mul(self.wanted.into())

@@ -2,7 +2,7 @@
 
 use muster_proto::catalog::raft::{Message, MessageBody};
 use muster_proto::catalog::{
-    Change, Command, CommandId, CommandReply, Filter, Freshness, Grant, Item, ItemPage, Key,
+    CatalogCommand, Change, CommandId, CommandReply, Filter, Freshness, Grant, Item, ItemPage, Key,
     KeyKind, LeaderHint, Member, MembershipChange, NamedItem, NodeId, Pattern, Precondition,
     Project, Query, Refusal, ReplicaStatus, RequestError, Response, Revision, SiteInfo, Value,
 };
@@ -45,22 +45,22 @@ fn member() -> Member {
 }
 
 /// Every command but the one that opens a session.
-fn commands() -> [Command; 8] {
+fn commands() -> [CatalogCommand; 8] {
     let lease = Span::secs(30);
     [
-        Command::Register {
+        CatalogCommand::Register {
             key: key(KeyKind::Project, "fold"),
             value: project(),
             lease,
         },
-        Command::Renew {
+        CatalogCommand::Renew {
             key: key(KeyKind::Foreman, "east/f1"),
             value: Some(Value::Foreman(SiteInfo::default())),
         },
-        Command::Remove {
+        CatalogCommand::Remove {
             key: key(KeyKind::Project, "fold"),
         },
-        Command::Invite {
+        CatalogCommand::Invite {
             hash: [7; 32],
             grant: Grant {
                 role: Role::Worker,
@@ -69,17 +69,17 @@ fn commands() -> [Command; 8] {
             },
             lease,
         },
-        Command::Redeem { hash: [7; 32] },
-        Command::Put {
+        CatalogCommand::Redeem { hash: [7; 32] },
+        CatalogCommand::Put {
             key: key(KeyKind::Setting, "a b"),
             value: Value::Setting(vec![0, 255]),
             expect: Precondition::Version(4),
         },
-        Command::Delete {
+        CatalogCommand::Delete {
             key: key(KeyKind::Weight, "fold"),
             expect: Precondition::Any,
         },
-        Command::SetCommandVersion { version: 1 },
+        CatalogCommand::SetCommandVersion { version: 1 },
     ]
 }
 
@@ -98,7 +98,7 @@ pub fn requests() -> Vec<Frame> {
         after: Some("a".to_owned()),
         limit: 100,
     };
-    let mut all = vec![CatalogOperation::Command(None, Command::OpenSession)];
+    let mut all = vec![CatalogOperation::Command(None, CatalogCommand::OpenSession)];
     all.extend(commands().map(|command| CatalogOperation::Command(op, command)));
     all.extend([
         CatalogOperation::Query(

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use muster_proto::legacy::spoken_version;
 use muster_proto::task::Template;
 use muster_proto::wire::bulk::{
-    ABSENT, Groups, PROOF_GROUPS_MAX, REQUEST_BYTES_MAX, Request, SitePeer, decode_source_url,
+    ABSENT, BulkRequest, Groups, PROOF_GROUPS_MAX, REQUEST_BYTES_MAX, SitePeer, decode_source_url,
     encode_proof, encode_source_url,
 };
 use muster_proto::wire::{
@@ -283,10 +283,10 @@ fn every_sample_is_read_as_it_was_written() {
 #[test]
 fn requests_of_bulk_streams_have_the_bytes_they_had() {
     let requests = [
-        Request::Get(vec![digest(1), digest(2)]),
-        Request::Put(vec![digest(3)]),
-        Request::Have(Vec::new()),
-        Request::Parts {
+        BulkRequest::Get(vec![digest(1), digest(2)]),
+        BulkRequest::Put(vec![digest(3)]),
+        BulkRequest::Have(Vec::new()),
+        BulkRequest::Parts {
             digest: digest(4),
             groups: vec![
                 Groups {
@@ -300,20 +300,20 @@ fn requests_of_bulk_streams_have_the_bytes_they_had() {
             ],
         },
     ];
-    let bytes: Vec<Vec<u8>> = requests.iter().map(Request::encode).collect();
+    let bytes: Vec<Vec<u8>> = requests.iter().map(BulkRequest::encode).collect();
     golden(
         "bulk.2.hex",
         &bytes,
         "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as bulk.3.hex",
     );
     for (request, bytes) in requests.iter().zip(&bytes) {
-        assert_eq!(Request::decode(&bytes[4..]).as_ref(), Some(request));
+        assert_eq!(BulkRequest::decode(&bytes[4..]).as_ref(), Some(request));
     }
 }
 
 #[test]
 fn siblings_are_asked_for_and_named_in_the_bytes_they_were() {
-    let request = Request::SitePeers {
+    let request = BulkRequest::SitePeers {
         digest: digest(5),
         port: 40_000,
     };
@@ -335,7 +335,7 @@ fn siblings_are_asked_for_and_named_in_the_bytes_they_were() {
         &bytes,
         "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as siblings.3.hex",
     );
-    assert_eq!(Request::decode(&bytes[0][4..]), Some(request));
+    assert_eq!(BulkRequest::decode(&bytes[0][4..]), Some(request));
     assert_eq!(
         SitePeer::decode(&bytes[1][4..]).as_deref(),
         Some(&peers[..])
@@ -346,10 +346,10 @@ fn siblings_are_asked_for_and_named_in_the_bytes_they_were() {
 fn origins_are_told_and_asked_for_in_the_bytes_they_were() {
     let origin = SourceUrl::new("https://data.example/genome?v=2").expect("a URL");
     let requests = [
-        Request::SourceUrl(digest(6)),
-        Request::PutSourceUrl(digest(7), origin.clone()),
+        BulkRequest::SourceUrl(digest(6)),
+        BulkRequest::PutSourceUrl(digest(7), origin.clone()),
     ];
-    let mut bytes: Vec<Vec<u8>> = requests.iter().map(Request::encode).collect();
+    let mut bytes: Vec<Vec<u8>> = requests.iter().map(BulkRequest::encode).collect();
     bytes.extend([encode_source_url(Some(&origin)), encode_source_url(None)]);
     golden(
         "origins.2.hex",
@@ -357,7 +357,7 @@ fn origins_are_told_and_asked_for_in_the_bytes_they_were() {
         "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as origins.3.hex",
     );
     for (request, bytes) in requests.iter().zip(&bytes) {
-        assert_eq!(Request::decode(&bytes[4..]).as_ref(), Some(request));
+        assert_eq!(BulkRequest::decode(&bytes[4..]).as_ref(), Some(request));
     }
     assert_eq!(decode_source_url(&bytes[2][4..]), Some(origin));
     assert_eq!(decode_source_url(&bytes[3][4..]), None);
@@ -365,7 +365,7 @@ fn origins_are_told_and_asked_for_in_the_bytes_they_were() {
 
 #[test]
 fn proofs_are_asked_for_in_the_bytes_they_were() {
-    let proof = |count| Request::Proof {
+    let proof = |count| BulkRequest::Proof {
         digest: digest(8),
         groups: Groups {
             first: 70_000,
@@ -382,9 +382,9 @@ fn proofs_are_asked_for_in_the_bytes_they_were() {
         &bytes,
         "raise the number in the ALPN name `muster-bulk/2` and commit the new bytes as proofs.3.hex",
     );
-    assert_eq!(Request::decode(&bytes[0][4..]), Some(proof(300)));
+    assert_eq!(BulkRequest::decode(&bytes[0][4..]), Some(proof(300)));
     let greedy = proof(PROOF_GROUPS_MAX + 1).encode();
-    assert_eq!(Request::decode(&greedy[4..]), None);
+    assert_eq!(BulkRequest::decode(&greedy[4..]), None);
 }
 
 #[test]
@@ -412,7 +412,7 @@ fn numbers_that_are_contracts_stay() {
 
 #[test]
 fn a_push_begins_with_the_bytes_it_had() {
-    let bytes = Request::Push.encode();
+    let bytes = BulkRequest::Push.encode();
     assert_eq!(bytes, [1, 0, 0, 0, 8]);
-    assert_eq!(Request::decode(&bytes[4..]), Some(Request::Push));
+    assert_eq!(BulkRequest::decode(&bytes[4..]), Some(BulkRequest::Push));
 }

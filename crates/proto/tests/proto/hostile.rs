@@ -8,7 +8,7 @@ use muster_proto::limits::{
 };
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Algorithm, Argv, Command, TaskBody};
-use muster_proto::wire::bulk::{Request, SITE_PEERS_BYTES_MAX, SitePeer};
+use muster_proto::wire::bulk::{BulkRequest, SITE_PEERS_BYTES_MAX, SitePeer};
 use muster_proto::wire::{
     Delivered, ExplainReply, Frame, FrameKind, HEADER_BYTES, Header, Hello, LinkStatus, Offer,
     Outcomes, StatusReply, Submit, Watch, WireError,
@@ -96,11 +96,11 @@ proptest! {
 
     #[test]
     fn any_bytes_are_a_request_or_none(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0_u8..3], 0..3_000)) {
-        let (allocated, request) = bytes_of(|| Request::decode(&bytes));
+        let (allocated, request) = bytes_of(|| BulkRequest::decode(&bytes));
         prop_assert!(allocated <= allowance(bytes.len()));
         if let Some(request) = request {
             let again = request.encode();
-            prop_assert_eq!(Request::decode(&again[4..]), Some(request));
+            prop_assert_eq!(BulkRequest::decode(&again[4..]), Some(request));
         }
     }
 
@@ -205,8 +205,8 @@ fn bytes_after_a_frame_are_refused() {
         );
         assert_eq!(found, Err(WireError::Malformed { kind: kind as u16 }));
     }
-    let request = Request::Get(vec![digest(1)]).encode();
-    assert_eq!(Request::decode(&[&request[4..], &[0]].concat()), None);
+    let request = BulkRequest::Get(vec![digest(1)]).encode();
+    assert_eq!(BulkRequest::decode(&[&request[4..], &[0]].concat()), None);
 }
 
 #[test]

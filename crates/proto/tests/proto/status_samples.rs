@@ -3,8 +3,8 @@
 use muster_proto::certificates::{RevokedKey, Successor, Trust, TrustList};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{
-    CacheStatus, DataUnavailable, FileUse, FindData, FoundData, Frame, FrameKind, LinkStatus,
-    MasterProcess, SiteStatus, StatusReply, TaskCounts,
+    CacheStatus, DataUnavailable, FileStatistics, FindData, FoundData, Frame, FrameKind,
+    LinkStatus, MasterProcess, SiteStatus, StatusReply, TaskCounts,
 };
 use muster_proto::{Digest, Epoch, MasterId, Peer, Role};
 
@@ -121,7 +121,7 @@ pub fn status_reply() -> Frame {
             evicted: 1,
             evicted_bytes: 1 << 20,
             spoiled: 2,
-            busiest: vec![FileUse {
+            busiest: vec![FileStatistics {
                 digest: Digest([7; 32]),
                 bytes: 1 << 26,
                 wanted: 500,

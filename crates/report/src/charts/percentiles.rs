@@ -20,14 +20,14 @@ pub struct PercentileChart {
     /// The names of the percentiles, in ascending order.
     pub names: Vec<String>,
     /// From top to bottom.
-    pub rows: Vec<Row>,
+    pub rows: Vec<PercentileRow>,
     /// Values at which a dashed line crosses all rows. The description says what they mean.
     pub limits: Vec<f64>,
 }
 
 /// The percentiles of one distribution.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Row {
+pub struct PercentileRow {
     /// The name left of the row.
     pub name: String,
     /// A value for each percentile. Zero is drawn at the left edge.
@@ -137,7 +137,7 @@ fn powers(axes: &Axes) -> Markup {
     }))
 }
 
-fn draw(axes: &Axes, row: &Row, y: f64) -> Markup {
+fn draw(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
     let name = tag("text").with("class", "tick").with("text-anchor", "end");
     let name = name.at("x", axes.left - 14.0).at("y", y + 4.5);
     let place = |value: f64| {
@@ -177,7 +177,7 @@ mod tests {
         let chart = PercentileChart {
             limits: Vec::new(),
             names: ["half", "nine of ten"].map(str::to_owned).to_vec(),
-            rows: vec![Row {
+            rows: vec![PercentileRow {
                 name: "lease <to> start".to_owned(),
                 values: vec![0.0, 0.02, 300.0],
             }],

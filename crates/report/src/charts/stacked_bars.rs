@@ -20,12 +20,12 @@ pub struct StackedBarChart {
     /// The names of the segments, from left to right. A single one needs no legend.
     pub segments: Vec<String>,
     /// From top to bottom.
-    pub rows: Vec<Row>,
+    pub rows: Vec<StackedBar>,
 }
 
 /// One bar.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Row {
+pub struct StackedBar {
     /// The name left of the bar.
     pub name: String,
     /// The length of each segment.
@@ -89,7 +89,7 @@ impl StackedBarChart {
         table
     }
 
-    fn longest(&self, words: fn(&Row) -> &str) -> f64 {
+    fn longest(&self, words: fn(&StackedBar) -> &str) -> f64 {
         let letters = self
             .rows
             .iter()
@@ -126,7 +126,7 @@ fn lines(axes: &Axes) -> Markup {
     }))
 }
 
-fn draw(id: &str, axes: &Axes, row: &Row, middle: f64) -> Markup {
+fn draw(id: &str, axes: &Axes, row: &StackedBar, middle: f64) -> Markup {
     let name = tag("text").with("class", "tick").with("text-anchor", "end");
     let name = name.at("x", axes.left - 10.0).at("y", middle + 4.5);
     let mut elements = vec![name.text(short(&row.name))];
@@ -172,7 +172,7 @@ mod tests {
     fn segments_follow_each_other_and_long_names_are_cut() {
         let stacks = StackedBarChart {
             segments: vec!["down".to_owned(), "up".to_owned()],
-            rows: vec![Row {
+            rows: vec![StackedBar {
                 name: "x".repeat(500),
                 lengths: vec![30.0, 10.0],
                 note: "40 & more".to_owned(),
@@ -192,9 +192,9 @@ mod tests {
     #[test]
     fn nothing_and_nonsense_can_be_drawn() {
         let odd = StackedBarChart {
-            rows: vec![Row {
+            rows: vec![StackedBar {
                 lengths: vec![f64::NAN, 0.0],
-                ..Row::default()
+                ..StackedBar::default()
             }],
             ..StackedBarChart::default()
         };

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_sim::run::{Point, RunReport};
+use muster_sim::run::{RunReport, TimelinePoint};
 
 use super::History;
 use super::buckets::SlotChange;
 use super::tables::cut;
 use crate::amounts;
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
-use crate::charts::percentiles::{PercentileChart, Row};
+use crate::charts::percentiles::{PercentileChart, PercentileRow};
 use crate::charts::{EventMark, letter};
 use crate::live::stream::Steps;
 
@@ -33,8 +33,8 @@ pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
         .clone()
         .find(|(_, bucket)| bucket.submitted > 0)
         .map_or(0.0, |(at, _)| at);
-    let panel = |name: &str, points, predicted: fn(&Point) -> u64| {
-        let place = |point: &Point| {
+    let panel = |name: &str, points, predicted: fn(&TimelinePoint) -> u64| {
+        let place = |point: &TimelinePoint| {
             (
                 first_submit + point.at_s as f64 / unit_s,
                 predicted(point) as f64,
@@ -274,7 +274,7 @@ pub fn run_times(history: &History) -> PercentileChart {
         .sites
         .iter()
         .filter(|(_, site)| site.run_times.count > 0);
-    let rows = rows.take(SITES_MAX).map(|(name, site)| Row {
+    let rows = rows.take(SITES_MAX).map(|(name, site)| PercentileRow {
         name: name.clone(),
         values: SHARES
             .iter()

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::estimate::Estimate;
 use super::metrics::{self, Metric};
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
-use crate::charts::stacked_bars::{Row, StackedBarChart};
+use crate::charts::stacked_bars::{StackedBar, StackedBarChart};
 use crate::escape::escape_lines;
 use crate::page::{page, section};
 use crate::table::Table;
@@ -216,7 +216,7 @@ impl Comparison {
     }
 
     fn bars(&self, metric: &Metric, size: f64, unit: &str) -> StackedBarChart {
-        let rows = self.sides.iter().map(|side| Row {
+        let rows = self.sides.iter().map(|side| StackedBar {
             name: side.name.clone(),
             lengths: vec![
                 metric
@@ -241,7 +241,7 @@ impl Comparison {
                 let days = side.report().pointer(&format!("/core_days/{part}"));
                 days.and_then(Value::as_f64).unwrap_or(0.0)
             };
-            Row {
+            StackedBar {
                 name: side.name.clone(),
                 lengths: ["busy", "lost", "idle"].map(days).to_vec(),
                 note: format!("goodput {}", metrics::goodput().format(&side.runs)),

@@ -1,19 +1,19 @@
 //! The charts of one run.
 
-use muster_sim::run::{Point, RunReport};
+use muster_sim::run::{RunReport, TimelinePoint};
 
 use super::tables;
 use crate::amounts;
 use crate::charts::Figure;
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
 use crate::charts::percentiles::{self, PercentileChart};
-use crate::charts::stacked_bars::{Row, StackedBarChart};
+use crate::charts::stacked_bars::{StackedBar, StackedBarChart};
 use crate::charts::{EventMark, letter};
 
 /// Charts the workers of each pool over time.
 pub fn workers(report: &RunReport) -> Panels {
     let (unit_s, unit) = amounts::time_unit(span_s(report));
-    let at = |point: &Point| point.at_s as f64 / unit_s;
+    let at = |point: &TimelinePoint| point.at_s as f64 / unit_s;
     let points = thinned(&report.timeline);
     let named = report.pools.len().min(POOLS_MAX);
     let mut series: Vec<Series> = (0..named)
@@ -26,7 +26,8 @@ pub fn workers(report: &RunReport) -> Panels {
         })
         .collect();
     if report.pools.len() > named {
-        let others = |point: &Point| (named..report.pools.len()).map(|n| in_pool(point, n)).sum();
+        let others =
+            |point: &TimelinePoint| (named..report.pools.len()).map(|n| in_pool(point, n)).sum();
         series.push(Series {
             name: format!("{} other pools", report.pools.len() - named),
             points: points
@@ -65,7 +66,7 @@ pub fn workers(report: &RunReport) -> Panels {
 pub fn tasks(report: &RunReport) -> Panels {
     let (unit_s, unit) = amounts::time_unit(span_s(report));
     let points = thinned(&report.timeline);
-    let series = |name: &str, of: fn(&Point) -> u64| Series {
+    let series = |name: &str, of: fn(&TimelinePoint) -> u64| Series {
         name: name.to_owned(),
         points: points
             .iter()
@@ -191,7 +192,7 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
         ),
         x_title: "core days".to_owned(),
         segments: segments.to_vec(),
-        rows: vec![Row {
+        rows: vec![StackedBar {
             name: String::new(),
             lengths: parts.map(|part| part.1).to_vec(),
             note: String::new(),
@@ -218,7 +219,7 @@ pub fn links(report: &RunReport) -> StackedBarChart {
             link.bytes_up,
         ];
         let whole: f64 = parts.iter().map(|part| *part as f64).sum();
-        Row {
+        StackedBar {
             name: tables::link_name(link),
             lengths: parts.map(|part| part as f64 / size).to_vec(),
             note: amounts::bytes(whole),
@@ -239,7 +240,7 @@ pub fn caches(report: &RunReport) -> StackedBarChart {
     let rows = report.caches.iter().map(|cache| {
         let (hits, misses) = (cache.hits as f64, cache.misses as f64);
         let hit_share = amounts::share(hits, hits + misses);
-        Row {
+        StackedBar {
             name: cache.level.clone(),
             lengths: vec![hit_share, amounts::share(misses, hits + misses)],
             note: format!("{} hits", amounts::percent(hit_share)),
@@ -257,7 +258,7 @@ pub fn caches(report: &RunReport) -> StackedBarChart {
 
 /// Charts the latency of each hop.
 pub fn latency(report: &RunReport) -> PercentileChart {
-    let rows = report.latency.iter().map(|hop| percentiles::Row {
+    let rows = report.latency.iter().map(|hop| percentiles::PercentileRow {
         name: hop.hop.clone(),
         values: vec![hop.p50_s, hop.p90_s, hop.p99_s],
     });
@@ -327,7 +328,7 @@ fn letters_note(report: &RunReport) -> &'static str {
     }
 }
 
-fn in_pool(point: &Point, pool: usize) -> f64 {
+fn in_pool(point: &TimelinePoint, pool: usize) -> f64 {
     f64::from(point.workers.get(pool).copied().unwrap_or(0))
 }
 
@@ -340,7 +341,7 @@ fn span_s(report: &RunReport) -> f64 {
 }
 
 /// Reduces points to what the axis has room for; keeps the last one.
-fn thinned(points: &[Point]) -> Vec<&Point> {
+fn thinned(points: &[TimelinePoint]) -> Vec<&TimelinePoint> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
     let last = points.len().saturating_sub(1);
     let kept = points
@@ -408,7 +409,7 @@ mod tests {
         let mut report = fixture::report();
         let last = report.timeline[60].clone();
         report.timeline = (0..=10_000)
-            .map(|n| Point {
+            .map(|n| TimelinePoint {
                 at_s: n * 60,
                 ..last.clone()
             })

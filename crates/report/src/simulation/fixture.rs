@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_sim::run::{
-    Bar, CacheReport, Claim, CoreDays, DoneTimes, FileReport, GroupReport, Latency, LinkReport,
-    Mark, MastersLoad, Point, RunReport, Spread,
+    Bar, CacheReport, CoreDays, DoneTimes, FileReport, GroupReport, Latency, LinkReport, Mark,
+    MastersLoad, MeanAndDeviation, PublishedFigure, RunReport, TimelinePoint,
 };
 
 /// Returns the report. Three attempts have no outcome.
@@ -25,7 +25,7 @@ pub fn report() -> RunReport {
         assigned: 283_830,
         received: 122_141,
         failed: 17,
-        execution_minutes: Spread {
+        execution_minutes: MeanAndDeviation {
             mean: 125.25,
             sd: 87.5,
         },
@@ -132,8 +132,8 @@ fn latency() -> Vec<Latency> {
     ]
 }
 
-fn timeline() -> Vec<Point> {
-    let point = |n: u64| Point {
+fn timeline() -> Vec<TimelinePoint> {
+    let point = |n: u64| TimelinePoint {
         at_s: n * 12 * 3600,
         workers: vec![(n * 3 % 150) as u32, (200 + n * 7 % 90) as u32],
         running: 190 + n * 5 % 110,
@@ -163,8 +163,8 @@ fn bar(n: u64) -> Bar {
     }
 }
 
-fn claims() -> Vec<Claim> {
-    let claim = |name: &str, published, emerged| Claim {
+fn claims() -> Vec<PublishedFigure> {
+    let claim = |name: &str, published, emerged| PublishedFigure {
         name: name.to_owned(),
         published,
         emerged,

@@ -9,7 +9,7 @@ use super::metrics::{self, Metric};
 use super::text;
 use crate::charts::Figure;
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
-use crate::charts::stacked_bars::{Row, StackedBarChart};
+use crate::charts::stacked_bars::{StackedBar, StackedBarChart};
 use crate::escape::escape_lines;
 use crate::markup::tag;
 use crate::page::{page, section};
@@ -263,7 +263,7 @@ impl Sweep {
                 [_] => format!("goodput {goodput}"),
                 runs => format!("{}, goodput {goodput}", metrics::makespan().format(runs)),
             };
-            Row {
+            StackedBar {
                 name: self.cells(setting).collect::<Vec<_>>().join(", "),
                 lengths: vec![makespan.map_or(0.0, |figure| figure.mean) / unit_s],
                 note,

@@ -1,28 +1,28 @@
 //! Computes one score after the other, and keeps them all: for long reads, and for those who want to see the scores.
 
-use super::{Alignment, Method, OUTSIDE, Step, best_end, end_ranges, trace};
+use super::{Alignment, AlignmentStep, Method, OUTSIDE, best_end, end_ranges, trace};
 
 /// All scores of two reads: columns are places in the first, rows are places in the second.
 #[derive(Debug)]
-pub struct Matrix {
+pub struct ScoreMatrix {
     size: [usize; 2],
-    cells: Vec<(i32, Step)>,
+    cells: Vec<(i32, AlignmentStep)>,
 }
 
-impl Matrix {
+impl ScoreMatrix {
     /// Computes the scores.
-    pub fn new(reads: [&[u8]; 2], method: Method) -> Matrix {
+    pub fn new(reads: [&[u8]; 2], method: Method) -> ScoreMatrix {
         let size = reads.map(<[u8]>::len);
         let [width, height] = size;
-        let mut matrix = Matrix {
+        let mut matrix = ScoreMatrix {
             size,
-            cells: vec![(OUTSIDE, Step::Start); (width + 1) * (height + 1)],
+            cells: vec![(OUTSIDE, AlignmentStep::Start); (width + 1) * (height + 1)],
         };
         for i in 0..=width {
-            matrix.set(i, 0, 0, Step::First);
+            matrix.set(i, 0, 0, AlignmentStep::First);
         }
         for j in 0..=height {
-            matrix.set(0, j, 0, Step::Second);
+            matrix.set(0, j, 0, AlignmentStep::Second);
         }
         if let Method::Band {
             offset,
@@ -32,8 +32,8 @@ impl Matrix {
             for j in 0..=height {
                 let middle = offset + j as i32;
                 let beside = [
-                    (middle + band + 1, Step::First),
-                    (middle - band - 1, Step::Second),
+                    (middle + band + 1, AlignmentStep::First),
+                    (middle - band - 1, AlignmentStep::Second),
                 ];
                 for (i, step) in beside {
                     if let Some(i) = usize::try_from(i).ok().filter(|i| *i <= width) {
@@ -66,27 +66,27 @@ impl Matrix {
         } else {
             -1
         };
-        let mut best = (self.get(i - 1, j - 1).0 + change, Step::Both);
+        let mut best = (self.get(i - 1, j - 1).0 + change, AlignmentStep::Both);
         for next in [
-            (self.get(i - 1, j).0 - 1, Step::First),
-            (self.get(i, j - 1).0 - 1, Step::Second),
+            (self.get(i - 1, j).0 - 1, AlignmentStep::First),
+            (self.get(i, j - 1).0 - 1, AlignmentStep::Second),
         ] {
             if next.0 > best.0 {
                 best = next;
             }
         }
         if method == Method::Parts && best.0 < 0 {
-            best = (0, Step::Start);
+            best = (0, AlignmentStep::Start);
         }
         self.set(i, j, best.0, best.1);
     }
 
     /// The score at a place, and the step that leads there.
-    pub fn get(&self, i: usize, j: usize) -> (i32, Step) {
+    pub fn get(&self, i: usize, j: usize) -> (i32, AlignmentStep) {
         self.cells[j * (self.size[0] + 1) + i]
     }
 
-    fn set(&mut self, i: usize, j: usize, score: i32, step: Step) {
+    fn set(&mut self, i: usize, j: usize, score: i32, step: AlignmentStep) {
         self.cells[j * (self.size[0] + 1) + i] = (score, step);
     }
 

@@ -38,7 +38,7 @@ proptest! {
         let mut aligner = Aligner::default();
         // Its memory is used again.
         aligner.align([&second, &first], Method::Parts);
-        let (one, all) = (Matrix::new(reads, method).best(reads, method), aligner.align(reads, method));
+        let (one, all) = (ScoreMatrix::new(reads, method).best(reads, method), aligner.align(reads, method));
         prop_assert_eq!(format!("{one:?}"), format!("{all:?}"));
     }
 }

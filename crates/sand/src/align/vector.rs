@@ -5,7 +5,7 @@
 
 use wide::{i8x16, i16x16};
 
-use super::{Alignment, Matrix, Method, OUTSIDE, Step, best_end, trace};
+use super::{Alignment, AlignmentStep, Method, OUTSIDE, ScoreMatrix, best_end, trace};
 
 /// Aligns reads. It keeps its memory from one pair to the next.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl Aligner {
         let [width, height] = size;
         // Scores and diagonals must fit into 16 bits.
         if width.max(height) > LENGTH_MAX || width.min(height) == 0 {
-            return Matrix::new(reads, method).best(reads, method);
+            return ScoreMatrix::new(reads, method).best(reads, method);
         }
         self.prepare(reads);
         for diagonal in 1..=width + height {
@@ -44,11 +44,11 @@ impl Aligner {
             }
         };
         let Some((end, score)) = best else {
-            return Matrix::new(reads, method).best(reads, method);
+            return ScoreMatrix::new(reads, method).best(reads, method);
         };
         let stride = width + LANES;
         trace(reads, end, score, |i, j| {
-            Step::of(self.steps[(i + j) * stride + i] as u8)
+            AlignmentStep::of(self.steps[(i + j) * stride + i] as u8)
         })
     }
 
@@ -152,14 +152,14 @@ impl Aligner {
         let other = load(before, place) - i16x16::splat(1);
         let is_first = first.simd_gt(both);
         let mut score = is_first.select(first, both);
-        let mut step = is_first & i16x16::splat(Step::First as i16);
+        let mut step = is_first & i16x16::splat(AlignmentStep::First as i16);
         let is_second = other.simd_gt(score);
         score = is_second.select(other, score);
-        step = is_second.select(i16x16::splat(Step::Second as i16), step);
+        step = is_second.select(i16x16::splat(AlignmentStep::Second as i16), step);
         if method == Method::Parts {
             let is_start = i16x16::splat(0).simd_gt(score);
             score = is_start.select(i16x16::splat(0), score);
-            step = is_start.select(i16x16::splat(Step::Start as i16), step);
+            step = is_start.select(i16x16::splat(AlignmentStep::Start as i16), step);
             let lanes = i16x16::splat(place as i16) + i16x16::from_array(NUMBERS);
             let best = load(&self.best[0], place);
             let is_worse = best.simd_gt(score) | lanes.simd_gt(i16x16::splat(high as i16));

@@ -34,7 +34,7 @@ impl AttemptQuality {
     fn of_run(ran: &RunResult) -> Option<AttemptQuality> {
         match ran.result {
             Ok(()) => Some(AttemptQuality::Succeeded),
-            Err(Failure::Cancelled | Failure::Exit(muster_proto::task::GO_ON)) => None,
+            Err(Failure::Cancelled | Failure::Exit(muster_proto::task::EXIT_CODE_RESTART)) => None,
             Err(_) => Some(AttemptQuality::Failed),
         }
     }

@@ -13,9 +13,9 @@ use muster_proto::wire::CatalogOperation;
 use super::clients::{Clients, revisions_by_name};
 use super::conditions::{CatalogMutant, Conditions, GOOD};
 use super::event::CatalogEvent;
-use super::operator::{OPERATOR_ID, Operator};
+use super::operator::{CatalogOperator, OPERATOR_ID};
 use super::world::{CatalogWorld, ReplicaHost, identity};
-use crate::chaos::Failure;
+use crate::chaos::FailedSeed;
 use muster_proto::rng::Rng;
 
 const FAULTS_ID: u64 = 2_000;
@@ -58,7 +58,7 @@ struct ChaosRun {
     /// The mutant that the faults should expose.
     target: CatalogMutant,
     clients: Clients,
-    operator: Operator,
+    operator: CatalogOperator,
     rng: Rng,
     is_healed: bool,
     report: CatalogChaosReport,
@@ -85,7 +85,7 @@ impl ChaosRun {
             world.compact_entries = 20;
         }
         world.start_all();
-        let operator = Operator::new(&mut world, hosts);
+        let operator = CatalogOperator::new(&mut world, hosts);
         let (count, keys) = match target {
             CatalogMutant::None => (rng.between(2, 6) as usize, rng.between(2, 4)),
             CatalogMutant::LeaseRead
@@ -384,7 +384,7 @@ pub fn report_seed(seed: u64, profile: &'static str) -> crate::chaos::ChaosRepor
     {
         Ok(report) => (report.events, Vec::new()),
         Err((at, description)) => {
-            let failure = Failure {
+            let failure = FailedSeed {
                 seed,
                 profile,
                 checker: "catalog".to_owned(),

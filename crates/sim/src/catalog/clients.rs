@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use muster_catalog::RequestId;
 use muster_proto::catalog::{
-    Command, CommandId, CommandReply, Filter, Freshness, Key, KeyKind, NamedItem, Pattern,
+    CatalogCommand, CommandId, CommandReply, Filter, Freshness, Key, KeyKind, NamedItem, Pattern,
     Precondition, Query, Refusal, RequestError, Response, Revision, Value,
 };
 use muster_proto::wire::CatalogOperation;
@@ -29,7 +29,7 @@ pub struct Clients {
     /// Whether clients start no new calls.
     pub is_closing: bool,
     /// The client that watches all settings.
-    pub watcher: Watcher,
+    pub watcher: CatalogWatcher,
     /// The longest call since this was last set to 0, in microseconds. Time before `healed_at` does not count.
     pub slowest_call_us: u64,
     /// The time at which all faults have ended.
@@ -55,7 +55,7 @@ struct PendingCall {
 
 /// Applies all changes that a watch delivers.
 #[derive(Default)]
-pub struct Watcher {
+pub struct CatalogWatcher {
     revision: Revision,
     /// The known settings with their revisions.
     pub versions: BTreeMap<String, u64>,
@@ -94,7 +94,7 @@ impl Clients {
             last_value: 0,
             history: BTreeMap::new(),
             is_closing: false,
-            watcher: Watcher::default(),
+            watcher: CatalogWatcher::default(),
             slowest_call_us: 0,
             healed_at: 0,
         }
@@ -197,7 +197,7 @@ impl Clients {
     fn next_operation(&self, number: usize) -> CatalogOperation {
         let client = &self.clients[number];
         let (Some(session), Some(pending)) = (client.session, &client.pending) else {
-            return CatalogOperation::Command(None, Command::OpenSession);
+            return CatalogOperation::Command(None, CatalogCommand::OpenSession);
         };
         let key = setting_key(pending.key);
         let seq = client.seq;
@@ -209,11 +209,11 @@ impl Clients {
                     Value::Setting(value.to_le_bytes().to_vec()),
                     precondition(expect),
                 );
-                CatalogOperation::Command(op, Command::Put { key, value, expect })
+                CatalogOperation::Command(op, CatalogCommand::Put { key, value, expect })
             }
             Operation::Delete { expect } => {
                 let expect = precondition(expect);
-                CatalogOperation::Command(op, Command::Delete { key, expect })
+                CatalogOperation::Command(op, CatalogCommand::Delete { key, expect })
             }
         }
     }
@@ -285,7 +285,7 @@ impl Clients {
     }
 }
 
-impl Watcher {
+impl CatalogWatcher {
     fn filter() -> Filter {
         Filter {
             kind: KeyKind::Setting,

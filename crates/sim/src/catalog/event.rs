@@ -1,6 +1,6 @@
 //! The scheduled events of the simulated catalog.
 
-use muster_catalog::{Request, RequestId};
+use muster_catalog::{IncomingRequest, RequestId};
 use muster_proto::Lsn;
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{NodeId, Response};
@@ -78,7 +78,7 @@ pub enum CatalogEvent {
         /// The host.
         host: usize,
         /// The request.
-        request: Request,
+        request: IncomingRequest,
     },
     /// A response arrives.
     Respond {

@@ -16,7 +16,7 @@ pub const OPERATOR_ID: u64 = 1_000;
 
 /// The operator and its pending request.
 #[derive(Debug, Default)]
-pub struct Operator {
+pub struct CatalogOperator {
     request: Option<RequestId>,
     /// The number of voters wanted.
     pub voters_wanted: usize,
@@ -26,7 +26,7 @@ pub struct Operator {
     pub change_count: usize,
 }
 
-impl Operator {
+impl CatalogOperator {
     /// Creates an operator for a catalog with this many voters.
     pub fn new(world: &mut CatalogWorld, voters_wanted: usize) -> Self {
         world.schedule(

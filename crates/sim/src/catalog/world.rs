@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_catalog::{
-    CatalogRecord, CatalogReplica, Config, HaltReason, InitialRole, Input, NewStorage, Output,
-    Request, RequestId,
+    CatalogRecord, CatalogReplica, Config, HaltReason, IncomingRequest, InitialRole, NewStorage,
+    ReplicaInput, ReplicaOutput, RequestId,
 };
 use muster_proto::catalog::raft::{Entry, Membership, Message, MessageBody};
 use muster_proto::catalog::{Freshness, Member, NodeId, Response};
@@ -186,7 +186,7 @@ impl CatalogWorld {
         };
         let mut node =
             CatalogReplica::new(Time(self.now), config, records.collect::<Vec<_>>()).ok()?;
-        node.handle(Time(self.now), Input::Tick, &mut Vec::new());
+        node.handle(Time(self.now), ReplicaInput::Tick, &mut Vec::new());
         Some(node.membership().clone())
     }
 
@@ -262,7 +262,7 @@ impl CatalogWorld {
                 // An earlier tick may have replaced it.
                 if self.hosts[host].boot == boot && self.hosts[host].tick_at == Some(other_host) {
                     self.hosts[host].tick_at = None;
-                    self.handle_input(host, Input::Tick);
+                    self.handle_input(host, ReplicaInput::Tick);
                 }
             }
             CatalogEvent::Deliver {
@@ -272,7 +272,7 @@ impl CatalogWorld {
                 message,
             } => {
                 if self.hosts[host].boot == boot {
-                    self.handle_input(host, Input::Message { from, message });
+                    self.handle_input(host, ReplicaInput::Message { from, message });
                 }
             }
             CatalogEvent::Synced { host, boot, lsn } => self.sync_done(host, boot, lsn),
@@ -294,7 +294,7 @@ impl CatalogWorld {
                     && self.hosts[other_host].boot == other_boot + 1
                     && self.hosts[host].linked.remove(&other_host)
                 {
-                    self.handle_input(host, Input::LinkDown { node: other });
+                    self.handle_input(host, ReplicaInput::LinkDown { node: other });
                 }
             }
             CatalogEvent::Restart { host } => {
@@ -304,7 +304,7 @@ impl CatalogWorld {
             }
             CatalogEvent::Request { host, request } => {
                 let request = self.mutate_request(host, request);
-                self.handle_input(host, Input::Request(request));
+                self.handle_input(host, ReplicaInput::Request(request));
             }
             CatalogEvent::Respond { request, response } => self.responses.push((request, response)),
             CatalogEvent::Wake { client } => self.due_clients.push(client),
@@ -312,7 +312,7 @@ impl CatalogWorld {
     }
 
     /// Changes a request as the active mutant does.
-    fn mutate_request(&self, host: usize, mut request: Request) -> Request {
+    fn mutate_request(&self, host: usize, mut request: IncomingRequest) -> IncomingRequest {
         let leads = self.hosts[host]
             .replica
             .as_ref()
@@ -381,9 +381,9 @@ impl CatalogWorld {
             self.hosts[other].identity.clone(),
         );
         if !self.hosts[host].linked.insert(other) {
-            self.handle_input(host, Input::LinkDown { node });
+            self.handle_input(host, ReplicaInput::LinkDown { node });
         }
-        self.handle_input(host, Input::LinkUp { node, peer });
+        self.handle_input(host, ReplicaInput::LinkUp { node, peer });
     }
 
     /// Kills a process; unsynced records may be lost.
@@ -436,7 +436,7 @@ impl CatalogWorld {
     }
 
     /// Passes an input to a replica and performs its outputs.
-    pub fn handle_input(&mut self, host: usize, input: Input) {
+    pub fn handle_input(&mut self, host: usize, input: ReplicaInput) {
         let now = Time(self.now);
         let Some(node) = self.hosts[host].replica.as_mut() else {
             return;
@@ -476,15 +476,15 @@ impl CatalogWorld {
         }
     }
 
-    fn perform_outputs(&mut self, number: usize, out: Vec<Output>) {
+    fn perform_outputs(&mut self, number: usize, out: Vec<ReplicaOutput>) {
         for output in out {
             match output {
-                Output::Record(event) => {
+                ReplicaOutput::Record(event) => {
                     let mut bytes = Vec::new();
                     event.encode(&mut bytes);
                     self.hosts[number].records.push(bytes);
                 }
-                Output::Send {
+                ReplicaOutput::Send {
                     node,
                     message,
                     gate,
@@ -500,12 +500,12 @@ impl CatalogWorld {
                         Gate::Durable(_) | Gate::Now => self.send_message(number, node, message),
                     }
                 }
-                Output::Respond { request, response } => {
+                ReplicaOutput::Respond { request, response } => {
                     let at = self.now + self.rng.between(1, 10) * 1_000;
                     self.schedule(at, CatalogEvent::Respond { request, response });
                 }
-                Output::Close { .. } => {}
-                Output::RewriteJournal => {
+                ReplicaOutput::Close { .. } => {}
+                ReplicaOutput::RewriteJournal => {
                     let host = &mut self.hosts[number];
                     if !std::mem::replace(&mut host.is_rewriting, true) {
                         let boot = host.boot;
@@ -513,8 +513,12 @@ impl CatalogWorld {
                         self.schedule(at, CatalogEvent::RewriteJournal { host: number, boot });
                     }
                 }
-                Output::Halt(HaltReason::Removed) => return self.lose_disk(number, 2_000_000),
-                Output::Halt(why) => self.violation = Some(format!("host {number} halts: {why}")),
+                ReplicaOutput::Halt(HaltReason::Removed) => {
+                    return self.lose_disk(number, 2_000_000);
+                }
+                ReplicaOutput::Halt(why) => {
+                    self.violation = Some(format!("host {number} halts: {why}"))
+                }
             }
         }
         self.schedule_sync(number);
@@ -524,7 +528,7 @@ impl CatalogWorld {
             let lsn = Lsn(self.hosts[number].last_record());
             let mut out = Vec::new();
             if let Some(node) = self.hosts[number].replica.as_mut() {
-                node.handle(Time(self.now), Input::Durable { lsn }, &mut out);
+                node.handle(Time(self.now), ReplicaInput::Durable { lsn }, &mut out);
             }
             assert!(out.is_empty(), "news of durability only stirs");
         }
@@ -557,7 +561,7 @@ impl CatalogWorld {
         }
         host.is_syncing = false;
         host.durable = host.durable.max(lsn.0);
-        self.handle_input(number, Input::Durable { lsn });
+        self.handle_input(number, ReplicaInput::Durable { lsn });
         self.send_released(number);
         self.schedule_sync(number);
     }
@@ -602,7 +606,7 @@ impl CatalogWorld {
         host.durable = host.last_record();
         host.is_rewriting = false;
         let lsn = Lsn(host.last_record());
-        self.handle_input(number, Input::Rewritten { lsn });
+        self.handle_input(number, ReplicaInput::Rewritten { lsn });
         self.send_released(number);
     }
 
@@ -695,7 +699,7 @@ impl CatalogWorld {
             at,
             CatalogEvent::Request {
                 host,
-                request: Request {
+                request: IncomingRequest {
                     id: request,
                     requester,
                     timeout,

@@ -6,7 +6,7 @@ use muster_proto::limits::FOREMAN_GRACE;
 use muster_proto::outcome::Loss;
 use muster_proto::{Role, Span, Time};
 
-use crate::actor::{ActorId, Observer, RunSpec};
+use crate::actor::{ActorId, Observer, SimulatedRun};
 use crate::chaos::fault_plan::{FaultKind, FaultPlan};
 use crate::chaos_task::run_result;
 use crate::network::REDIAL_MAX;
@@ -205,8 +205,9 @@ impl FaultInjector {
     /// usual grace time. So the run comes back when it has been replaced.
     fn cut_long_run<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (now, lasts) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
-        let is_long =
-            |run: &RunSpec| run.started + run_result(run).measured.wall > now + lasts + REDIAL_MAX;
+        let is_long = |run: &SimulatedRun| {
+            run.started + run_result(run).measured.wall > now + lasts + REDIAL_MAX
+        };
         let busy: Vec<ActorId> = world
             .actors()
             .filter(|it| world.running(*it).any(is_long))

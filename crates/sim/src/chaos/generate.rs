@@ -20,8 +20,8 @@ use crate::chaos::fault_plan::FaultPlan;
 use crate::chaos::{Profile, Topology};
 use crate::chaos_task::{CARD, LICENCE, SEATS};
 use crate::checkers::ActorsByRole;
-use crate::role_machine::{MasterSettings, RoleConfig};
-use crate::world::{Clock, Codec, Mutant, WorldConfig};
+use crate::role_machine::{OperatorSettings, RoleConfig};
+use crate::world::{Codec, HostClock, Mutant, WorldConfig};
 
 /// A generated world.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub struct GeneratedWorld {
     /// The actors by role, for the checkers.
     pub actors_by_role: ActorsByRole,
     /// The clocks of their hosts, in the same order.
-    pub clocks: Vec<Clock>,
+    pub clocks: Vec<HostClock>,
     /// The faults to inject.
     pub fault_plan: FaultPlan,
     /// The time that all tasks take one after the other, with every retry.
@@ -93,11 +93,11 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         ..WorldConfig::default()
     };
     let drift = fault_plan.clock_drift_permille;
-    let mut clock = || Clock {
+    let mut clock = || HostClock {
         rate_permille: 1_000 + rng.below(2 * drift + 1) - drift,
         offset: Span(rng.below(1_000_000)),
     };
-    let clocks: Vec<Clock> = builder.actors.iter().map(|_| clock()).collect();
+    let clocks: Vec<HostClock> = builder.actors.iter().map(|_| clock()).collect();
     builder.actors_by_role.clocks.clone_from(&clocks);
     GeneratedWorld {
         config,
@@ -170,7 +170,7 @@ impl TopologyBuilder {
             let part = RoleConfig::Master {
                 seed: rng.next(),
                 queue,
-                settings: MasterSettings {
+                settings: OperatorSettings {
                     project: Some(format!("master{}", self.actors.len())),
                     site_grace: draw_site_grace(rng),
                     output_cache_bytes: *rng.pick(&[0, 200_000, 1 << 30, 1 << 30]),
@@ -277,7 +277,7 @@ impl TopologyBuilder {
         let spec = &self.actors[foreman.0];
         for parent in &spec.parents {
             if let RoleConfig::Master {
-                settings: MasterSettings { site_grace, .. },
+                settings: OperatorSettings { site_grace, .. },
                 ..
             }
             | RoleConfig::Foreman { site_grace, .. } = &self.actors[parent.0].config

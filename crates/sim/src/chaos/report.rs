@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::checkers::{Coverage, Share};
+use crate::checkers::{Coverage, SmallestShare};
 
 /// The results of some seeds: the contract `muster.sim.storm/1` without the wall time, which the caller measures.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -12,10 +12,10 @@ pub struct ChaosReport {
     /// The number of seeds that ran.
     pub seeds: u64,
     /// The seeds that broke a guarantee.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<FailedSeed>,
     /// The smallest share of a master among those that contended for a foreman.
     #[serde(skip)]
-    pub share: Option<Share>,
+    pub share: Option<SmallestShare>,
     /// Events in all worlds.
     #[serde(skip)]
     pub events: u64,
@@ -55,7 +55,7 @@ impl ChaosReport {
 
 /// A seed that broke a guarantee.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Failure {
+pub struct FailedSeed {
     /// The seed.
     pub seed: u64,
     /// The name of the profile.
@@ -76,9 +76,9 @@ pub struct Failure {
     pub transcript: Vec<String>,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for FailedSeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failure {
+        let FailedSeed {
             seed,
             profile,
             checker,

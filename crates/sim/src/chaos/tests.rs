@@ -3,7 +3,7 @@
 mod mutants;
 
 use super::*;
-use crate::checkers::{Feature, Pair, Scope};
+use crate::checkers::{Feature, FeaturePair, Scope};
 
 /// The features that take effect on less than one task in a few hundred.
 const RARE: [Feature; 5] = [
@@ -31,7 +31,7 @@ fn chaos_runs_break_no_promise_and_reach_every_feature_and_pair() {
     let mut report = ChaosReport::default();
     let missing = |report: &ChaosReport| {
         let mut missing = report.coverage.missing(Scope::Task);
-        missing.retain(|Pair(one, other)| !RARE.contains(one) && !RARE.contains(other));
+        missing.retain(|FeaturePair(one, other)| !RARE.contains(one) && !RARE.contains(other));
         missing.extend(report.coverage.missing(Scope::World));
         missing
     };
@@ -43,9 +43,11 @@ fn chaos_runs_break_no_promise_and_reach_every_feature_and_pair() {
         assert!(report.failures.is_empty(), "{}", told(&report));
     }
     assert_eq!(missing(&report), [], "not reached");
-    let reached = |pair: &Pair| report.coverage.contains(Scope::Task, *pair);
+    let reached = |pair: &FeaturePair| report.coverage.contains(Scope::Task, *pair);
     assert_eq!(
-        Pair::all().filter(reached).find_map(Pair::exclusion),
+        FeaturePair::all()
+            .filter(reached)
+            .find_map(FeaturePair::exclusion),
         None,
         "an excluded pair was reached"
     );

@@ -12,7 +12,7 @@ use muster_proto::task::{
 };
 use muster_proto::{Digest, RelPath, Span};
 
-use crate::actor::RunSpec;
+use crate::actor::SimulatedRun;
 
 /// The file in which a task saves its state.
 pub const STATE: &str = "state";
@@ -40,7 +40,7 @@ pub struct Invocation<'a> {
 
 impl Invocation<'_> {
     /// Returns what a run finds in its sandbox.
-    pub(super) fn of(run: &RunSpec) -> Invocation<'_> {
+    pub(super) fn of(run: &SimulatedRun) -> Invocation<'_> {
         let packed = run.made_inputs.iter().filter(|it| it.files.is_empty());
         let packed = packed.filter_map(|it| Some((it.name.clone(), it.pack.as_ref()?.file)));
         let files = run
@@ -59,7 +59,7 @@ impl Invocation<'_> {
 
 /// The files of a task after some steps.
 #[derive(Debug)]
-pub struct Written {
+pub struct WrittenFiles {
     /// The number of these steps.
     pub steps: u64,
     /// The hash of the command, the environment and the inputs.
@@ -72,16 +72,16 @@ pub struct Written {
     stdout: u64,
 }
 
-impl Written {
+impl WrittenFiles {
     /// Returns the files of an uninterrupted run: the reference for all runs with these inputs.
-    pub fn uninterrupted(run: &Invocation<'_>, steps: u64) -> Written {
-        let mut written = Written::restored(run, &Checkpoint::default());
+    pub fn uninterrupted(run: &Invocation<'_>, steps: u64) -> WrittenFiles {
+        let mut written = WrittenFiles::restored(run, &Checkpoint::default());
         written.advance_to(steps);
         written
     }
 
     /// Returns the files that a run finds after a checkpoint is restored.
-    pub(super) fn restored(run: &Invocation<'_>, checkpoint: &Checkpoint) -> Written {
+    pub(super) fn restored(run: &Invocation<'_>, checkpoint: &Checkpoint) -> WrittenFiles {
         let mut files: Vec<_> = run.outputs.iter().flat_map(files_of).collect();
         for (file, _) in &mut files {
             let name = file.to_input().map(|input| input.name);
@@ -102,7 +102,7 @@ impl Written {
         }
         let state = files.iter().find(|(file, _)| file.name.as_str() == STATE);
         let steps = state.map_or(printed_steps, |(state, _)| decode(state.file).1);
-        Written {
+        WrittenFiles {
             steps,
             source: hash_source(run),
             passed_on: passed_input(run),

@@ -8,10 +8,10 @@ use muster_proto::outcome::{
     CapturedStream, Failure, Interruption, Resource, ResourceUsage, RunResult,
 };
 use muster_proto::rng::{Rng, mix};
-use muster_proto::task::{Basis, Checkpoint, GO_ON};
+use muster_proto::task::{Basis, Checkpoint, EXIT_CODE_RESTART};
 
-use super::{CORRECTION, ChaosTask, Invocation, LATE_PROCESSOR, OnSignal, Quirk, Written};
-use crate::actor::RunSpec;
+use super::{CORRECTION, ChaosTask, Invocation, LATE_PROCESSOR, OnSignal, Quirk, WrittenFiles};
+use crate::actor::SimulatedRun;
 
 /// When and how a program ends.
 struct Exit {
@@ -22,11 +22,11 @@ struct Exit {
 }
 
 /// Returns the result of a run, with its run time. The worker adds its name.
-pub(crate) fn run_result(run: &RunSpec) -> RunResult {
+pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     let task = ChaosTask::from_argv(&run.argv);
     let none = Checkpoint::default();
     let previous = run.checkpoint.as_deref().unwrap_or(&none);
-    let mut written = Written::restored(&Invocation::of(run), previous);
+    let mut written = WrittenFiles::restored(&Invocation::of(run), previous);
     let first = written.steps;
     let attempt = run.attempt;
     let numbers = [
@@ -59,7 +59,7 @@ pub(crate) fn run_result(run: &RunSpec) -> RunResult {
     }
     let is_interrupted = matches!(
         exit.result,
-        Err(Failure::Cancelled | Failure::TimeLimit | Failure::Exit(GO_ON))
+        Err(Failure::Cancelled | Failure::TimeLimit | Failure::Exit(EXIT_CODE_RESTART))
     );
     let checkpoint = || {
         if run.template.batch_job.is_some() {
@@ -98,7 +98,13 @@ pub(crate) fn run_result(run: &RunSpec) -> RunResult {
 }
 
 /// Returns the exit of a program that begins after `first` steps and gets no signal.
-fn natural_exit(run: &RunSpec, task: &ChaosTask, first: u64, step: Span, rng: &mut Rng) -> Exit {
+fn natural_exit(
+    run: &SimulatedRun,
+    task: &ChaosTask,
+    first: u64,
+    step: Span,
+    rng: &mut Rng,
+) -> Exit {
     let early = |failure| Exit {
         wall: step,
         steps: first,
@@ -121,11 +127,11 @@ fn natural_exit(run: &RunSpec, task: &ChaosTask, first: u64, step: Span, rng: &m
         return early(Failure::Exit(2));
     }
     if rng.permille(task.stall_permille) {
-        return early(Failure::Exit(GO_ON));
+        return early(Failure::Exit(EXIT_CODE_RESTART));
     }
     let steps = task.steps.min(first + task.steps_per_run);
     let result = if steps < task.steps {
-        Err(Failure::Exit(GO_ON))
+        Err(Failure::Exit(EXIT_CODE_RESTART))
     } else if rng.permille(task.failure_permille) {
         Err(Failure::Exit(1))
     } else {
@@ -139,14 +145,14 @@ fn natural_exit(run: &RunSpec, task: &ChaosTask, first: u64, step: Span, rng: &m
 }
 
 /// Returns the run time at which a program is told to exit, and the result that it has then.
-fn first_signal(run: &RunSpec) -> Option<(Span, Failure)> {
+fn first_signal(run: &SimulatedRun) -> Option<(Span, Failure)> {
     let limit = run.time_limit.map(|at| (at, Failure::TimeLimit));
     let stop = run.stop_after.map(|at| (at, Failure::Cancelled));
     limit.into_iter().chain(stop).min_by_key(|(at, _)| *at)
 }
 
 fn exit_after_signal(
-    run: &RunSpec,
+    run: &SimulatedRun,
     on_signal: OnSignal,
     first: u64,
     step: Span,

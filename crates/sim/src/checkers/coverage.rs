@@ -139,7 +139,7 @@ pub enum Scope {
 
 /// Two features; twice the same stands for that one alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pair(pub Feature, pub Feature);
+pub struct FeaturePair(pub Feature, pub Feature);
 
 impl Default for Coverage {
     fn default() -> Self {
@@ -172,16 +172,16 @@ impl Coverage {
     }
 
     /// Returns the features and the allowed pairs that were not reached.
-    pub fn missing(&self, scope: Scope) -> Vec<Pair> {
-        let is_allowed = |pair: &Pair| scope == Scope::World || pair.exclusion().is_none();
-        Pair::all()
+    pub fn missing(&self, scope: Scope) -> Vec<FeaturePair> {
+        let is_allowed = |pair: &FeaturePair| scope == Scope::World || pair.exclusion().is_none();
+        FeaturePair::all()
             .filter(is_allowed)
             .filter(|pair| !self.contains(scope, *pair))
             .collect()
     }
 
     /// Returns whether a pair was reached.
-    pub fn contains(&self, scope: Scope, Pair(one, other): Pair) -> bool {
+    pub fn contains(&self, scope: Scope, FeaturePair(one, other): FeaturePair) -> bool {
         let reached = match scope {
             Scope::World => &self.worlds,
             Scope::Task => &self.tasks,
@@ -196,13 +196,13 @@ fn add_pairs(reached: &mut [FeatureSet], set: FeatureSet) {
     }
 }
 
-impl Pair {
+impl FeaturePair {
     /// Returns every feature and every pair.
-    pub fn all() -> impl Iterator<Item = Pair> {
+    pub fn all() -> impl Iterator<Item = FeaturePair> {
         Feature::ALL.iter().flat_map(|one| {
             Feature::ALL[*one as usize..]
                 .iter()
-                .map(|other| Pair(*one, *other))
+                .map(|other| FeaturePair(*one, *other))
         })
     }
 
@@ -217,9 +217,9 @@ impl Pair {
     }
 }
 
-impl fmt::Display for Pair {
+impl fmt::Display for FeaturePair {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Pair(one, other) = self;
+        let FeaturePair(one, other) = self;
         if one == other {
             write!(f, "{one:?}")
         } else {

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_proto::task::{DependencyKind, GO_ON, OutputLocation};
+use muster_proto::task::{DependencyKind, EXIT_CODE_RESTART, OutputLocation};
 use muster_proto::wire::{CancelTasks, CancelWaiting, Frame, StopTasks};
 use muster_proto::{RelPath, TaskId, TaskKey};
 
 use crate::actor::{ActorId, Observation};
 use crate::chaos_task::SITE_DATA;
-use crate::checkers::task_book::{Origin, TaskEntry};
+use crate::checkers::task_book::{BookedTask, Origin};
 use crate::checkers::{ActorsByRole, Facts, Findings, TaskBook};
 
 /// The requests and faults that may keep tasks from succeeding.
@@ -121,7 +121,8 @@ impl FailureChecker {
                     .runs
                     .results(key)
                     .filter(|it| {
-                        it.result == Err(Failure::Exit(GO_ON)) && it.checkpoint().is_none()
+                        it.result == Err(Failure::Exit(EXIT_CODE_RESTART))
+                            && it.checkpoint().is_none()
                     })
                     .count()
                     >= STALLS_MIN
@@ -129,7 +130,7 @@ impl FailureChecker {
             Failure::Exhausted { limit, .. } => {
                 has_no_retry && *limit >= second_try_min(facts.actors, entry)
             }
-            Failure::Exit(GO_ON) => false,
+            Failure::Exit(EXIT_CODE_RESTART) => false,
             Failure::Exit(_) | Failure::Signal(_) | Failure::TimeLimit => has_no_retry,
             _ => false,
         };
@@ -147,7 +148,7 @@ impl FailureChecker {
 }
 
 /// Returns whether the end of `other` keeps a dependency of a task from being met.
-fn is_prevented(book: &TaskBook, key: TaskKey, entry: &TaskEntry, other: TaskId) -> bool {
+fn is_prevented(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId) -> bool {
     let Some((other, is_done)) = book
         .get(TaskKey { task: other, ..key })
         .and_then(|it| Some((it.uid(), it.is_done()?)))
@@ -176,7 +177,7 @@ fn is_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelPath) ->
 /// Returns whether an output has left the master's cache, or has stayed at a site only until its
 /// first readers had ended.
 fn is_dropped(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
-    let Some(TaskEntry {
+    let Some(BookedTask {
         outcome:
             Some((
                 Outcome {
@@ -207,7 +208,7 @@ fn is_lost(book: &TaskBook, key: TaskKey, producer: TaskId) -> bool {
 
 /// Returns the memory that a task gets at least before it fails for lack of it: twice its request,
 /// as far as every worker has that.
-fn second_try_min(actors: &ActorsByRole, entry: &TaskEntry) -> u64 {
+fn second_try_min(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
     let asked = Some(entry.description.template.resources.memory_bytes).filter(|it| *it > 0);
     let workers = actors.workers.iter().map(|(_, shape)| shape.memory_bytes);
     workers.chain(asked.map(|it| 2 * it)).min().unwrap_or(0)

@@ -42,7 +42,7 @@ struct MasterShare {
 
 /// The share of the master that received least.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Share {
+pub struct SmallestShare {
     /// Core time received, relative to an equal share, over all the time of contention.
     pub least_share: f64,
     /// The longest wait for a start.
@@ -51,10 +51,10 @@ pub struct Share {
     pub contention: Span,
 }
 
-impl Share {
+impl SmallestShare {
     /// Combines two measurements into their worst values.
-    pub fn worst_of(self, other: Share) -> Share {
-        Share {
+    pub fn worst_of(self, other: SmallestShare) -> SmallestShare {
+        SmallestShare {
             least_share: self.least_share.min(other.least_share),
             longest_wait: self.longest_wait.max(other.longest_wait),
             contention: self.contention.max(other.contention),
@@ -80,7 +80,7 @@ impl FairnessChecker {
     }
 
     /// Returns the smallest share, if masters contended long enough to measure it.
-    pub fn share(&self) -> Option<Share> {
+    pub fn share(&self) -> Option<SmallestShare> {
         let judged = self
             .masters
             .values()
@@ -89,7 +89,7 @@ impl FairnessChecker {
             .clone()
             .map(|one| one.core_time as f64 / one.core_time_due.max(1) as f64);
         let contention = judged.map(|one| one.contention).max()?;
-        Some(Share {
+        Some(SmallestShare {
             least_share: least.fold(f64::INFINITY, f64::min),
             longest_wait: self.longest_wait,
             contention,

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_foreman::SiteState;
 use muster_master::MasterEvent;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, Outcome, OutcomeKind, RunResult};
-use muster_proto::task::{Command, GO_ON, OutputLocation};
+use muster_proto::task::{Command, EXIT_CODE_RESTART, OutputLocation};
 use muster_proto::wire::{Cancel, Frame, Reports, Vacate};
 use muster_proto::{AttemptId, Epoch, MasterId, Span, TaskKey, Time};
 
-use crate::actor::{ActorId, Observation, OperatorAction, RunSpec};
+use crate::actor::{ActorId, Observation, OperatorAction, SimulatedRun};
 use crate::chaos_task::SITE_DATA;
 use crate::checkers::coverage::{Coverage, Feature, FeatureSet};
 use crate::checkers::order::is_met;
-use crate::checkers::task_book::{Origin, TaskEntry};
+use crate::checkers::task_book::{BookedTask, Origin};
 use crate::checkers::{Facts, RuleChecker};
 
 /// The features that have taken effect in one world.
@@ -152,7 +152,7 @@ impl FeatureTracker {
         }
     }
 
-    fn run_started(&mut self, now: Time, facts: Facts<'_>, worker: ActorId, run: &RunSpec) {
+    fn run_started(&mut self, now: Time, facts: Facts<'_>, worker: ActorId, run: &SimulatedRun) {
         let (key, template) = (run.attempt.key, &run.template);
         let Some(entry) = facts.book.get(key) else {
             return;
@@ -233,8 +233,8 @@ impl FeatureTracker {
             .is_some_and(|it| it <= ran.measured.wall);
         let feature = match ran.result {
             Err(Failure::TimeLimit) => Feature::TimeLimit,
-            Err(Failure::Exit(GO_ON)) if ran.checkpoint().is_none() => Feature::BackOff,
-            Err(Failure::Exit(GO_ON))
+            Err(Failure::Exit(EXIT_CODE_RESTART)) if ran.checkpoint().is_none() => Feature::BackOff,
+            Err(Failure::Exit(EXIT_CODE_RESTART))
                 if ran.checkpoint().is_some_and(|it| it.run_time == Span::ZERO) =>
             {
                 Feature::BackOff
@@ -271,7 +271,7 @@ impl FeatureTracker {
         let is_vacated = matches!(frame, Frame::Vacate(_));
         let is_first = !is_vacated || self.vacated.insert(attempt);
         let site = rules.rules_of(parent);
-        let is_older = |(_, other): (ActorId, &RunSpec)| {
+        let is_older = |(_, other): (ActorId, &SimulatedRun)| {
             other.attempt.key == attempt.key
                 && other.attempt.attempt_no < attempt.attempt_no
                 && other.started < run.started
@@ -342,7 +342,7 @@ impl FeatureTracker {
 }
 
 /// Returns the features that a run has by its submit.
-fn of_settings(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature, bool); 9] {
+fn of_settings(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Feature, bool); 9] {
     let (template, body) = (&entry.description.template, &entry.description.body);
     let is_rare = |feature| {
         facts
@@ -377,7 +377,7 @@ fn of_settings(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature,
 }
 
 /// Returns the features that a run has by what has happened before.
-fn of_history(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature, bool); 9] {
+fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Feature, bool); 9] {
     let key = run.attempt.key;
     let mut dependencies = entry.description.body.dependencies.iter();
     let failures = || {

@@ -9,9 +9,9 @@ use muster_proto::task::Template;
 use muster_proto::wire::{Assign, Frame};
 use muster_proto::{MasterId, TemplateId};
 
-use crate::actor::{Observation, RunSpec};
+use crate::actor::{Observation, SimulatedRun};
 use crate::chaos_task::{ChaosTask, SEATS};
-use crate::checkers::task_book::Description;
+use crate::checkers::task_book::SentTask;
 use crate::checkers::{Facts, Findings};
 
 /// What template numbers have stood for.
@@ -76,7 +76,7 @@ impl IdentityChecker {
 }
 
 /// Compares all but what the master chooses: the resources, the processor, and the capabilities.
-fn is_as_sent(sent: &Description, run: &RunSpec) -> bool {
+fn is_as_sent(sent: &SentTask, run: &SimulatedRun) -> bool {
     let mut wanted = Template {
         resources: run.template.resources,
         body_needs: run.template.body_needs,

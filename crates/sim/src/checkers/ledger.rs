@@ -8,7 +8,7 @@ use muster_proto::outcome::{AttemptEnd, Outcome, OutcomeKind, RunResult};
 use muster_proto::wire::{Ack, Assign, Frame, Submit, Submitted};
 use muster_proto::{AttemptId, Digest, MasterId, TaskId, TaskKey, Time};
 
-use crate::actor::{ActorId, Observation, OperatorAction, RunSpec};
+use crate::actor::{ActorId, Observation, OperatorAction, SimulatedRun};
 use crate::chaos_task::ChaosTask;
 use crate::checkers::task_book::Origin;
 use crate::checkers::{Facts, Findings, TaskBook};
@@ -216,7 +216,7 @@ impl OutcomeChecker {
         &self,
         book: &TaskBook,
         worker: ActorId,
-        run: &RunSpec,
+        run: &SimulatedRun,
         findings: &mut Findings<'_>,
     ) {
         let (attempt, uid) = (run.attempt, ChaosTask::from_argv(&run.argv).task_uid);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use muster_proto::wire::Frame;
 use muster_proto::{AttemptId, MasterId, Span, Time};
 
-use crate::actor::{ActorId, Observation, RunSpec};
+use crate::actor::{ActorId, Observation, SimulatedRun};
 use crate::chaos_task::SEATS;
 use crate::checkers::task_book::Origin;
 use crate::checkers::{Facts, Findings};
@@ -218,7 +218,7 @@ impl LimitChecker {
         &self,
         facts: Facts<'_>,
         leased_at: Time,
-        is_of_kind: impl Fn(&RunSpec) -> bool,
+        is_of_kind: impl Fn(&SimulatedRun) -> bool,
     ) -> Vec<AttemptId> {
         let mut known: Vec<AttemptId> = Vec::new();
         for (worker, run) in facts.runs.running().filter(|(_, it)| is_of_kind(it)) {
@@ -235,7 +235,7 @@ impl LimitChecker {
         known
     }
 
-    fn check_seats(&mut self, at: Time, facts: Facts<'_>, run: &RunSpec, leased_at: Time) {
+    fn check_seats(&mut self, at: Time, facts: Facts<'_>, run: &SimulatedRun, leased_at: Time) {
         let seats = |attempt: AttemptId| {
             facts
                 .book
@@ -263,7 +263,7 @@ impl LimitChecker {
         }
     }
 
-    fn check_count(&mut self, at: Time, facts: Facts<'_>, run: &RunSpec, leased_at: Time) {
+    fn check_count(&mut self, at: Time, facts: Facts<'_>, run: &SimulatedRun, leased_at: Time) {
         let Some(most) = run.template.running_max else {
             return;
         };
@@ -285,7 +285,7 @@ impl LimitChecker {
         }
     }
 
-    fn check_interval(&mut self, now: Time, run: &RunSpec) {
+    fn check_interval(&mut self, now: Time, run: &SimulatedRun) {
         let Some(interval) = run.template.start_interval else {
             return;
         };

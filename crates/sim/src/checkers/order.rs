@@ -11,7 +11,7 @@ use muster_proto::wire::{Assign, Frame};
 use muster_proto::{AttemptId, MasterId, TaskKey, Time};
 
 use crate::actor::Observation;
-use crate::checkers::task_book::{Origin, TaskEntry};
+use crate::checkers::task_book::{BookedTask, Origin};
 use crate::checkers::{Facts, Findings, TaskBook};
 
 /// When attempts have run, and which successes sites have stored.
@@ -44,7 +44,7 @@ impl OrderChecker {
                 if let Ok(SpoolEvent::Spooled(results)) = SpoolEvent::decode(record) {
                     let successes = results.iter().filter(|it| it.ran.result.is_ok());
                     let tasks = successes.filter_map(|it| facts.book.get(it.attempt.key));
-                    self.spooled.extend(tasks.map(TaskEntry::uid));
+                    self.spooled.extend(tasks.map(BookedTask::uid));
                 }
             }
             Observation::RunStarted { run, .. } => {
@@ -64,7 +64,7 @@ impl OrderChecker {
     fn check_start(&self, book: &TaskBook, attempt: AttemptId, findings: &mut Findings<'_>) {
         let master = attempt.key.master;
         let is_durable = |key: &TaskKey| {
-            let is_spooled = |it: &TaskEntry| self.spooled.contains(&it.uid());
+            let is_spooled = |it: &BookedTask| self.spooled.contains(&it.uid());
             book.get(*key).is_none_or(is_spooled) || success_of(book, *key).is_some()
         };
         // A restore takes outcomes back.

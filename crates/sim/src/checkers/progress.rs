@@ -7,7 +7,7 @@ use muster_proto::outcome::{AttemptEnd, AttemptReport};
 use muster_proto::wire::{Frame, HeldAttempt};
 use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskKey, Time};
 
-use crate::actor::{ActorId, Observation, OperatorAction, RunSpec};
+use crate::actor::{ActorId, Observation, OperatorAction, SimulatedRun};
 use crate::checkers::{Facts, FailureChecker, Findings};
 
 /// How far each task has come, as its master can know it.
@@ -178,7 +178,7 @@ impl ProgressChecker {
     }
 
     /// Checks that the attempt after an interrupted one has its snapshot.
-    fn check_start(&self, facts: Facts<'_>, run: &RunSpec, findings: &mut Findings<'_>) {
+    fn check_start(&self, facts: Facts<'_>, run: &SimulatedRun, findings: &mut Findings<'_>) {
         let AttemptId { key, attempt_no } = run.attempt;
         let Some((progress, (saver, at, run_time))) =
             self.tasks.get(&key).and_then(|it| Some((it, it.saved?)))

@@ -9,8 +9,8 @@ use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{Dependency, FileRef, InputFile, InputKind, OutputLocation};
 use muster_proto::{MasterId, RelPath, Span, TaskId, TaskKey, Time};
 
-use crate::chaos_task::{Invocation, Written, may_vary};
-use crate::checkers::task_book::{Description, Origin};
+use crate::chaos_task::{Invocation, WrittenFiles, may_vary};
+use crate::checkers::task_book::{Origin, SentTask};
 use crate::checkers::{Findings, TaskBook};
 
 /// The files that tasks have read of each other.
@@ -165,7 +165,7 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
 }
 
 /// Returns whether `ran` is the result of an uninterrupted run with these outputs of other tasks.
-fn is_reference(task: &Description, made: &[Files], ran: &RunResult) -> bool {
+fn is_reference(task: &SentTask, made: &[Files], ran: &RunResult) -> bool {
     let (template, body) = (&task.template, &task.body);
     let is_file = |it: &InputFile| it.kind != InputKind::Archive;
     let is_replaced = |it: &&InputFile| {
@@ -201,7 +201,7 @@ fn is_reference(task: &Description, made: &[Files], ran: &RunResult) -> bool {
             .cloned()
             .collect(),
     };
-    let reference = Written::uninterrupted(&invocation, task.program.steps);
+    let reference = WrittenFiles::uninterrupted(&invocation, task.program.steps);
     let varies = |it: &ReturnedFile| task.program.has_other_bytes && may_vary(it);
     let is_same = |(wanted, found): (&ReturnedFile, &ReturnedFile)| {
         wanted == found || varies(wanted) && wanted.name == found.name

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use muster_proto::outcome::RunResult;
 use muster_proto::{AttemptId, AttemptNo, TaskKey};
 
-use crate::actor::{ActorId, Observation, RunSpec};
+use crate::actor::{ActorId, Observation, SimulatedRun};
 
 /// All runs of a world.
 #[derive(Debug, Default)]
 pub struct RunLog {
-    running: BTreeMap<(AttemptId, ActorId), RunSpec>,
+    running: BTreeMap<(AttemptId, ActorId), SimulatedRun>,
     /// An attempt at a slow task may run twice.
     ended: BTreeMap<TaskKey, Vec<(AttemptNo, RunResult)>>,
     /// The number of runs that have started.
@@ -19,12 +19,12 @@ pub struct RunLog {
 
 impl RunLog {
     /// Returns the runs under way, each with its worker.
-    pub fn running(&self) -> impl Iterator<Item = (ActorId, &RunSpec)> {
+    pub fn running(&self) -> impl Iterator<Item = (ActorId, &SimulatedRun)> {
         self.running.iter().map(|((_, worker), run)| (*worker, run))
     }
 
     /// Returns those of one attempt.
-    pub fn runs_of(&self, attempt: AttemptId) -> impl Iterator<Item = (ActorId, &RunSpec)> {
+    pub fn runs_of(&self, attempt: AttemptId) -> impl Iterator<Item = (ActorId, &SimulatedRun)> {
         let runs = self
             .running
             .range((attempt, ActorId(0))..=(attempt, ActorId(usize::MAX)));
@@ -53,7 +53,7 @@ impl RunLog {
             Observation::RunStarted { actor, run } => {
                 self.started += 1;
                 self.running
-                    .insert((run.attempt, *actor), RunSpec::clone(run));
+                    .insert((run.attempt, *actor), SimulatedRun::clone(run));
             }
             Observation::RunEnded {
                 actor,

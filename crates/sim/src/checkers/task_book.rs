@@ -20,9 +20,9 @@ use crate::checkers::{ActorsByRole, Findings};
 #[derive(Debug, Default)]
 pub struct TaskBook {
     /// What users have submitted, by the number in the task's arguments.
-    submitted: BTreeMap<u64, Arc<Description>>,
+    submitted: BTreeMap<u64, Arc<SentTask>>,
     /// What they have sent for a retry.
-    corrected: BTreeMap<u64, Arc<Description>>,
+    corrected: BTreeMap<u64, Arc<SentTask>>,
     queues: BTreeMap<MasterId, Queue>,
     backups: BTreeMap<MasterId, Queue>,
     /// Masters that were restored from an older copy.
@@ -35,7 +35,7 @@ pub struct TaskBook {
 
 /// A task as its user has sent it.
 #[derive(Debug)]
-pub struct Description {
+pub struct SentTask {
     pub template: Arc<Template>,
     pub body: TaskBody,
     pub program: ChaosTask,
@@ -45,15 +45,15 @@ pub struct Description {
 
 #[derive(Clone, Debug, Default)]
 struct Queue {
-    tasks: BTreeMap<TaskId, TaskEntry>,
+    tasks: BTreeMap<TaskId, BookedTask>,
     /// Each submitted task with its retries and recomputations, by the number in their arguments.
     families: BTreeMap<u64, Vec<TaskId>>,
 }
 
 /// A task of a master.
 #[derive(Clone, Debug)]
-pub struct TaskEntry {
-    pub description: Arc<Description>,
+pub struct BookedTask {
+    pub description: Arc<SentTask>,
     pub origin: Origin,
     pub is_corrected: bool,
     /// Its outcome, and the time at which that became durable.
@@ -78,7 +78,7 @@ pub enum Origin {
     Recomputation,
 }
 
-impl TaskEntry {
+impl BookedTask {
     /// Returns the number in its arguments.
     pub fn uid(&self) -> u64 {
         self.description.program.task_uid
@@ -92,12 +92,12 @@ impl TaskEntry {
 
 impl TaskBook {
     /// Returns a task whose record is durable.
-    pub fn get(&self, key: TaskKey) -> Option<&TaskEntry> {
+    pub fn get(&self, key: TaskKey) -> Option<&BookedTask> {
         self.queues.get(&key.master)?.tasks.get(&key.task)
     }
 
     /// Returns all tasks of a master.
-    pub fn tasks_of(&self, master: MasterId) -> impl Iterator<Item = (TaskKey, &TaskEntry)> {
+    pub fn tasks_of(&self, master: MasterId) -> impl Iterator<Item = (TaskKey, &BookedTask)> {
         let tasks = self
             .queues
             .get(&master)
@@ -115,7 +115,7 @@ impl TaskBook {
     }
 
     /// Returns a task with its retries and recomputations, oldest first.
-    pub fn family(&self, master: MasterId, task: TaskId) -> impl Iterator<Item = &TaskEntry> {
+    pub fn family(&self, master: MasterId, task: TaskId) -> impl Iterator<Item = &BookedTask> {
         self.queues.get(&master).into_iter().flat_map(move |queue| {
             let family = queue
                 .tasks
@@ -126,7 +126,7 @@ impl TaskBook {
     }
 
     /// Returns what a user has submitted under this number, and its correction if there is one.
-    pub fn descriptions(&self, uid: u64) -> impl Iterator<Item = &Description> {
+    pub fn descriptions(&self, uid: u64) -> impl Iterator<Item = &SentTask> {
         [&self.submitted, &self.corrected]
             .into_iter()
             .filter_map(move |it| it.get(&uid).map(Arc::as_ref))
@@ -244,7 +244,7 @@ impl TaskBook {
         };
         for body in &submit.tasks {
             let program = ChaosTask::from_argv(&body.argv);
-            let description = Description {
+            let description = SentTask {
                 template: Arc::clone(&submit.template),
                 body: body.clone(),
                 program,
@@ -256,7 +256,7 @@ impl TaskBook {
 }
 
 impl Queue {
-    fn submit(&mut self, submitted: &Submitted, sent: &BTreeMap<u64, Arc<Description>>) {
+    fn submit(&mut self, submitted: &Submitted, sent: &BTreeMap<u64, Arc<SentTask>>) {
         if submitted.session == RECOMPUTE_SESSION {
             if let Some(maker) = self.tasks.get(&TaskId(submitted.sequence)) {
                 self.add(
@@ -291,11 +291,11 @@ impl Queue {
     fn add(
         &mut self,
         task: TaskId,
-        description: Arc<Description>,
+        description: Arc<SentTask>,
         is_corrected: bool,
         origin: Origin,
     ) {
-        let entry = TaskEntry {
+        let entry = BookedTask {
             description,
             origin,
             is_corrected,
@@ -314,7 +314,7 @@ impl Queue {
     fn change(
         &mut self,
         tasks: impl IntoIterator<Item = TaskId>,
-        mut change: impl FnMut(&mut TaskEntry),
+        mut change: impl FnMut(&mut BookedTask),
     ) {
         for task in tasks {
             self.tasks.get_mut(&task).into_iter().for_each(&mut change);

@@ -10,13 +10,13 @@ use muster_proto::{MasterId, Span, TaskId, TemplateId};
 
 /// The tasks of a run and their outcomes. Times of day are missing: a journal has none.
 #[derive(Clone, Debug, Default)]
-pub struct RecordedRun {
+pub struct JournaledRun {
     /// The master that wrote the journal.
     pub master: MasterId,
     /// The number of starts of the master.
     pub starts: u32,
     /// The submits, in order.
-    pub submits: Vec<Submit>,
+    pub submits: Vec<JournaledSubmit>,
     /// The outcomes of tasks that have ended.
     pub outcomes: BTreeMap<TaskId, Outcome>,
     templates: BTreeMap<TemplateId, Arc<Template>>,
@@ -24,7 +24,7 @@ pub struct RecordedRun {
 
 /// Consecutive tasks of one template.
 #[derive(Clone, Debug)]
-pub struct Submit {
+pub struct JournaledSubmit {
     /// Their common part.
     pub template: Arc<Template>,
     /// The tasks with their ids.
@@ -32,7 +32,7 @@ pub struct Submit {
     id: TemplateId,
 }
 
-impl RecordedRun {
+impl JournaledRun {
     /// Checks that there is something to simulate.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl RecordedRun {
                 if let Some(last) = last.filter(|last| last.id == submitted.template) {
                     last.tasks.extend(numbered);
                 } else if let Some(template) = self.templates.get(&submitted.template) {
-                    self.submits.push(Submit {
+                    self.submits.push(JournaledSubmit {
                         template: template.clone(),
                         tasks: numbered.collect(),
                         id: submitted.template,
@@ -120,7 +120,7 @@ impl RecordedRun {
             StatePart::Open(tasks) => {
                 for (task, open) in tasks {
                     if let Some(template) = self.templates.get(&open.template) {
-                        self.submits.push(Submit {
+                        self.submits.push(JournaledSubmit {
                             template: template.clone(),
                             tasks: vec![(task, open.body)],
                             id: open.template,
@@ -156,7 +156,7 @@ impl RecordedRun {
         }
         let found = self.submits.iter().find_map(|submit| {
             let (_, body) = submit.tasks.iter().find(|(known, _)| *known == task)?;
-            Some(Submit {
+            Some(JournaledSubmit {
                 template: submit.template.clone(),
                 tasks: vec![(new, body.clone())],
                 id: submit.id,

@@ -6,7 +6,7 @@ use muster_proto::outcome::{OutcomeKind, ResourceUsage, RunResult};
 use muster_proto::task::{Policy, TaskBody};
 use muster_proto::{Span, TaskId};
 
-use super::recorded_run::{RecordedRun, Submit};
+use super::recorded_run::{JournaledRun, JournaledSubmit};
 use crate::run::{RecordedWork, RunOptions, RunReport, run_recorded};
 use crate::scenario::{InvalidScenario, Override, Scenario, WorkSpec};
 
@@ -27,7 +27,7 @@ impl AssumedWorkers {
     /// Takes the workers that appear in the outcomes, with as many cores as any task needs; `workers_per_site` and
     /// `cores` override these.
     pub fn of(
-        run: &RecordedRun,
+        run: &JournaledRun,
         workers_per_site: Option<u32>,
         cores: Option<u32>,
     ) -> AssumedWorkers {
@@ -91,7 +91,7 @@ fn site_name(site: &str, n: u32) -> String {
 /// # Errors
 /// A change is invalid.
 pub fn simulate(
-    run: &RecordedRun,
+    run: &JournaledRun,
     workers: &AssumedWorkers,
     set: &[Override],
     asked: &RunOptions,
@@ -111,8 +111,8 @@ pub fn simulate(
 
 /// Returns the tasks of a submit, without cancelled ones. Tasks without a measured run take `mean`.
 fn recorded_work(
-    run: &RecordedRun,
-    submit: &Submit,
+    run: &JournaledRun,
+    submit: &JournaledSubmit,
     mean: Span,
     said: &WorkSpec,
     set: &[Override],

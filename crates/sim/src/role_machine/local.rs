@@ -7,7 +7,7 @@ use muster_proto::Time;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_worker::{RunId, RunnerCommand, RunnerEvent};
 
-use crate::actor::{LocalEffect, LocalInput, RunSpec};
+use crate::actor::{LocalEffect, LocalInput, SimulatedRun};
 
 pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> LocalEffect {
     match command {
@@ -16,7 +16,7 @@ pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> Loca
         RunnerCommand::Recall(RunId(run)) => LocalEffect::RecallRun(run),
         RunnerCommand::FreeSpace => LocalEffect::FreeCaches,
         RunnerCommand::ReadOutput(look) => LocalEffect::ReadOutput(look),
-        RunnerCommand::Start(start) => LocalEffect::StartRun(Box::new(RunSpec {
+        RunnerCommand::Start(start) => LocalEffect::StartRun(Box::new(SimulatedRun {
             run: start.run.0,
             after_run: start.after.map(|ahead| ahead.0),
             attempt: start.attempt,

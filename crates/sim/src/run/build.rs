@@ -16,7 +16,7 @@ use crate::role_machine::{RoleConfig, RoleMachine};
 use crate::run::metrics::{ActorLevel, RunMetrics};
 use crate::run::pools::{ParentRoute, PoolSite, Pools};
 use crate::run::{RecordedWork, RunOptions};
-use crate::scenario::{EventAction, Job, LinkSpec, PoolSpec, Scenario, SiteSpec, WorkSpec};
+use crate::scenario::{EventAction, LinkSpec, ListedTask, PoolSpec, Scenario, SiteSpec, WorkSpec};
 use crate::task_model::{RandomTasks, TaskModel};
 use crate::user::{self, GeneratedTasks, Script};
 use crate::world::{Codec, JournalDetail, LinkChannels, World, WorldConfig};
@@ -146,7 +146,7 @@ impl ScenarioBuilder<'_> {
                 let part = RoleConfig::Master {
                     seed: self.rng.next(),
                     queue,
-                    settings: crate::role_machine::MasterSettings::default(),
+                    settings: crate::role_machine::OperatorSettings::default(),
                 };
                 let mut actor_spec = actor_spec(Role::Master, &name, &name, part, Vec::new());
                 actor_spec.task_cost = spec.task_cost.0;
@@ -443,7 +443,7 @@ fn submit_actions(
 fn submit_jobs(
     n: usize,
     work: &WorkSpec,
-    jobs: &[Job],
+    jobs: &[ListedTask],
     session: u64,
 ) -> Vec<(Time, user::UserAction)> {
     let template = Arc::new(work_template(n, work));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_pool::{
-    BatchSystem, Definition, JobTime, ListedJob, ListedState, Listing, Plan, Pool, WorkerUse,
+    BatchSystem, Definition, JobListing, JobTime, ListedJob, ListedState, Pool, PoolPlan, WorkerUse,
 };
 use muster_proto::Time;
 use muster_proto::rng::Rng;
@@ -122,7 +122,11 @@ impl KeptPool {
         requests
     }
 
-    fn submit_and_cancel(&mut self, plan: &Plan, pilots: &BTreeMap<u64, PilotState>) -> Requests {
+    fn submit_and_cancel(
+        &mut self,
+        plan: &PoolPlan,
+        pilots: &BTreeMap<u64, PilotState>,
+    ) -> Requests {
         let mut requests = Requests::default();
         for job in &plan.submit {
             assert!(!pilots.contains_key(job), "job {job} is submitted twice");
@@ -149,7 +153,7 @@ impl KeptPool {
         &mut self,
         pilots: &BTreeMap<u64, PilotState>,
         requests: &Requests,
-    ) -> Result<Listing, String> {
+    ) -> Result<JobListing, String> {
         if self.happens(self.silence_chance) {
             return Err("no answer".to_owned());
         }
@@ -166,9 +170,9 @@ impl KeptPool {
             },
             reason: String::new(),
         });
-        Ok(Listing {
+        Ok(JobListing {
             jobs: jobs.collect(),
-            ..Listing::default()
+            ..JobListing::default()
         })
     }
 

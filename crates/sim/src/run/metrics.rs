@@ -22,7 +22,7 @@ pub(super) use traffic::ActorLevel;
 use crate::actor::{ActorId, Observation, Observer};
 use crate::event_hash::EventHash;
 use crate::run::quantiles::Quantiles;
-use crate::run::report::{Mark, Point};
+use crate::run::report::{Mark, TimelinePoint};
 use crate::scenario::Scenario;
 use crate::user::UserAction;
 
@@ -96,7 +96,7 @@ struct InputCounts {
 /// Points of the timeline: a few hundred at most, evenly spread however long the run lasts.
 #[derive(Clone, Debug)]
 struct Timeline {
-    points: Vec<Point>,
+    points: Vec<TimelinePoint>,
     step: Span,
     next: Time,
 }
@@ -240,7 +240,7 @@ impl RunMetrics {
     }
 
     fn add_point(&mut self, at: Time) {
-        self.timeline.points.push(Point {
+        self.timeline.points.push(TimelinePoint {
             at_s: at.0 / 1_000_000,
             workers: self.workers_present.clone(),
             running: self.running,

@@ -9,7 +9,7 @@ use muster_proto::outcome::RunResult;
 use muster_proto::task::{Argv, Command, TaskBody, Template};
 use muster_proto::{Span, TaskId, Time};
 
-use crate::task_model::{RecordedTasks, TaskModel};
+use crate::task_model::{ReplayedTasks, TaskModel};
 use crate::user::UserAction;
 
 /// Tasks that are submitted together.
@@ -26,7 +26,7 @@ pub struct RecordedWork {
 impl RecordedWork {
     /// Returns the task model; `first` is the number of its first task.
     pub(super) fn task_model(&self, first_task: TaskId) -> TaskModel {
-        TaskModel::Recorded(RecordedTasks {
+        TaskModel::Recorded(ReplayedTasks {
             first_task,
             results: self.tasks.iter().map(|(_, ran)| ran.clone()).collect(),
         })

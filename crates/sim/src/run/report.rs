@@ -29,7 +29,7 @@ pub struct RunReport {
     /// Tasks that ended without a successful result.
     pub failed: u64,
     /// Run times of the successful results.
-    pub execution_minutes: Spread,
+    pub execution_minutes: MeanAndDeviation,
     /// Workers that received at least one task. A worker that returns is counted once.
     pub workers: u64,
     /// Machines that they ran on.
@@ -64,11 +64,11 @@ pub struct RunReport {
     /// Latencies by hop.
     pub latency: Vec<Latency>,
     /// Workers and tasks over time.
-    pub timeline: Vec<Point>,
+    pub timeline: Vec<TimelinePoint>,
     /// The pools, in the order of the numbers in `timeline`.
     pub pools: Vec<String>,
     /// What the time of jobs was used for, of each pool that starts workers for waiting tasks.
-    pub pool_times: Vec<PoolTime>,
+    pub pool_times: Vec<PoolHours>,
     /// Events, to be marked in figures.
     pub marks: Vec<Mark>,
     /// Each task with an outcome, if that was asked for. Not in the JSON.
@@ -79,7 +79,7 @@ pub struct RunReport {
     /// The run time from which fast abort cancels a straggler, in seconds, by category.
     pub abort_lines: BTreeMap<String, f64>,
     /// Published figures next to the simulated ones.
-    pub claims: Vec<Claim>,
+    pub claims: Vec<PublishedFigure>,
     /// Simulated events.
     pub events: u64,
     /// Inputs handled by all state machines.
@@ -94,7 +94,7 @@ pub struct RunReport {
 
 /// What the time of a pool's jobs was used for, in hours of a job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct PoolTime {
+pub struct PoolHours {
     /// The pool's name.
     pub pool: String,
     /// In the batch system's queue.
@@ -107,10 +107,10 @@ pub struct PoolTime {
     pub lost_h: f64,
 }
 
-impl PoolTime {
-    pub(super) fn new(pool: &str, time: &JobTime) -> PoolTime {
+impl PoolHours {
+    pub(super) fn new(pool: &str, time: &JobTime) -> PoolHours {
         let hours = |ms: u64| ms as f64 / 3.6e6;
-        PoolTime {
+        PoolHours {
             pool: pool.to_owned(),
             queued_h: hours(time.queued),
             used_h: hours(time.used),
@@ -183,7 +183,7 @@ pub struct GroupReport {
 
 /// A mean and a standard deviation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Spread {
+pub struct MeanAndDeviation {
     /// The mean.
     pub mean: f64,
     /// The standard deviation.
@@ -285,7 +285,7 @@ pub struct Latency {
 
 /// A point of the timeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Point {
+pub struct TimelinePoint {
     /// Seconds since the start.
     pub at_s: u64,
     /// Running workers by pool.
@@ -320,7 +320,7 @@ pub struct Bar {
 
 /// A published figure next to the simulated one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct Claim {
+pub struct PublishedFigure {
     /// Its name: `assigned`, `received`, `mean_minutes`, `sd_minutes`, `workers`, `machines`, `busy_cpu_days`.
     pub name: String,
     /// The published value.

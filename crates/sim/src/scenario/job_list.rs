@@ -14,7 +14,7 @@ use super::Duration;
 
 /// One task of a list.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Job {
+pub struct ListedTask {
     /// The time of its submit.
     pub at: Span,
     /// Its run time on a machine of speed 1.
@@ -37,7 +37,7 @@ pub struct JobKind {
 }
 
 /// Jobs by kind, each kind in the order of their submits; at least one.
-pub type JobList = BTreeMap<JobKind, Arc<[Job]>>;
+pub type JobList = BTreeMap<JobKind, Arc<[ListedTask]>>;
 
 /// The reason why a text is no list of jobs; completes a sentence that begins with the file's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,7 +72,7 @@ pub enum InvalidJobs {
 #[derive(Clone, Debug)]
 struct FoundJob {
     kind: JobKind,
-    job: Job,
+    job: ListedTask,
 }
 
 /// Reads a list of jobs in any of the formats. `usual` has what the list does not say.
@@ -93,7 +93,7 @@ pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
     let first = found.iter().map(|found| found.job.at).min();
     let offset = offset_of(first.ok_or(InvalidJobs::Empty)?);
     found.sort_by_key(|found| found.job.at);
-    let mut kinds: BTreeMap<JobKind, Vec<Job>> = BTreeMap::new();
+    let mut kinds: BTreeMap<JobKind, Vec<ListedTask>> = BTreeMap::new();
     for FoundJob { kind, mut job } in found {
         job.at = job.at - offset;
         kinds.entry(kind).or_default().push(job);

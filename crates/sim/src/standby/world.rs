@@ -1,7 +1,7 @@
 //! The event loop of a world: time, messages, the catalog and the faults.
 
 use muster_catalog::{Directory, Proposal};
-use muster_proto::catalog::{Command, CommandId, CommandReply, Key, Value};
+use muster_proto::catalog::{CatalogCommand, CommandId, CommandReply, Key, Value};
 use muster_proto::rng::Rng;
 use muster_proto::wire::StandbyState;
 use muster_proto::{CopyId, LinkId, MasterId, Peer, Role as PeerRole, Span, Time};
@@ -69,7 +69,7 @@ impl World {
         };
         world.apply(
             PeerRole::User,
-            Command::SetCommandVersion {
+            CatalogCommand::SetCommandVersion {
                 version: muster_catalog::COMMAND_VERSION,
             },
         );
@@ -232,7 +232,7 @@ impl World {
             && !matches!(
                 self.apply(
                     PeerRole::Master,
-                    Command::SetPrimary {
+                    CatalogCommand::SetPrimary {
                         master: MASTER,
                         record,
                         expect
@@ -246,7 +246,7 @@ impl World {
         CatalogAnswer::Found(self.recorded())
     }
 
-    fn apply(&mut self, role: PeerRole, command: Command) -> CommandReply {
+    fn apply(&mut self, role: PeerRole, command: CatalogCommand) -> CommandReply {
         let requester = Peer {
             role,
             site: "home".to_owned(),
@@ -256,7 +256,7 @@ impl World {
         let open = Proposal {
             requester: requester.clone(),
             id: None,
-            command: Command::OpenSession,
+            command: CatalogCommand::OpenSession,
         };
         let CommandReply::SessionOpened { session } = self.catalog.apply(self.index - 1, &open)
         else {

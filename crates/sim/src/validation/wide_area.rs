@@ -29,7 +29,7 @@ pub struct WideAreaLink {
 
 /// A shape of work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum WorkShape {
     /// Independent tasks without files.
     Tasks,
     /// The same with a small input and output each.
@@ -51,27 +51,32 @@ struct Step {
     output: Option<(u64, OutputLocation)>,
 }
 
-impl Shape {
+impl WorkShape {
     /// All shapes, in the order in which they are run.
-    pub const ALL: [Shape; 4] = [Shape::Tasks, Shape::Files, Shape::Chains, Shape::Pipelines];
+    pub const ALL: [WorkShape; 4] = [
+        WorkShape::Tasks,
+        WorkShape::Files,
+        WorkShape::Chains,
+        WorkShape::Pipelines,
+    ];
 
     /// Returns its name at the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Shape::Tasks => "tasks",
-            Shape::Files => "files",
-            Shape::Chains => "chains",
-            Shape::Pipelines => "pipelines",
+            WorkShape::Tasks => "tasks",
+            WorkShape::Files => "files",
+            WorkShape::Chains => "chains",
+            WorkShape::Pipelines => "pipelines",
         }
     }
 
     /// Describes it in a few words.
     pub fn description(self) -> &'static str {
         match self {
-            Shape::Tasks => "1600 tasks of 0.1 s",
-            Shape::Files => "the same, 20 kB in and out",
-            Shape::Chains => "32 chains of 30 such tasks",
-            Shape::Pipelines => "8 pipelines, 4 MB between 6 steps of 0.5 s",
+            WorkShape::Tasks => "1600 tasks of 0.1 s",
+            WorkShape::Files => "the same, 20 kB in and out",
+            WorkShape::Chains => "32 chains of 30 such tasks",
+            WorkShape::Pipelines => "8 pipelines, 4 MB between 6 steps of 0.5 s",
         }
     }
 
@@ -136,18 +141,18 @@ impl Shape {
             output: None,
         };
         match self {
-            Shape::Tasks => vec![sleep(1_600)],
-            Shape::Files => vec![Step {
+            WorkShape::Tasks => vec![sleep(1_600)],
+            WorkShape::Files => vec![Step {
                 script: "sleep .1; { echo; cat in; } > out",
                 input_bytes: Some(20_000),
                 output: Some((20_001, OutputLocation::Master)),
                 ..sleep(1_600)
             }],
-            Shape::Chains => Vec::from_iter((0..30).map(|step| Step {
+            WorkShape::Chains => Vec::from_iter((0..30).map(|step| Step {
                 needs: (step > 0).then_some(DependencyKind::Succeeded),
                 ..sleep(32)
             })),
-            Shape::Pipelines => pipeline_steps(),
+            WorkShape::Pipelines => pipeline_steps(),
         }
     }
 }
@@ -269,7 +274,7 @@ mod tests {
             round_trip: Span::millis(100),
             bytes_per_s: 12_500_000,
         };
-        for shape in Shape::ALL {
+        for shape in WorkShape::ALL {
             let Ok(work) = shape.work(&host, |_, _| Ok::<_, Infallible>(()));
 
             let seconds = predict_seconds(&work, &host, link).expect("a scenario");

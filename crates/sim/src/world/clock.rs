@@ -10,16 +10,16 @@ use crate::world::World;
 
 /// A host's monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Clock {
+pub struct HostClock {
     /// Milliseconds that it advances per second.
     pub rate_permille: u64,
     /// Its lead over a clock of the same rate that started at 0.
     pub offset: Span,
 }
 
-impl Clock {
+impl HostClock {
     /// A clock that shows virtual time exactly.
-    pub const EXACT: Clock = Clock {
+    pub const EXACT: HostClock = HostClock {
         rate_permille: 1_000,
         offset: Span(0),
     };
@@ -37,7 +37,7 @@ impl Clock {
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Sets a host's clock. Call it before the process starts: a clock must not run backwards.
-    pub fn set_clock(&mut self, actor: ActorId, clock: Clock) {
+    pub fn set_clock(&mut self, actor: ActorId, clock: HostClock) {
         self.actors[actor.0].clock = clock;
     }
 
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn a_deadline_is_kept_at_the_first_instant_at_which_the_clock_shows_it() {
         for rate_permille in [900, 1_000, 1_037, 1_100] {
-            let clock = Clock {
+            let clock = HostClock {
                 rate_permille,
                 offset: Span(5),
             };

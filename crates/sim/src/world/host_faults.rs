@@ -6,9 +6,9 @@ use muster_proto::outcome::Loss;
 use muster_proto::{AttemptId, Peer, Span};
 
 use crate::actor::{
-    ActorId, LocalInput, Observation, Observer, OperatorAction, RoleStateMachine, RunSpec,
+    ActorId, LocalInput, Observation, Observer, OperatorAction, RoleStateMachine, SimulatedRun,
 };
-use crate::network::{ConnId, EndpointState, Side};
+use crate::network::{ConnId, ConnectionSide, EndpointState};
 use crate::world::links::CloseMode;
 use crate::world::{Mutant, ScheduledEvent, World};
 
@@ -24,7 +24,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Refuses to start a run if the host is at fault. Returns whether it does.
-    pub(super) fn refuse_run(&mut self, actor: ActorId, run_spec: &RunSpec) -> bool {
+    pub(super) fn refuse_run(&mut self, actor: ActorId, run_spec: &SimulatedRun) -> bool {
         let host = &self.actors[actor.0];
         let fault = host.details.fault.filter(|(_, until)| self.now < *until);
         let Some((loss, _)) = fault else {
@@ -81,14 +81,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let endpoint = self.network.get(older);
             let is_alive = endpoint.is_some_and(|older| !older.endpoints[1].is_silent);
             if is_alive && !self.has_mutant(Mutant::PushOffNamesake) {
-                self.close_endpoint(conn, Side::Listener, CloseMode::Notify);
+                self.close_endpoint(conn, ConnectionSide::Listener, CloseMode::Notify);
                 // As the node does, and no longer each time.
                 let start: String = name.name.chars().take(NAME_BYTES_MAX - 5).collect();
                 let own = format!("{start}-{:04x}", self.rng.below(1 << 16));
                 self.rename(dialler, own);
                 return false;
             }
-            self.close_endpoint(older, Side::Listener, CloseMode::Notify);
+            self.close_endpoint(older, ConnectionSide::Listener, CloseMode::Notify);
         }
         true
     }
@@ -100,7 +100,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         dialled: ActorId,
     ) -> Vec<ConnId> {
         let accepted = self.network.connections_of(dialled).into_iter();
-        let accepted = accepted.filter(|(_, side)| *side == Side::Listener);
+        let accepted = accepted.filter(|(_, side)| *side == ConnectionSide::Listener);
         let accepted: Vec<ConnId> = accepted.map(|(conn, _)| conn).collect();
         let (network, actors) = (&mut self.network, &self.actors);
         let is_namesake = |conn: &ConnId| {

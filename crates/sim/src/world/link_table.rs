@@ -4,13 +4,13 @@ use muster_proto::LinkId;
 use smallvec::SmallVec;
 
 use crate::actor::ActorId;
-use crate::network::{ConnId, Side};
+use crate::network::{ConnId, ConnectionSide};
 
 /// A link as its process knows it.
 #[derive(Debug)]
 pub(super) struct Link {
     pub conn: ConnId,
-    pub side: Side,
+    pub side: ConnectionSide,
     pub peer: ActorId,
     /// Whether its child has not yet sent the whole inventory.
     pub is_sending_inventory: bool,

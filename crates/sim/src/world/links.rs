@@ -7,8 +7,8 @@ use muster_proto::{LinkId, Span};
 
 use crate::actor::{ActorId, Observation, Observer, RoleStateMachine};
 use crate::network::{
-    ConnId, EndpointState, IDLE_TIMEOUT, KEEP_ALIVE_INTERVAL, Packet, REDIAL_MAX, REDIAL_MIN,
-    Route, Side,
+    ConnId, ConnectionSide, EndpointState, IDLE_TIMEOUT, KEEP_ALIVE_INTERVAL, Packet, REDIAL_MAX,
+    REDIAL_MIN, Route,
 };
 use crate::world::link_table::Link;
 use crate::world::{Codec, Mutant, ScheduledEvent, World};
@@ -64,11 +64,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             loss_ppm: actor_spec.loss_ppm,
         };
         let conn = self.network.open_connection(actor, link, parent, route);
-        self.send_packet(conn, Side::Dialer, Packet::Established);
-        self.link_established(conn, Side::Dialer, link);
+        self.send_packet(conn, ConnectionSide::Dialer, Packet::Established);
+        self.link_established(conn, ConnectionSide::Dialer, link);
     }
 
-    fn link_established(&mut self, conn: ConnId, side: Side, link: LinkId) {
+    fn link_established(&mut self, conn: ConnId, side: ConnectionSide, link: LinkId) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
@@ -83,16 +83,19 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             conn,
             side,
             peer,
-            is_sending_inventory: side == Side::Dialer,
+            is_sending_inventory: side == ConnectionSide::Dialer,
         };
         process.links.insert(link, held);
         let identity = self.actors[peer.0].details.spec.peer.clone();
         let relation = match (side, identity.role) {
-            (Side::Dialer, _) => Relation::Parent,
-            (Side::Listener, Role::User | Role::Submitter | Role::Observer) => Relation::User,
-            (Side::Listener, Role::Master | Role::Foreman | Role::Worker | Role::Catalog) => {
-                Relation::Child
+            (ConnectionSide::Dialer, _) => Relation::Parent,
+            (ConnectionSide::Listener, Role::User | Role::Submitter | Role::Observer) => {
+                Relation::User
             }
+            (
+                ConnectionSide::Listener,
+                Role::Master | Role::Foreman | Role::Worker | Role::Catalog,
+            ) => Relation::Child,
         };
         self.observe(&Observation::LinkUp { actor, peer });
         let peer = identity;
@@ -107,7 +110,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Sends a packet.
-    pub(super) fn send_packet(&mut self, conn: ConnId, from: Side, packet: Packet) {
+    pub(super) fn send_packet(&mut self, conn: ConnId, from: ConnectionSide, packet: Packet) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
@@ -124,7 +127,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Schedules the arrival of the first packet of each direction that is not cut.
     pub(super) fn schedule_arrivals(&mut self, conn: ConnId) {
-        for from in [Side::Dialer, Side::Listener] {
+        for from in [ConnectionSide::Dialer, ConnectionSide::Listener] {
             let Some(connection) = self.network.get(conn) else {
                 return;
             };
@@ -150,7 +153,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    pub(super) fn packet_arrived(&mut self, conn: ConnId, from: Side) {
+    pub(super) fn packet_arrived(&mut self, conn: ConnId, from: ConnectionSide) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
@@ -204,7 +207,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         for older in self.network.connections_between(dialler, dialled) {
             if older < conn {
-                self.close_endpoint(older, Side::Listener, CloseMode::Notify);
+                self.close_endpoint(older, ConnectionSide::Listener, CloseMode::Notify);
             }
         }
         let Some(process) = &mut self.actors[dialled.0].process else {
@@ -214,7 +217,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Some(connection) = self.network.get(conn) {
             connection.endpoints[1].state = EndpointState::Open(link);
         }
-        self.link_established(conn, Side::Listener, link);
+        self.link_established(conn, ConnectionSide::Listener, link);
     }
 
     /// Returns the length of a frame on the wire.
@@ -310,7 +313,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Closes one end of a connection and tells its process, if that is up.
-    pub(super) fn close_endpoint(&mut self, conn: ConnId, side: Side, farewell: CloseMode) {
+    pub(super) fn close_endpoint(
+        &mut self,
+        conn: ConnId,
+        side: ConnectionSide,
+        farewell: CloseMode,
+    ) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
@@ -377,7 +385,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    fn update_endpoint_silence(&mut self, conn: ConnId, side: Side) {
+    fn update_endpoint_silence(&mut self, conn: ConnId, side: ConnectionSide) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
@@ -421,7 +429,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    pub(super) fn idle_timeout(&mut self, conn: ConnId, side: Side, silence: u32) {
+    pub(super) fn idle_timeout(&mut self, conn: ConnId, side: ConnectionSide, silence: u32) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };

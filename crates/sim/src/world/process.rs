@@ -8,7 +8,7 @@ use muster_proto::{Digest, Span, Time};
 use muster_sched::{BroadcastTrees, SmallMap};
 
 use crate::actor::{ActorId, LocalInput, Observation, Observer, OperatorAction, RoleStateMachine};
-use crate::disk::{Backup, Journal};
+use crate::disk::{Backup, SimulatedJournal};
 use crate::network::{PartitionState, REDIAL_MIN};
 use crate::world::link_table::LinkTable;
 use crate::world::{Mutant, ParentDialer, Process, ScheduledEvent, World};
@@ -136,7 +136,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Replaces the disk of a host whose process is down by a copy.
     pub fn restore(&mut self, actor: ActorId, backup: Backup) {
         let host = &mut self.actors[actor.0];
-        (host.journal, host.details.contents) = (Journal::of(backup.records), backup.contents);
+        (host.journal, host.details.contents) =
+            (SimulatedJournal::of(backup.records), backup.contents);
         host.details.store.unsynced.clear();
     }
 
@@ -144,7 +145,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub fn lose_disk(&mut self, actor: ActorId) {
         let host = &mut self.actors[actor.0];
         if host.process.is_none() {
-            host.journal = Journal::default();
+            host.journal = SimulatedJournal::default();
             host.details.contents.clear();
             self.observe(&Observation::DiskLost { actor });
         }

@@ -8,7 +8,7 @@ use muster_proto::outcome::Loss;
 use muster_proto::wire::OutputChunk;
 use muster_worker::OutputRead;
 
-use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine, RunSpec};
+use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine, SimulatedRun};
 use crate::chaos_task;
 use crate::task_model::TaskModel;
 use crate::world::{ScheduledEvent, World};
@@ -22,14 +22,15 @@ const READ_OUTPUT_US_MAX: u64 = 100_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Starts a run, or queues it behind the run that must end first.
-    pub(super) fn start_run(&mut self, actor: ActorId, run_spec: RunSpec) {
+    pub(super) fn start_run(&mut self, actor: ActorId, run_spec: SimulatedRun) {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
         let Some(ahead) = run_spec.after_run else {
             return self.execute_run(actor, run_spec);
         };
-        let in_line = |line: &VecDeque<RunSpec>| line.iter().any(|run_spec| run_spec.run == ahead);
+        let in_line =
+            |line: &VecDeque<SimulatedRun>| line.iter().any(|run_spec| run_spec.run == ahead);
         let mut lines = process.queued_runs.values_mut();
         if process.runs.contains_key(ahead) {
             process
@@ -44,7 +45,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    fn execute_run(&mut self, actor: ActorId, mut run_spec: RunSpec) {
+    fn execute_run(&mut self, actor: ActorId, mut run_spec: SimulatedRun) {
         run_spec.started = self.now;
         if self.refuse_run(actor, &run_spec) {
             return;
@@ -89,7 +90,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns the run time; none if the run never ends.
-    fn run_time(&self, actor: ActorId, run_spec: &RunSpec) -> Option<Span> {
+    fn run_time(&self, actor: ActorId, run_spec: &SimulatedRun) -> Option<Span> {
         let program =
             TaskModel::index_from_argv(&run_spec.argv).and_then(|n| self.config.task_models.get(n));
         match program {
@@ -102,7 +103,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Removes a running run.
-    fn remove_run(&mut self, actor: ActorId, incarnation: u32, run: u64) -> Option<Box<RunSpec>> {
+    fn remove_run(
+        &mut self,
+        actor: ActorId,
+        incarnation: u32,
+        run: u64,
+    ) -> Option<Box<SimulatedRun>> {
         self.process(actor, incarnation)?.runs.remove(run)
     }
 

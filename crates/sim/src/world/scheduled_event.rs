@@ -5,7 +5,7 @@ use muster_proto::outcome::Loss;
 use muster_worker::OutputRead;
 
 use crate::actor::ActorId;
-use crate::network::{ConnId, Side};
+use crate::network::{ConnId, ConnectionSide};
 
 /// An event in the queue.
 #[derive(Debug)]
@@ -21,11 +21,11 @@ pub(super) enum ScheduledEvent {
     },
     PacketArrived {
         conn: ConnId,
-        from: Side,
+        from: ConnectionSide,
     },
     IdleTimeout {
         conn: ConnId,
-        side: Side,
+        side: ConnectionSide,
         silence_no: u32,
     },
     FsyncDone {

@@ -16,7 +16,7 @@ use muster_proto::wire::Frame;
 use muster_proto::{Digest, MasterId, Span, TemplateId, Time};
 
 use super::{HostDetails, Mutant, ScheduledEvent, World};
-use crate::actor::{ActorId, Observer, RoleStateMachine, RunSpec};
+use crate::actor::{ActorId, Observer, RoleStateMachine, SimulatedRun};
 use crate::chaos_task::digest_from_seed;
 
 /// What a host's store has besides its contents.
@@ -97,7 +97,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Stores the files of a run that has ended. Returns whether they had room.
-    pub(super) fn store_outputs(&mut self, actor: ActorId, run: &RunSpec, ran: &RunResult) -> bool {
+    pub(super) fn store_outputs(
+        &mut self,
+        actor: ActorId,
+        run: &SimulatedRun,
+        ran: &RunResult,
+    ) -> bool {
         if self.config.cache_disk_bytes.is_some() {
             let host = &mut self.actors[actor.0].details;
             // Inputs that others of the same name replace are fetched all the same.

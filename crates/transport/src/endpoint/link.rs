@@ -133,9 +133,9 @@ impl Link {
     }
 
     /// Traffic over the connection so far.
-    pub fn statistics(&self) -> Statistics {
+    pub fn statistics(&self) -> LinkStatistics {
         let stats = self.connection.stats();
-        Statistics {
+        LinkStatistics {
             sent_bytes: stats.udp_tx.bytes,
             received_bytes: stats.udp_rx.bytes,
             rtt: stats.path.rtt,
@@ -258,7 +258,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Traffic over a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Statistics {
+pub struct LinkStatistics {
     /// UDP payload sent, with QUIC's overhead and repetitions.
     pub sent_bytes: u64,
     /// UDP payload received.

@@ -16,7 +16,7 @@ use super::{Authority, IdentityError, peer_of};
 
 /// A host or person that has joined by an invitation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
+pub struct JoinedMember {
     /// Who it is.
     pub peer: Peer,
     /// The digest of its key.
@@ -47,7 +47,7 @@ impl Authority {
     ///
     /// # Errors
     /// The disk.
-    pub fn members(&self) -> Result<Vec<Member>, IdentityError> {
+    pub fn members(&self) -> Result<Vec<JoinedMember>, IdentityError> {
         let dir = self.dir()?.join("members");
         let mut members = Vec::new();
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
@@ -62,9 +62,9 @@ impl Authority {
         Ok(members)
     }
 
-    fn member_of(&self, leaf: &CertificateDer<'_>) -> Option<Member> {
+    fn member_of(&self, leaf: &CertificateDer<'_>) -> Option<JoinedMember> {
         let key = key_digest(leaf)?;
-        Some(Member {
+        Some(JoinedMember {
             peer: peer_of(leaf, &self.federation).ok()?,
             key,
             expires_ms: begins_and_ends_ms(leaf).ok()?.1,
@@ -75,7 +75,7 @@ impl Authority {
     }
 
     /// Returns the member with this key.
-    pub(super) fn member(&self, key: &Digest) -> Result<Option<Member>, IdentityError> {
+    pub(super) fn member(&self, key: &Digest) -> Result<Option<JoinedMember>, IdentityError> {
         let leaf = self.last_issued(key)?;
         Ok(leaf.and_then(|leaf| self.member_of(&leaf)))
     }
@@ -109,7 +109,7 @@ impl Authority {
             return Ok(false);
         }
         let is_same = |other: &str| other.eq_ignore_ascii_case(name);
-        let has_name = |member: &Member| {
+        let has_name = |member: &JoinedMember| {
             let name = person_of(&member.peer)
                 .or((member.peer.role == Role::Observer).then_some(&*member.peer.name));
             member.key != *key && name.is_some_and(is_same)
@@ -121,7 +121,7 @@ impl Authority {
     }
 
     /// Whether a process of a member has said that it has the newest list of trusted keys.
-    pub fn has_confirmed(&self, member: &Member) -> bool {
+    pub fn has_confirmed(&self, member: &JoinedMember) -> bool {
         let path = self.dir().map(|dir| confirmation_path(dir, &member.key));
         let text = path.and_then(|path| key_files::read(&path)).ok().flatten();
         text.and_then(|text| text.trim().parse().ok()) >= Some(self.trusted.number())

@@ -13,7 +13,7 @@ use super::key_files::{self, WriteMode};
 use super::signatures::{Purpose, sign};
 use super::trusted_keys::TrustedKeys;
 use super::{
-    Authority, CERTIFICATE_FILE, CLOCK_SLACK, IdentityError, KEY_FILE, Member, trusted_keys,
+    Authority, CERTIFICATE_FILE, CLOCK_SLACK, IdentityError, JoinedMember, KEY_FILE, trusted_keys,
 };
 use crate::clock::wall_ms;
 
@@ -22,7 +22,7 @@ impl Authority {
     ///
     /// # Errors
     /// There are too many revocations; the disk.
-    pub fn revoke(&self, members: &[Member], reason: &str) -> Result<Trust, IdentityError> {
+    pub fn revoke(&self, members: &[JoinedMember], reason: &str) -> Result<Trust, IdentityError> {
         let _lock = self.begin_change()?;
         let mut list = self.trusted.list();
         let known: BTreeSet<Digest> = list.revoked.iter().map(|revoked| revoked.key).collect();

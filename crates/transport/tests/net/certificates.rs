@@ -14,7 +14,7 @@ use muster_transport::endpoint::{
     CloseReason, DialError, LinkKind, Listener, PeerRejection, dial, listen,
 };
 use muster_transport::identity::{
-    Authority, Credentials, IdentityError, Invitation, Member, Token, restore_backup,
+    Authority, Credentials, IdentityError, Invitation, JoinedMember, Token, restore_backup,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -204,7 +204,7 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
     let dialled = dial(address[0], &worker, LinkKind::Control, &[Role::Master]);
     let near = dialled.await.unwrap();
     let far = home.master.accept().await.unwrap();
-    let members: Vec<Member> = home.authority.members().unwrap();
+    let members: Vec<JoinedMember> = home.authority.members().unwrap();
     home.authority.revoke(&members, "laptop stolen").unwrap();
     // The process of the master looks for this itself every few seconds.
     far.trusted().reread();

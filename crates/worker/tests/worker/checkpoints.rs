@@ -3,7 +3,7 @@
 use muster_proto::Span;
 use muster_proto::machine::Input;
 use muster_proto::outcome::{AttemptEnd, Failure, Interruption, Loss, RunResult};
-use muster_proto::task::{Checkpoint, GO_ON, Template};
+use muster_proto::task::{Checkpoint, EXIT_CODE_RESTART, Template};
 use muster_proto::wire::Vacate;
 
 use crate::harness::{Harness, MASTER, first, summarize_reports, template};
@@ -39,7 +39,7 @@ fn m13_a_vacated_run_is_interrupted_if_it_has_saved_and_lost_otherwise() {
             },
         );
         let has_saved = checkpoint.is_some();
-        let mut ran = RunResult::without_run(String::new(), Err(Failure::Exit(GO_ON)));
+        let mut ran = RunResult::without_run(String::new(), Err(Failure::Exit(EXIT_CODE_RESTART)));
         ran.interruption = Some(Box::new(Interruption { checkpoint }));
 
         harness.end_run(run, AttemptEnd::Ran(ran.into()));

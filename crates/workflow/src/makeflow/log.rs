@@ -13,7 +13,7 @@
 //! | `# BEGIN <name>...` | a rule begins to make these outputs; earlier successes with them, and of their readers, are void |
 //! | `# OWN <name> <levels> only\|except\|file <name>...` | what the rule of an output has made; see [`Owned`] |
 //! | `# DONE <rule> <fingerprint>` | what the rule was when it succeeded |
-//! | `# STAMP <fingerprint> <inputs> <coarse> <outputs> <coarse> <directories> <coarse> <time>` | follows `# DONE`; see [`Stamp`] |
+//! | `# STAMP <fingerprint> <inputs> <coarse> <outputs> <coarse> <directories> <coarse> <time>` | follows `# DONE`; see [`RuleStamp`] |
 //! | `# TASK <fingerprint> <task> <incarnation> <key>` | which task a rule is at a running master; the key is a digest of all that the task was made from |
 //! | `# SITE <fingerprint> <task> <incarnation> <checksum>` | follows `# STAMP`; this task has left outputs with this checksum at its site |
 //! | `# FORGET TASKS` | voids the `# TASK` lines before it |
@@ -53,9 +53,9 @@ pub struct Logged {
     /// Jobs that ran when the log ended, by their rules.
     pub running: BTreeMap<u32, u64>,
     /// Tasks at the master of a project, by the fingerprints of their rules. They may go on without the command.
-    pub tasks: BTreeMap<u64, LoggedTask>,
+    pub tasks: BTreeMap<u64, RuleTask>,
     /// The tasks that have left outputs at their sites, by the fingerprints of their rules.
-    pub site_tasks: BTreeMap<u64, SiteTask>,
+    pub site_tasks: BTreeMap<u64, RuleAtSite>,
     /// The fingerprints of rules that have succeeded after their last `# TASK` line.
     pub finished: BTreeSet<u64>,
     /// Files that were removed because no rule needed them any more.
@@ -87,13 +87,13 @@ pub struct Success {
     /// The number of its line. Clocks may jump, so lines give the order.
     pub line: u64,
     /// The state of its files. The original and earlier releases did not log it.
-    pub stamp: Option<Stamp>,
+    pub stamp: Option<RuleStamp>,
 }
 
 /// The state of what a rule has read and made. Each pair has a hash with exact times, and one with
 /// whole seconds, which is all that `tar` and `scp -p` keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub struct RuleStamp {
     /// Its variables and arguments, and the sizes and times of the files that no rule makes.
     pub inputs: [u64; 2],
     /// The sizes and times of its outputs.
@@ -118,10 +118,10 @@ pub struct Owned {
     pub names: BTreeSet<u64>,
 }
 
-impl Stamp {
-    fn parse(hashes: &[&str], read_us: &str) -> Option<Stamp> {
+impl RuleStamp {
+    fn parse(hashes: &[&str], read_us: &str) -> Option<RuleStamp> {
         let hashes: [u64; 6] = from_hex(hashes)?.try_into().ok()?;
-        Some(Stamp {
+        Some(RuleStamp {
             inputs: [hashes[0], hashes[1]],
             outputs: [hashes[2], hashes[3]],
             directories: [hashes[4], hashes[5]],
@@ -231,7 +231,7 @@ fn from_hex(words: &[&str]) -> Option<Vec<u64>> {
 
 /// The task of a rule at a running master.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LoggedTask {
+pub struct RuleTask {
     /// Its number.
     pub task: u64,
     /// The incarnation that issued the number; in logs without keys, the master's id.
@@ -242,7 +242,7 @@ pub struct LoggedTask {
     pub at_us: u64,
 }
 
-impl LoggedTask {
+impl RuleTask {
     /// Returns its line, for the rule with this fingerprint.
     pub fn line(&self, fingerprint: u64) -> String {
         let key = self.key.as_deref().unwrap_or_default();
@@ -255,14 +255,14 @@ impl LoggedTask {
 
 /// The task by which a rule has succeeded, and whose outputs have stayed at its site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SiteTask {
+pub struct RuleAtSite {
     /// The task. Its key is the checksum of these outputs.
-    pub task: LoggedTask,
+    pub task: RuleTask,
     /// Whether a run has completed since, so that the master computes them no more.
     pub is_checked: bool,
 }
 
-impl SiteTask {
+impl RuleAtSite {
     /// Returns its line, for the rule with this fingerprint.
     pub fn line(&self, fingerprint: u64) -> String {
         self.task.line(fingerprint).replacen("TASK", "SITE", 1)
@@ -355,12 +355,12 @@ impl Reader {
                 logged.site_tasks.remove(&fingerprint);
             }
             ["#", "STAMP", fingerprint, ref hashes @ .., read_us] => {
-                let stamp = Stamp::parse(hashes, read_us)?;
+                let stamp = RuleStamp::parse(hashes, read_us)?;
                 logged.done.get_mut(&from_hex(&[fingerprint])?[0])?.stamp = Some(stamp);
             }
             ["#", "FORGET", "TASKS"] => logged.tasks.clear(),
             ["#", "TASK" | "SITE", rule, task, incarnation, ref key @ ..] => {
-                let task = LoggedTask {
+                let task = RuleTask {
                     task: task.parse().ok()?,
                     incarnation: incarnation.to_owned(),
                     key: key.first().map(ToString::to_string),
@@ -389,12 +389,12 @@ impl Reader {
         }
     }
 
-    fn read_task(&mut self, kind: &str, rule: u64, task: LoggedTask) {
+    fn read_task(&mut self, kind: &str, rule: u64, task: RuleTask) {
         if kind == "SITE" {
             let is_checked = false;
             self.logged
                 .site_tasks
-                .insert(rule, SiteTask { task, is_checked });
+                .insert(rule, RuleAtSite { task, is_checked });
             self.unchecked.push(rule);
         } else {
             self.logged.finished.remove(&rule);

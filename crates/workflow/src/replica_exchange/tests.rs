@@ -272,7 +272,7 @@ enum Memory {
 }
 
 /// Runs oscillators through `rounds` rounds.
-fn ensemble(plan: Plan, memory: Memory, rounds: u32) -> Exchange {
+fn ensemble(plan: ExchangePlan, memory: Memory, rounds: u32) -> Exchange {
     let mut states = vec![0.0; plan.ladder.temperatures().len()];
     let mut exchange = Exchange::new(plan);
     for _ in 0..rounds {
@@ -295,8 +295,14 @@ fn ensemble(plan: Plan, memory: Memory, rounds: u32) -> Exchange {
     exchange
 }
 
-fn plan(coldest: f64, hottest: f64, rungs: usize, seed: u64, equilibration_rounds: u32) -> Plan {
-    Plan {
+fn plan(
+    coldest: f64,
+    hottest: f64,
+    rungs: usize,
+    seed: u64,
+    equilibration_rounds: u32,
+) -> ExchangePlan {
+    ExchangePlan {
         ladder: Ladder::geometric(coldest, hottest, rungs).unwrap(),
         seed,
         equilibration_rounds,

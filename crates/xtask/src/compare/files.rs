@@ -25,7 +25,7 @@ mod load;
 mod ordinary;
 mod table;
 
-use load::Load;
+use load::FileLoad;
 
 /// The system that moves the files.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl Contender {
     }
 
     /// Moves the load once: inputs are in `work` below the folder, and outputs are to be there at the end.
-    fn measure(self, load: &Load, folder: &Path) -> Result<Taken> {
+    fn measure(self, load: &FileLoad, folder: &Path) -> Result<Taken> {
         match self {
             Self::Cp => copies::measure(load, folder, copies::Tool::Program),
             Self::Copy => copies::measure(load, folder, copies::Tool::Call),
@@ -128,7 +128,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
     }
-    let load = Load {
+    let load = FileLoad {
         tasks,
         shared_bytes: shared_mib << 20,
         own_bytes: own_kib << 10,
@@ -148,7 +148,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
 }
 
 /// Runs all rounds and prints the table.
-fn compare(load: &Load) -> Result<ExitCode> {
+fn compare(load: &FileLoad) -> Result<ExitCode> {
     let mut entries = Vec::new();
     for contender in Contender::ALL {
         match contender.prepare() {
@@ -175,7 +175,7 @@ fn compare(load: &Load) -> Result<ExitCode> {
 }
 
 /// Runs a system once. After a failure, its folder is kept.
-fn run_once(entry: &mut Entry, load: &Load, round: usize) {
+fn run_once(entry: &mut Entry, load: &FileLoad, round: usize) {
     let name = entry.contender.name();
     let folder = format!("{round}-{}", name.replace([' ', ',', ':'], "-"));
     let folder = load.scratch.join(folder);
@@ -191,7 +191,7 @@ fn run_once(entry: &mut Entry, load: &Load, round: usize) {
     }
 }
 
-fn turn(contender: Contender, load: &Load, folder: &Path) -> Result<Taken> {
+fn turn(contender: Contender, load: &FileLoad, folder: &Path) -> Result<Taken> {
     let work = folder.join("work");
     fresh(&work)?;
     load.lay(&work)?;

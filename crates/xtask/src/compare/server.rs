@@ -61,7 +61,7 @@ impl Drop for Process {
 /// A network namespace with a loopback interface only.
 ///
 /// `makeflow` listens on all addresses of the host and has no option against it.
-pub struct NetworkNamespace(Server);
+pub struct NetworkNamespace(ObservedProcess);
 
 impl NetworkNamespace {
     /// Makes a namespace.
@@ -75,7 +75,7 @@ impl NetworkNamespace {
             "-c",
             "ip link set lo up && echo ready && exec sleep infinity",
         ];
-        let mut holder = Server::spawn(Command::new("stdbuf").arg("-oL").args(words))?;
+        let mut holder = ObservedProcess::spawn(Command::new("stdbuf").arg("-oL").args(words))?;
         holder
             .after("ready")
             .context("a network of its own cannot be made for it with unshare and ip")?;
@@ -83,7 +83,7 @@ impl NetworkNamespace {
     }
 
     /// Starts `words` inside, in `folder`, with its output line by line, so that what it says can be waited for.
-    pub fn start(&self, folder: &Path, words: &[&str]) -> Result<Server> {
+    pub fn start(&self, folder: &Path, words: &[&str]) -> Result<ObservedProcess> {
         let mut command = Command::new("nsenter");
         command
             .args(["--user", "--net", "--preserve-credentials", "--target"])
@@ -92,17 +92,17 @@ impl NetworkNamespace {
             .args(words)
             .current_dir(folder)
             .env("OMPI_MCA_plm", "isolated");
-        Server::spawn(&mut command)
+        ObservedProcess::spawn(&mut command)
     }
 }
 
 /// A process whose output is read.
-pub struct Server {
+pub struct ObservedProcess {
     process: Process,
     lines: BufReader<ChildStdout>,
 }
 
-impl Server {
+impl ObservedProcess {
     fn spawn(command: &mut Command) -> Result<Self> {
         command.stdout(Stdio::piped()).stderr(Stdio::null());
         let mut process = Process::start(command)?;
@@ -169,8 +169,8 @@ const PAUSE: Duration = Duration::from_millis(10);
 mod tests {
     use super::*;
 
-    fn talker(script: &str) -> Server {
-        Server::spawn(Command::new("/bin/sh").args(["-c", script])).unwrap()
+    fn talker(script: &str) -> ObservedProcess {
+        ObservedProcess::spawn(Command::new("/bin/sh").args(["-c", script])).unwrap()
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 
 use super::files::fresh;
-use super::server::{NetworkNamespace, Server};
+use super::server::{NetworkNamespace, ObservedProcess};
 use super::{Workload, succeed};
 use crate::clock::Stopwatch;
 
@@ -105,7 +105,7 @@ pub fn start_foreman(
     namespace: &NetworkNamespace,
     folder: &Path,
     port: &str,
-) -> Result<(Server, String)> {
+) -> Result<(ObservedProcess, String)> {
     let words = [
         "work_queue_worker",
         "--foreman",

@@ -64,7 +64,7 @@ const UNLINKED: [(&str, &str); 5] = [
 
 /// The packages of the workspace and the resolved graph of their dependencies.
 #[derive(Default)]
-pub struct Graph {
+pub struct PackageGraph {
     /// Every package of the workspace, with its manifest and the names it depends on, in any way.
     members: BTreeMap<String, Member>,
     /// Every resolved package, by cargo's identifier, with its name and what it is linked with.
@@ -84,7 +84,7 @@ struct Node {
     normal: Vec<String>,
 }
 
-impl Graph {
+impl PackageGraph {
     /// Reads the graph out of what `cargo metadata` answered.
     pub fn read(metadata: &Value) -> Result<Self> {
         let root = metadata["workspace_root"]
@@ -190,7 +190,7 @@ impl Graph {
 }
 
 /// Checks every dependency between crates of the workspace.
-pub fn check(graph: &Graph) -> Vec<Finding> {
+pub fn check(graph: &PackageGraph) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (name, member) in &graph.members {
         let short = name.strip_prefix("muster-").unwrap_or("");
@@ -228,7 +228,7 @@ pub fn check(graph: &Graph) -> Vec<Finding> {
     findings
 }
 
-fn pure(graph: &Graph, name: &str, member: &Member) -> Vec<Finding> {
+fn pure(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Finding> {
     let mut findings = Vec::new();
     for impure in IMPURE
         .iter()
@@ -289,7 +289,7 @@ mod tests {
     use super::*;
 
     /// Draws a graph from lines such as `muster-sim -> rand tokio`; a name that begins with muster is a member.
-    fn drawn(lines: &str) -> Graph {
+    fn drawn(lines: &str) -> PackageGraph {
         let is_member = |name: &str| name == "muster" || name.starts_with("muster-");
         let (mut packages, mut nodes, mut members) = (Vec::new(), Vec::new(), Vec::new());
         for line in lines.lines() {
@@ -323,7 +323,7 @@ mod tests {
         let metadata = json!({
             "workspace_root": "/tree", "workspace_members": members, "packages": packages, "resolve": resolve,
         });
-        Graph::read(&metadata).unwrap()
+        PackageGraph::read(&metadata).unwrap()
     }
 
     /// A target written `dev:name` is a dependency of tests only.

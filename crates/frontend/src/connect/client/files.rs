@@ -10,7 +10,7 @@ use std::time::Duration;
 use muster_proto::limits::{DIGESTS_PER_REQUEST_MAX, ELSEWHERE_BYTES_MIN};
 use muster_proto::task::FileRef;
 use muster_proto::wire::CloseCode;
-use muster_proto::wire::bulk::Request;
+use muster_proto::wire::bulk::BulkRequest;
 use muster_proto::{Digest, Role, SourceUrl};
 use muster_store::Durability;
 use muster_transfer::RefusalReason;
@@ -130,7 +130,7 @@ impl FileTransfers {
     ) -> Result<(), ClientError> {
         let is_large = |(file, _): &&(FileRef, SourceUrl)| file.bytes >= ELSEWHERE_BYTES_MIN;
         for (file, url) in sources.iter().filter(is_large) {
-            let request = Request::PutSourceUrl(file.digest, url.clone());
+            let request = BulkRequest::PutSourceUrl(file.digest, url.clone());
             let mut tries = TRIES_MAX;
             loop {
                 let (link, _) = self.connect().await?;

@@ -16,7 +16,7 @@ use muster_store::ContentStore;
 use muster_store::content::{BUFFER_BYTES, READ_BYTES};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::write_files::{OutputDir, ResultFile, TempFile, next_batch, publish_all};
+use super::write_files::{DownloadDir, ResultFile, TempFile, next_batch, publish_all};
 use muster_transfer::store_handle::blocking;
 
 /// The store of a master on this host.
@@ -56,7 +56,7 @@ impl LocalStore {
     }
 
     /// Copies `targets` below `root` up to the first that cannot be copied; returns how many.
-    pub(super) async fn get(&self, root: &Arc<OutputDir>, targets: &[ResultFile]) -> usize {
+    pub(super) async fn get(&self, root: &Arc<DownloadDir>, targets: &[ResultFile]) -> usize {
         let (store, root, targets) = (Arc::clone(&self.0), Arc::clone(root), targets.to_vec());
         let placed = blocking(move || {
             let mut placed = 0;
@@ -138,7 +138,7 @@ fn may_overlap(first: &ResultFile, second: &ResultFile) -> bool {
 /// Copies each file to a temporary name, all at once.
 fn copy_group(
     store: &ContentStore,
-    root: &OutputDir,
+    root: &DownloadDir,
     group: &[ResultFile],
 ) -> Vec<io::Result<TempFile>> {
     let Some((first, others)) = group.split_first() else {
@@ -165,7 +165,7 @@ pub(crate) fn buffer_name(digest: Digest) -> String {
 
 fn copy_from_store(
     store: &ContentStore,
-    root: &OutputDir,
+    root: &DownloadDir,
     target: &ResultFile,
 ) -> io::Result<TempFile> {
     let source = store.open_object(target.digest());
@@ -223,7 +223,7 @@ mod tests {
         let out = dir.path().join("results");
         let places = Arc::new(ResultPlaces::begin(dir.path()));
         let root =
-            Arc::new(OutputDir::open(&out, &places, muster_store::Durability::Synced).unwrap());
+            Arc::new(DownloadDir::open(&out, &places, muster_store::Durability::Synced).unwrap());
 
         let placed = LocalStore::new(store).get(&root, &results).await;
 

@@ -178,7 +178,7 @@ impl MasterAddress {
             Relocation::None | Relocation::ThisHost => return Vec::new(),
             Relocation::Catalog(replicas) => replicas.clone(),
         };
-        let client = catalog::Client::new(replicas, Arc::clone(&self.credentials));
+        let client = catalog::CatalogClient::new(replicas, Arc::clone(&self.credentials));
         let mut found = Vec::new();
         let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
         if self.is_named || id.is_some() && id == self.lock().id {

@@ -36,7 +36,7 @@ pub struct OutcomeWatch<'a> {
 
 /// Tasks that are no longer awaited.
 #[derive(Debug, Default)]
-pub struct Arrivals {
+pub struct WatchedOutcomes {
     /// The outcomes of some.
     pub outcomes: Vec<Outcome>,
     /// Tasks whose outcomes never come, because another command has taken them or they are batch jobs.
@@ -93,7 +93,7 @@ impl<'a> OutcomeWatch<'a> {
     ///
     /// # Errors
     /// The master has lost the tasks, refuses, or is gone for good.
-    pub async fn next(&mut self) -> Result<Arrivals, ClientError> {
+    pub async fn next(&mut self) -> Result<WatchedOutcomes, ClientError> {
         loop {
             let arrivals = self.step().await?;
             if !arrivals.outcomes.is_empty() || !arrivals.taken.is_empty() {
@@ -116,7 +116,7 @@ impl<'a> OutcomeWatch<'a> {
         Ok(None)
     }
 
-    async fn step(&mut self) -> Result<Arrivals, ClientError> {
+    async fn step(&mut self) -> Result<WatchedOutcomes, ClientError> {
         let is_shared = self.master_use == MasterUse::Shared;
         if self.early.iter().any(|it| self.awaited.contains(it.task)) {
             let early = std::mem::take(&mut self.early);
@@ -129,7 +129,7 @@ impl<'a> OutcomeWatch<'a> {
             self.subscribe().await?;
         }
         let Some(stream) = &mut self.stream else {
-            return Ok(Arrivals::default());
+            return Ok(WatchedOutcomes::default());
         };
         if self.is_check_due && stream.receiver.is_empty() {
             return self.find_taken().await;
@@ -138,12 +138,12 @@ impl<'a> OutcomeWatch<'a> {
             frame = stream.next() => frame?,
             _ = self.check_timer.tick(), if is_shared => {
                 self.is_check_due = true;
-                return Ok(Arrivals::default());
+                return Ok(WatchedOutcomes::default());
             }
         };
         let Some(frame) = frame else {
             self.is_outdated = true;
-            return Ok(Arrivals::default());
+            return Ok(WatchedOutcomes::default());
         };
         let mut arrivals = self.accept(frame.outcomes);
         if is_shared && frame.open == 0 && !self.watched.is_empty() {
@@ -174,7 +174,7 @@ impl<'a> OutcomeWatch<'a> {
     }
 
     /// Returns the awaited ones of `outcomes`.
-    fn accept(&mut self, mut outcomes: Vec<Outcome>) -> Arrivals {
+    fn accept(&mut self, mut outcomes: Vec<Outcome>) -> WatchedOutcomes {
         let is_new = |it: &mut Outcome| {
             self.watched.remove(it.task);
             self.awaited.remove(it.task)
@@ -184,29 +184,29 @@ impl<'a> OutcomeWatch<'a> {
         if self.master_use == MasterUse::Exclusive {
             self.early.extend(outcomes);
         }
-        Arrivals {
+        WatchedOutcomes {
             outcomes: new,
-            ..Arrivals::default()
+            ..WatchedOutcomes::default()
         }
     }
 
     /// Finds the watched tasks whose outcomes never come.
-    async fn find_taken(&mut self) -> Result<Arrivals, ClientError> {
+    async fn find_taken(&mut self) -> Result<WatchedOutcomes, ClientError> {
         if !self.client.keeps_submits() {
             self.subscribe_afresh().await?;
-            return Ok(Arrivals::default());
+            return Ok(WatchedOutcomes::default());
         }
         let pending = timeout(CHECK_TIMEOUT, self.client.pending(&self.watched)).await;
         let pending = pending.unwrap_or(Ok(None))?;
         // Outcomes that were sent before the reply have arrived before it, and count first.
         if self.stream.iter().any(|it| !it.receiver.is_empty()) {
-            return Ok(Arrivals::default());
+            return Ok(WatchedOutcomes::default());
         }
         self.is_check_due = false;
         let taken = pending.map(|pending| self.end_taken(&pending));
-        Ok(Arrivals {
+        Ok(WatchedOutcomes {
             taken: taken.unwrap_or_default(),
-            ..Arrivals::default()
+            ..WatchedOutcomes::default()
         })
     }
 

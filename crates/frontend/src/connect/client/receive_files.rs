@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::RelPath;
 use muster_proto::task::FileRef;
-use muster_proto::wire::bulk::{ABSENT, Request};
+use muster_proto::wire::bulk::{ABSENT, BulkRequest};
 use muster_store::Durability;
 use muster_transfer::fetch::send_request;
 use muster_transfer::store_handle::blocking;
@@ -18,7 +18,7 @@ use quinn::RecvStream;
 use super::ClientError;
 use super::files::{TransferFailure, file_error};
 use super::local_store::LocalStore;
-use super::write_files::{OutputDir, ResultFile, TempFile, next_batch, path_of, publish_all};
+use super::write_files::{DownloadDir, ResultFile, TempFile, next_batch, path_of, publish_all};
 use crate::receive::result_places::ResultPlaces;
 
 /// A file to download.
@@ -34,7 +34,7 @@ pub struct DownloadTarget {
 
 /// Files that are being downloaded into one directory.
 pub(super) struct Download<'a> {
-    root: Arc<OutputDir>,
+    root: Arc<DownloadDir>,
     path: PathBuf,
     /// Files that are not written yet, in order.
     remaining: &'a [ResultFile],
@@ -49,7 +49,7 @@ impl<'a> Download<'a> {
         durability: Durability,
     ) -> Result<Download<'a>, ClientError> {
         let (path, places) = (root.to_owned(), Arc::clone(places));
-        let root_dir = blocking(move || OutputDir::open(&path, &places, durability)).await;
+        let root_dir = blocking(move || DownloadDir::open(&path, &places, durability)).await;
         Ok(Download {
             root: Arc::new(root_dir.map_err(file_error(root))?),
             path: root.to_owned(),
@@ -93,7 +93,7 @@ impl<'a> Download<'a> {
             count += 1;
         }
         let pack = &self.remaining[..count];
-        let request = Request::Get(pack.iter().map(ResultFile::digest).collect());
+        let request = BulkRequest::Get(pack.iter().map(ResultFile::digest).collect());
         let (_, mut answer) = send_request(link, &request).await?;
         let mut left = pack;
         while let batch @ [_, ..] = next_batch(left) {

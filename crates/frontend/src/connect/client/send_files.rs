@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_proto::Digest;
-use muster_proto::wire::bulk::Request;
+use muster_proto::wire::bulk::BulkRequest;
 use muster_store::Stamp;
 use muster_transfer::fetch::send_request;
 use muster_transfer::store_handle::blocking;
@@ -60,7 +60,7 @@ async fn find_missing(
     link: &Link,
     files: &[(Digest, PathBuf)],
 ) -> Result<Vec<(Digest, PathBuf)>, TransferFailure> {
-    let request = Request::Have(files.iter().map(|(digest, _)| *digest).collect());
+    let request = BulkRequest::Have(files.iter().map(|(digest, _)| *digest).collect());
     let (_, mut answer) = send_request(link, &request).await?;
     let mut held = vec![0; files.len()];
     stream::read_exact(&mut answer, &mut held).await?;
@@ -96,7 +96,7 @@ async fn send_files(
     files: Vec<OutgoingFile>,
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
-    let request = Request::Put(files.iter().map(|file| file.digest).collect());
+    let request = BulkRequest::Put(files.iter().map(|file| file.digest).collect());
     let (mut sending, mut answer) = link
         .open()
         .await

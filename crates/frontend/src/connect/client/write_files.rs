@@ -34,7 +34,7 @@ pub struct ResultFile {
 
 /// A directory for downloaded files. Its own path and the links in it are the user's, and are followed.
 #[derive(Debug)]
-pub(crate) struct OutputDir {
+pub(crate) struct DownloadDir {
     path: PathBuf,
     dir: OwnedFd,
     places: Arc<ResultPlaces>,
@@ -80,16 +80,16 @@ impl ResultFile {
     }
 }
 
-impl OutputDir {
+impl DownloadDir {
     /// Opens `path` and creates it if missing.
     pub(crate) fn open(
         path: &Path,
         places: &Arc<ResultPlaces>,
         durability: Durability,
-    ) -> io::Result<OutputDir> {
+    ) -> io::Result<DownloadDir> {
         publish::create_dirs(path, durability)?;
         let dir = open_directory(CWD, path.as_os_str())?;
-        Ok(OutputDir {
+        Ok(DownloadDir {
             path: path.to_owned(),
             dir,
             places: Arc::clone(places),
@@ -442,8 +442,8 @@ mod tests {
         })
     }
 
-    fn open(root: &Path) -> io::Result<OutputDir> {
-        OutputDir::open(root, &Arc::default(), muster_store::Durability::Synced)
+    fn open(root: &Path) -> io::Result<DownloadDir> {
+        DownloadDir::open(root, &Arc::default(), muster_store::Durability::Synced)
     }
 
     fn place(root: &Path, name: &str, bytes: &[u8], executable: bool) -> io::Result<WriteResult> {
@@ -539,8 +539,8 @@ mod tests {
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).expect(name);
         fs::write(dir.path().join("old"), "old").expect("a file");
         let places = Arc::new(ResultPlaces::begin(dir.path()));
-        let root =
-            OutputDir::open(dir.path(), &places, muster_store::Durability::Synced).expect("a root");
+        let root = DownloadDir::open(dir.path(), &places, muster_store::Durability::Synced)
+            .expect("a root");
         let place = |task, name: &str, text: &str| {
             let file = ResultFile {
                 task: TaskId(task),

@@ -24,14 +24,14 @@ pub struct TableOptions {
     /// `--colsep`.
     pub separator: Option<ColumnSeparator>,
     /// `--header`.
-    pub header: Header,
+    pub header: HeaderPlace,
     /// `--verbatim` or `--decimal-comma`.
     pub cells: Cells,
 }
 
 /// The place of a header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Header {
+pub enum HeaderPlace {
     /// The user has not said it. A table's header is found; a list has none.
     #[default]
     Unknown,

@@ -381,7 +381,7 @@ fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
 
 fn table(text: &str) -> ArgumentSources {
     let options = TableOptions {
-        header: Header::First,
+        header: HeaderPlace::First,
         ..TableOptions::default()
     };
     let (group, _) = read_table("t.csv", text, &options, &["a"]).expect("a table");

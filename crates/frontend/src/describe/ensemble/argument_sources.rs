@@ -8,7 +8,7 @@ use rustix::fs::FileType;
 use super::options::{file_texts, variable_texts};
 use super::{EnsembleError, EnsembleSpec};
 use crate::describe::arguments::{
-    ArgumentSources, Column, Group, Header, InvalidArguments, has_list_placeholder,
+    ArgumentSources, Column, Group, HeaderPlace, InvalidArguments, has_list_placeholder,
     join_expressions, names_in_braces, read_table, split_command_line,
 };
 use crate::describe::sandbox_path::local_path;
@@ -51,11 +51,11 @@ pub(super) fn parse_arguments(
             warnings.extend(group.split_values(separator));
         }
         match options.table.header {
-            Header::First => group.take_names(),
-            Header::Line(_) if spec.from_csv.is_none() => {
+            HeaderPlace::First => group.take_names(),
+            HeaderPlace::Line(_) if spec.from_csv.is_none() => {
                 return Err(InvalidArguments::HeaderLine.into());
             }
-            Header::Line(_) | Header::Unknown | Header::Absent => {}
+            HeaderPlace::Line(_) | HeaderPlace::Unknown | HeaderPlace::Absent => {}
         }
     }
     if options.is_linked && !groups.is_empty() {
@@ -116,7 +116,7 @@ fn takes_standard_input(spec: &EnsembleSpec, command: &[String]) -> Result<bool,
     let options = &spec.argument_options;
     let has_list_option = options.is_null_separated
         || options.table.separator.is_some()
-        || options.table.header == Header::First
+        || options.table.header == HeaderPlace::First
         || options.arguments_per_task.is_some();
     let has_placeholder = |word: &String| has_list_placeholder(word, options.has_plus);
     // These have braces of their own.

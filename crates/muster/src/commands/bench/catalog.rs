@@ -9,8 +9,10 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::local::embedded::EmbeddedCatalog;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
-use muster_node::catalog::Client;
-use muster_proto::catalog::{Command, Filter, Freshness, Key, KeyKind, Pattern, Project, Value};
+use muster_node::catalog::CatalogClient;
+use muster_proto::catalog::{
+    CatalogCommand, Filter, Freshness, Key, KeyKind, Pattern, Project, Value,
+};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Epoch, Peer, Role, Span};
 use muster_transport::clock::Clock;
@@ -86,7 +88,7 @@ pub fn run(args: &CatalogArgs) -> Result<(), CommandError> {
 async fn measure(args: &CatalogArgs) -> Result<Measured, CommandError> {
     let scratch = command_scratch(Cleanup::Remove)?;
     let replicas = EmbeddedCatalog::start(&scratch.path().join("catalog"), args.replicas).await?;
-    let clients: Vec<Client> = (0..args.clients)
+    let clients: Vec<CatalogClient> = (0..args.clients)
         .map(|n| client(&replicas, n))
         .collect::<Result<_, _>>()?;
     let first = clients.first().ok_or(NoCatalog)?;
@@ -128,7 +130,7 @@ async fn measure(args: &CatalogArgs) -> Result<Measured, CommandError> {
     })
 }
 
-fn client(replicas: &EmbeddedCatalog, n: u32) -> Result<Client, CommandError> {
+fn client(replicas: &EmbeddedCatalog, n: u32) -> Result<CatalogClient, CommandError> {
     let credentials = replicas.authority.issue(&Peer {
         role: Role::Master,
         site: "home".to_owned(),
@@ -138,7 +140,7 @@ fn client(replicas: &EmbeddedCatalog, n: u32) -> Result<Client, CommandError> {
     let mut addresses = replicas.addresses.clone();
     let count = addresses.len();
     addresses.rotate_left(n as usize % count);
-    Ok(Client::new(addresses, Arc::new(credentials)))
+    Ok(CatalogClient::new(addresses, Arc::new(credentials)))
 }
 
 fn key(n: u32) -> Key {
@@ -148,7 +150,7 @@ fn key(n: u32) -> Key {
     }
 }
 
-async fn register(client: Client, n: u32) -> Result<(), CommandError> {
+async fn register(client: CatalogClient, n: u32) -> Result<(), CommandError> {
     let value = Value::Project(Project {
         addresses: vec!["192.0.2.1:9123".to_owned()],
         epoch: Epoch(1),
@@ -156,7 +158,7 @@ async fn register(client: Client, n: u32) -> Result<(), CommandError> {
         version: "bench".to_owned(),
         ..Project::default()
     });
-    let command = Command::Register {
+    let command = CatalogCommand::Register {
         key: key(n),
         value,
         lease: Span::secs(3_600),
@@ -165,7 +167,7 @@ async fn register(client: Client, n: u32) -> Result<(), CommandError> {
     Ok(())
 }
 
-async fn look_up(client: Client, n: u32) -> Result<(), CommandError> {
+async fn look_up(client: CatalogClient, n: u32) -> Result<(), CommandError> {
     client
         .get(key(n), Freshness::Linearizable, PATIENCE)
         .await?;
@@ -175,10 +177,10 @@ async fn look_up(client: Client, n: u32) -> Result<(), CommandError> {
 /// Runs `count` requests, with `depth` at once in each client; returns requests per second.
 async fn all<F>(
     clock: Clock,
-    clients: &[Client],
+    clients: &[CatalogClient],
     depth: u32,
     count: u32,
-    what: impl Fn(Client, u32) -> F + Clone + Send + 'static,
+    what: impl Fn(CatalogClient, u32) -> F + Clone + Send + 'static,
 ) -> Result<f64, CommandError>
 where
     F: Future<Output = Result<(), CommandError>> + Send + 'static,

@@ -14,7 +14,7 @@ use std::thread;
 
 use clap::Args;
 use muster_frontend::FileError;
-use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_frontend::{Client, MasterUse, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
@@ -113,7 +113,7 @@ async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
         has_event_log: false,
         dir: scratch.path().join("federation"),
     };
-    let federation = Federation::start(plan).await?;
+    let federation = EmbeddedFederation::start(plan).await?;
     let client = federation.client();
     let idle_ms = idle(clock, client).await?;
     let command = if args.null {

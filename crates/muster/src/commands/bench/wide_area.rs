@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use muster_frontend::local::embedded::{ChildProcesses, Federation, FederationPlan};
+use muster_frontend::local::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_frontend::{Client, FileError, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
@@ -17,7 +17,7 @@ use muster_report::text_table::{Align, TextTable};
 use muster_sim::run::RecordedWork;
 use muster_sim::validation::HostParameters;
 use muster_sim::validation::wide_area::{
-    SITE_WORKER_CORES, SITE_WORKERS, Shape, WideAreaLink, predict_seconds,
+    SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink, WorkShape, predict_seconds,
 };
 use muster_transfer::netbench::{NetworkConditions, UdpProxy};
 use muster_transport::clock::Clock;
@@ -33,8 +33,8 @@ use crate::simulation::{SimError, calibrate, real_run};
 #[derive(Args, Debug)]
 pub struct WideAreaArgs {
     /// Shape of work to measure; may be repeated [default: all]
-    #[arg(long, value_parser = PossibleValuesParser::new(Shape::ALL.map(Shape::name)).try_map(shape_named))]
-    shape: Vec<Shape>,
+    #[arg(long, value_parser = PossibleValuesParser::new(WorkShape::ALL.map(WorkShape::name)).try_map(shape_named))]
+    shape: Vec<WorkShape>,
     /// Simulated one-way delay of packets in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(0..=1_000))]
     delay: u64,
@@ -79,8 +79,8 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         Align::Right,
     ]);
     table.row([&"work", &"time", &"least", &"ratio", &"simulated"]);
-    let is_chosen = |shape: &Shape| args.shape.is_empty() || args.shape.contains(shape);
-    for shape in Shape::ALL.into_iter().filter(is_chosen) {
+    let is_chosen = |shape: &WorkShape| args.shape.is_empty() || args.shape.contains(shape);
+    for shape in WorkShape::ALL.into_iter().filter(is_chosen) {
         eprintln!("muster: {}: {}", shape.name(), shape.description());
         let mut inputs = Vec::new();
         let work = shape.work(&host, |digest, contents| {
@@ -133,8 +133,8 @@ async fn measure_host(dir: &Path, rounds: u32) -> Result<HostParameters, Command
     Ok(best)
 }
 
-fn shape_named(name: String) -> Result<Shape, String> {
-    let mut shapes = Shape::ALL.into_iter();
+fn shape_named(name: String) -> Result<WorkShape, String> {
+    let mut shapes = WorkShape::ALL.into_iter();
     shapes.find(|shape| shape.name() == name).ok_or(name)
 }
 
@@ -154,7 +154,7 @@ async fn measure(
         dir: dir.join(name),
     };
     let home = plan("home", 0, 0);
-    let (keys, federation) = (home.keys(), Federation::start(home).await?);
+    let (keys, federation) = (home.keys(), EmbeddedFederation::start(home).await?);
     let client = federation.client();
     let proxy = UdpProxy::start(client.address(), 0).map_err(SystemError)?;
     proxy.set(NetworkConditions {

@@ -1,7 +1,7 @@
 //! `muster catalog list`: lists settings and registered items.
 
 use clap::Args;
-use muster_node::catalog::Client;
+use muster_node::catalog::CatalogClient;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
 use serde_json::{Map, Value as Json, json};
@@ -27,14 +27,14 @@ pub struct ListArgs {
 /// Prints the items.
 pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let filter = item_filter(args.kind, &args.names);
-    let (items, revision) = args
-        .read
-        .client
-        .with_client(async |client: &Client, time_limit| {
-            Ok(client
-                .list(&filter, args.read.freshness(), time_limit)
-                .await?)
-        })?;
+    let (items, revision) =
+        args.read
+            .client
+            .with_client(async |client: &CatalogClient, time_limit| {
+                Ok(client
+                    .list(&filter, args.read.freshness(), time_limit)
+                    .await?)
+            })?;
     if args.read.json {
         let items: Vec<Json> = items
             .iter()

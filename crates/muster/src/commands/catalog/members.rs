@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_frontend::user_credentials;
-use muster_node::catalog::{CatalogError, Client};
+use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::catalog::{
     Filter, Freshness, KeyKind, Member, MembershipChange, NamedItem, NodeId, Pattern, Value,
 };
@@ -65,7 +65,7 @@ impl Diagnostic for UnknownMember {
 
 /// Returns the replicas, also without a quorum.
 pub async fn list_members(
-    client: &Client,
+    client: &CatalogClient,
     time_limit: Duration,
 ) -> Result<Vec<Member>, CatalogError> {
     let filter = Filter {
@@ -103,7 +103,7 @@ pub fn format_id(node: NodeId) -> String {
 pub fn members(args: &MembersArgs) -> Result<ExitCode, CommandError> {
     let members = args
         .client
-        .with_client(async |client: &Client, time_limit| {
+        .with_client(async |client: &CatalogClient, time_limit| {
             Ok(list_members(client, time_limit).await?)
         })?;
     if args.json {
@@ -123,8 +123,9 @@ pub fn members(args: &MembersArgs) -> Result<ExitCode, CommandError> {
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let credentials = std::sync::Arc::new(user_credentials(args.client.keys.clone())?);
     args.client
-        .with_client(async |client: &Client, time_limit| {
-            let met = Client::identify_replica(&args.address, &credentials, time_limit).await?;
+        .with_client(async |client: &CatalogClient, time_limit| {
+            let met =
+                CatalogClient::identify_replica(&args.address, &credentials, time_limit).await?;
             let node = met.node;
             match client
                 .change_membership(MembershipChange::AddLearner(met), time_limit)
@@ -157,7 +158,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::Success)
 }
 
-async fn is_voter(client: &Client, node: NodeId) -> bool {
+async fn is_voter(client: &CatalogClient, node: NodeId) -> bool {
     let standing = client.status(REPLICA_TIMEOUT).await;
     standing.is_ok_and(|standing| standing.voters.contains(&node))
 }
@@ -165,7 +166,7 @@ async fn is_voter(client: &Client, node: NodeId) -> bool {
 /// Removes a replica.
 pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     args.client
-        .with_client(async |client: &Client, time_limit| {
+        .with_client(async |client: &CatalogClient, time_limit| {
             let members = list_members(client, time_limit).await?;
             let is_meant = |member: &&Member| {
                 member.peer.name == args.member

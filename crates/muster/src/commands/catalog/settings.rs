@@ -3,9 +3,11 @@
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use muster_node::catalog::{CatalogError, Client};
+use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_node::site_rules::Weight;
-use muster_proto::catalog::{Command, CommandReply, Key, KeyKind, Precondition, Refusal, Value};
+use muster_proto::catalog::{
+    CatalogCommand, CommandReply, Key, KeyKind, Precondition, Refusal, Value,
+};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
 use serde_json::{Map, Value as Json, json};
@@ -135,12 +137,12 @@ fn setting(name: &str) -> Key {
 /// Prints a setting. The exit code is 1 if it does not exist.
 pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
     let key = setting(&args.key);
-    let (item, found) = args
-        .read
-        .client
-        .with_client(async |client: &Client, time_limit| {
-            Ok(client.get(key, args.read.freshness(), time_limit).await?)
-        })?;
+    let (item, found) =
+        args.read
+            .client
+            .with_client(async |client: &CatalogClient, time_limit| {
+                Ok(client.get(key, args.read.freshness(), time_limit).await?)
+            })?;
     if args.read.json {
         let mut line = Map::new();
         line.insert("schema".to_owned(), json!("muster.catalog.get/1"));
@@ -174,17 +176,19 @@ pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
 /// Sets a setting.
 pub fn put(args: &PutArgs) -> Result<ExitCode, CommandError> {
     let value = args.kind.value(&args.value)?;
-    change(args.kind.key(&args.key), &args.write, |key| Command::Put {
-        key,
-        value,
-        expect: Precondition::Any,
+    change(args.kind.key(&args.key), &args.write, |key| {
+        CatalogCommand::Put {
+            key,
+            value,
+            expect: Precondition::Any,
+        }
     })
 }
 
 /// Sets a setting that has the expected version. The exit code is 1 if it has another.
 pub fn cas(args: &CasArgs) -> Result<ExitCode, CommandError> {
     let value = Value::Setting(args.value.clone().into_bytes());
-    change(setting(&args.key), &args.write, |key| Command::Put {
+    change(setting(&args.key), &args.write, |key| CatalogCommand::Put {
         key,
         value,
         expect: expected(args.version),
@@ -194,7 +198,7 @@ pub fn cas(args: &CasArgs) -> Result<ExitCode, CommandError> {
 /// Deletes a setting. The exit code is 1 if it does not exist.
 pub fn del(args: &DelArgs) -> Result<ExitCode, CommandError> {
     change(args.kind.key(&args.key), &args.write, |key| {
-        Command::Delete {
+        CatalogCommand::Delete {
             key,
             expect: args.version.map_or(Precondition::Any, expected),
         }
@@ -212,13 +216,13 @@ fn expected(version: u64) -> Precondition {
 fn change(
     key: Key,
     write: &WriteArgs,
-    command: impl FnOnce(Key) -> Command,
+    command: impl FnOnce(Key) -> CatalogCommand,
 ) -> Result<ExitCode, CommandError> {
     let name = key.name.clone();
     let command = command(key);
     let replied = write
         .client
-        .with_client(async |client: &Client, time_limit| {
+        .with_client(async |client: &CatalogClient, time_limit| {
             Ok(client.command(command, time_limit).await)
         })?;
     let mut line = Map::new();

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_frontend::FileError;
-use muster_node::catalog::Client;
+use muster_node::catalog::CatalogClient;
 use muster_proto::Span;
 use muster_proto::catalog::{
-    Command, Filter, Freshness, Key, KeyKind, Pattern, Precondition, Value,
+    CatalogCommand, Filter, Freshness, Key, KeyKind, Pattern, Precondition, Value,
 };
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::quantity::counted;
@@ -70,7 +70,7 @@ impl Diagnostic for BadSnapshot {
 pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
     let snapshot = args
         .client
-        .with_client(async |client: &Client, time_limit| {
+        .with_client(async |client: &CatalogClient, time_limit| {
             let (mut items, mut at) = (Vec::new(), 0);
             for kind in [
                 KeyKind::Setting,
@@ -123,15 +123,15 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         })?;
     let count = snapshot.items.len();
     args.client
-        .with_client(async |client: &Client, time_limit| {
+        .with_client(async |client: &CatalogClient, time_limit| {
             for SavedItem { key, value, lease } in snapshot.items {
                 let command = match (invitation_hash(&key), value) {
-                    (Some(hash), Value::Token(grant)) => Command::Invite {
+                    (Some(hash), Value::Token(grant)) => CatalogCommand::Invite {
                         hash,
                         grant,
                         lease: lease.unwrap_or(Span::secs(3_600)),
                     },
-                    (_, value) => Command::Put {
+                    (_, value) => CatalogCommand::Put {
                         key,
                         value,
                         expect: Precondition::Any,

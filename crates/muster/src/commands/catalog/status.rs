@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use muster_frontend::user_credentials;
-use muster_node::catalog::Client;
+use muster_node::catalog::CatalogClient;
 use muster_proto::catalog::{Member, ReplicaStatus};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::text_table::Align::{Left, Right};
@@ -30,11 +30,11 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     let credentials = Arc::new(user_credentials(args.client.keys.clone())?);
     let rows = args
         .client
-        .with_client(async |client: &Client, time_limit| {
+        .with_client(async |client: &CatalogClient, time_limit| {
             let members = list_members(client, time_limit).await?;
             let mut rows: Vec<(Member, Option<ReplicaStatus>)> = Vec::new();
             for member in members {
-                let own = Client::new(member.addresses.clone(), credentials.clone());
+                let own = CatalogClient::new(member.addresses.clone(), credentials.clone());
                 let standing = own.status(REPLICA_TIMEOUT.min(time_limit)).await.ok();
                 own.close().await;
                 // Another replica may have taken over the address.

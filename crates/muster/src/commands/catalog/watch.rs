@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_node::catalog::{CatalogError, Client};
+use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::catalog::{Change, Freshness, Revision};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
@@ -40,7 +40,7 @@ pub struct WatchArgs {
 pub fn watch(args: &WatchArgs) -> Result<ExitCode, CommandError> {
     let filter = item_filter(args.kind, &args.names);
     args.client
-        .with_client(async |client: &Client, time_limit| {
+        .with_client(async |client: &CatalogClient, time_limit| {
             let mut since = match args.since {
                 Some(since) => Revision(since),
                 None => {

@@ -13,10 +13,10 @@ use muster_node::daemon::{STORE_DIR, clean_stopped_foreman};
 use muster_node::driver::CLEAN_REQUEST_FILE;
 use muster_store::{DirLock, FileError, LockError};
 
-use super::places::{Place, Purpose, entries};
+use super::places::{DiskPlace, DiskPurpose, entries};
 
 /// Cleans all places, and returns the errors.
-pub fn clean(places: &[Place]) -> Vec<FileError> {
+pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
     let (mut errors, mut requests) = (Vec::new(), Vec::new());
     for place in places.iter().filter(|place| place.path.exists()) {
         match clean_place(place) {
@@ -48,28 +48,30 @@ pub fn clean(places: &[Place]) -> Vec<FileError> {
 }
 
 /// Cleans a place, or returns the file by which its running daemon is asked to.
-fn clean_place(place: &Place) -> io::Result<Option<PathBuf>> {
+fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
     let locked = match place.purpose {
-        Purpose::WorkerCache => place.owner.clone(),
-        Purpose::SiteFiles => place.owner.join("journal"),
-        Purpose::Jobs | Purpose::Runs => {
+        DiskPurpose::WorkerCache => place.owner.clone(),
+        DiskPurpose::SiteFiles => place.owner.join("journal"),
+        DiskPurpose::Jobs | DiskPurpose::Runs => {
             remove_abandoned(&place.path);
             return Ok(None);
         }
-        Purpose::FailedTasks => {
+        DiskPurpose::FailedTasks => {
             remove_expired(&place.path);
             return Ok(None);
         }
-        Purpose::MasterFiles
-        | Purpose::Sandboxes
-        | Purpose::Journal
-        | Purpose::KeptRuns
-        | Purpose::UnplacedResults
-        | Purpose::UnclaimedFiles
-        | Purpose::Records => return Ok(None),
+        DiskPurpose::MasterFiles
+        | DiskPurpose::Sandboxes
+        | DiskPurpose::Journal
+        | DiskPurpose::KeptRuns
+        | DiskPurpose::UnplacedResults
+        | DiskPurpose::UnclaimedFiles
+        | DiskPurpose::Records => return Ok(None),
     };
     match DirLock::acquire(&locked) {
-        Ok(_lock) if place.purpose == Purpose::WorkerCache => clean_stopped_worker(&place.owner)?,
+        Ok(_lock) if place.purpose == DiskPurpose::WorkerCache => {
+            clean_stopped_worker(&place.owner)?
+        }
         Ok(lock) => {
             drop(lock);
             clean_stopped_foreman(&place.owner).map_err(io::Error::other)?;

@@ -17,8 +17,8 @@ use crate::worker_dir::jobs_below;
 
 /// A directory with files of one purpose. Places may be inside others.
 #[derive(Debug)]
-pub struct Place {
-    pub purpose: Purpose,
+pub struct DiskPlace {
+    pub purpose: DiskPurpose,
     /// Its path, without links.
     pub path: PathBuf,
     /// The directory that has it, or that has a link to it.
@@ -28,7 +28,7 @@ pub struct Place {
 /// What the files of a place are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Purpose {
+pub enum DiskPurpose {
     MasterFiles,
     SiteFiles,
     WorkerCache,
@@ -43,29 +43,29 @@ pub enum Purpose {
     Records,
 }
 
-impl Purpose {
+impl DiskPurpose {
     /// Returns its name for people.
     pub fn describe(self) -> &'static str {
         match self {
-            Purpose::MasterFiles => "inputs and results at a master",
-            Purpose::SiteFiles => "cache and results at a foreman",
-            Purpose::WorkerCache => "cache of a worker",
-            Purpose::Sandboxes => "sandboxes and software of a worker",
-            Purpose::Journal => "journal and logs of a daemon",
-            Purpose::Jobs => "workers of jobs",
-            Purpose::Runs => "running or killed commands",
-            Purpose::KeptRuns => "runs kept by --keep",
-            Purpose::FailedTasks => "sandboxes kept by --keep-failed",
-            Purpose::UnplacedResults => "results that could not be placed",
-            Purpose::UnclaimedFiles => "files of a moved or deleted daemon",
-            Purpose::Records => "records and settings",
+            DiskPurpose::MasterFiles => "inputs and results at a master",
+            DiskPurpose::SiteFiles => "cache and results at a foreman",
+            DiskPurpose::WorkerCache => "cache of a worker",
+            DiskPurpose::Sandboxes => "sandboxes and software of a worker",
+            DiskPurpose::Journal => "journal and logs of a daemon",
+            DiskPurpose::Jobs => "workers of jobs",
+            DiskPurpose::Runs => "running or killed commands",
+            DiskPurpose::KeptRuns => "runs kept by --keep",
+            DiskPurpose::FailedTasks => "sandboxes kept by --keep-failed",
+            DiskPurpose::UnplacedResults => "results that could not be placed",
+            DiskPurpose::UnclaimedFiles => "files of a moved or deleted daemon",
+            DiskPurpose::Records => "records and settings",
         }
     }
 }
 
 /// Returns the places in the state directory, in scratch directories, on the node's disk, and in
 /// the directories that `--state-dir` has named.
-pub fn find() -> Result<Vec<Place>, CommandError> {
+pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
     let (state, mut found) = (dirs::state()?, Places::default());
     let named = Vec::from_iter(
         entries(&state.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
@@ -94,7 +94,7 @@ pub fn find() -> Result<Vec<Place>, CommandError> {
         let jobs = jobs_below(&base);
         // Other users may write to these bases.
         if jobs.is_dir() && muster_store::claim_private(&jobs).is_ok() {
-            found.add(Purpose::Jobs, &jobs);
+            found.add(DiskPurpose::Jobs, &jobs);
             entries(&jobs).for_each(|job| found.add_daemon(&job.join("worker")));
         }
     }
@@ -102,25 +102,25 @@ pub fn find() -> Result<Vec<Place>, CommandError> {
 }
 
 #[derive(Default)]
-struct Places(BTreeMap<PathBuf, Place>);
+struct Places(BTreeMap<PathBuf, DiskPlace>);
 
 impl Places {
     /// Adds the user's state directory, or the user's directory below a scratch directory.
     fn add_top(&mut self, top: &Path) {
-        self.add(Purpose::Records, top);
+        self.add(DiskPurpose::Records, top);
         for kind in ["masters", "foremen", "workers", "catalogs"] {
             entries(&top.join(kind)).for_each(|dir| self.add_daemon(&dir));
         }
         for store in entries(&top.join(STORES_DIR)) {
             self.add_daemon(&store.join(OWNER_LINK));
-            self.add(Purpose::UnclaimedFiles, &store);
+            self.add(DiskPurpose::UnclaimedFiles, &store);
         }
         for (name, purpose) in [
-            ("runs", Purpose::Runs),
-            ("queues", Purpose::Runs),
-            ("kept", Purpose::KeptRuns),
-            (KEPT_SANDBOXES, Purpose::FailedTasks),
-            ("results", Purpose::UnplacedResults),
+            ("runs", DiskPurpose::Runs),
+            ("queues", DiskPurpose::Runs),
+            ("kept", DiskPurpose::KeptRuns),
+            (KEPT_SANDBOXES, DiskPurpose::FailedTasks),
+            ("results", DiskPurpose::UnplacedResults),
         ] {
             self.add(purpose, &top.join(name));
         }
@@ -134,26 +134,26 @@ impl Places {
                 .ok()
                 .flatten()
                 .is_some_and(|it| it.peer().role == Role::Foreman);
-            self.add(Purpose::Journal, dir);
+            self.add(DiskPurpose::Journal, dir);
             self.add(
                 if is_foreman {
-                    Purpose::SiteFiles
+                    DiskPurpose::SiteFiles
                 } else {
-                    Purpose::MasterFiles
+                    DiskPurpose::MasterFiles
                 },
                 &store,
             );
         } else if dir.join("slots").exists() {
-            self.add(Purpose::Sandboxes, dir);
-            self.add(Purpose::WorkerCache, &store);
+            self.add(DiskPurpose::Sandboxes, dir);
+            self.add(DiskPurpose::WorkerCache, &store);
         }
     }
 
     /// Adds a directory that exists. Its first purpose counts.
-    fn add(&mut self, purpose: Purpose, dir: &Path) {
+    fn add(&mut self, purpose: DiskPurpose, dir: &Path) {
         if let Ok(path) = dir.canonicalize() {
             let owner = dir.parent().unwrap_or(dir).to_owned();
-            self.0.entry(path.clone()).or_insert(Place {
+            self.0.entry(path.clone()).or_insert(DiskPlace {
                 purpose,
                 path,
                 owner,

@@ -8,7 +8,7 @@ use muster_report::escape::escape_control;
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 use muster_transport::clock::wall_ms;
-use muster_transport::identity::Member;
+use muster_transport::identity::JoinedMember;
 use serde_json::json;
 
 use super::{KEY_DIGITS, described};
@@ -81,7 +81,7 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     print(&text)
 }
 
-fn member_table(members: &[Member], is_rotating: bool) -> String {
+fn member_table(members: &[JoinedMember], is_rotating: bool) -> String {
     let mut table = TextTable::new([Left; 3]);
     table.row([&"name", &"key", &"certificate"]);
     for member in members {
@@ -111,6 +111,6 @@ fn member_table(members: &[Member], is_rotating: bool) -> String {
 }
 
 /// Whether its certificate expires within a week, or has expired.
-fn is_expiring(member: &Member) -> bool {
+fn is_expiring(member: &JoinedMember) -> bool {
     member.revoked.is_none() && !member.is_shut_out && member.expires_ms <= wall_ms() + WARNING_MS
 }

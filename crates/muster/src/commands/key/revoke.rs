@@ -13,7 +13,7 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
-use muster_transport::identity::{IdentityError, Member};
+use muster_transport::identity::{IdentityError, JoinedMember};
 
 use super::KEY_DIGITS;
 use super::spread::{Spread, location_at};
@@ -42,7 +42,7 @@ pub struct RevokeArgs {
 }
 
 /// Whether a name on the command line means a member.
-fn is_meant(name: &str, member: &Member) -> bool {
+fn is_meant(name: &str, member: &JoinedMember) -> bool {
     let peer = &member.peer;
     let is_key = name.len() >= KEY_DIGITS / 2 && member.key.to_string().starts_with(name);
     is_key || [&peer.to_string(), &peer.site, &peer.name].contains(&&name.to_owned())
@@ -56,7 +56,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
     let members = authority.members()?;
     let mut meant = Vec::new();
     for name in &args.names {
-        let found: Vec<Member> = members
+        let found: Vec<JoinedMember> = members
             .iter()
             .filter(|member| is_meant(name, member))
             .cloned()

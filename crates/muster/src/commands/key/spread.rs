@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use muster_frontend::connect::find_master::{self, CONNECT_TIMEOUT, MasterLocation};
 use muster_frontend::user_credentials;
-use muster_node::catalog::Client;
+use muster_node::catalog::CatalogClient;
 use muster_node::catalog::addresses::resolve;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern, Value};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Digest, Peer, Role};
 use muster_transport::endpoint::trust_exchange::tell;
-use muster_transport::identity::{Authority, Credentials, Member};
+use muster_transport::identity::{Authority, Credentials, JoinedMember};
 use muster_transport::tasks::Tasks;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -155,7 +155,7 @@ impl Spread {
         }
     }
 
-    fn report(&self, authority: &Authority, hosts: &[Member]) {
+    fn report(&self, authority: &Authority, hosts: &[JoinedMember]) {
         let named = |has: bool| {
             hosts
                 .iter()
@@ -184,7 +184,7 @@ impl Spread {
     }
 }
 
-fn has_daemons(member: &Member) -> bool {
+fn has_daemons(member: &JoinedMember) -> bool {
     matches!(
         member.peer.role,
         Role::Master | Role::Foreman | Role::Catalog
@@ -193,7 +193,7 @@ fn has_daemons(member: &Member) -> bool {
 
 /// Returns the masters, foremen and replicas that the catalog knows.
 async fn registered(replicas: Vec<String>, credentials: &Arc<Credentials>) -> Vec<Target> {
-    let client = Client::new(replicas, Arc::clone(credentials));
+    let client = CatalogClient::new(replicas, Arc::clone(credentials));
     let mut targets = Vec::new();
     for kind in [KeyKind::Project, KeyKind::Foreman, KeyKind::Member] {
         let Ok((items, _)) = client

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_frontend::records::dirs;
-use muster_node::copy_request::{RequestError, ask};
+use muster_node::copy_request::{CopyRequestError, ask};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::wire::CloseCode;
-use muster_proto::wire::copies::{Refusal, Reply, Request};
+use muster_proto::wire::copies::{CopyRefusal, CopyRequest, Reply};
 use muster_proto::{Digest, Role};
 use muster_report::escape::escape_control;
-use muster_transport::identity::Member;
+use muster_transport::identity::JoinedMember;
 use muster_transport::keys::Keys;
 use tokio::time::{sleep, timeout};
 
@@ -68,12 +68,12 @@ pub fn hand_over(args: &HandOverArgs) -> Result<ExitCode, CommandError> {
         match ask(
             client.current_address(),
             client.credentials(),
-            &Request::HandOver,
+            &CopyRequest::HandOver,
         )
         .await
         {
             // The old primary closes all connections when it has a successor.
-            Ok(_) | Err(RequestError::Interrupted(_)) => {}
+            Ok(_) | Err(CopyRequestError::Interrupted(_)) => {}
             Err(error) => return Err(error.into()),
         }
         let taken_over = async {
@@ -87,7 +87,7 @@ pub fn hand_over(args: &HandOverArgs) -> Result<ExitCode, CommandError> {
         };
         let epoch = timeout(HAND_OVER_TIMEOUT, taken_over)
             .await
-            .map_err(|_| RequestError::Refused(Refusal::NotTakenOver))??;
+            .map_err(|_| CopyRequestError::Refused(CopyRefusal::NotTakenOver))??;
         let text = format!(
             "The master at {} is the primary, with epoch {epoch}.\n",
             client.current_address()
@@ -108,7 +108,7 @@ pub fn allow(args: &AllowArgs) -> Result<ExitCode, CommandError> {
         .transpose()?;
     change_hosts(
         &args.master,
-        &key.map_or(Request::ListStandbyHosts, Request::AllowStandby),
+        &key.map_or(CopyRequest::ListStandbyHosts, CopyRequest::AllowStandby),
         &members,
     )
 }
@@ -118,15 +118,15 @@ pub fn deny(args: &DenyArgs) -> Result<ExitCode, CommandError> {
     let members = members(&args.master);
     change_hosts(
         &args.master,
-        &Request::DenyStandby(find_key(&args.host, &members)?),
+        &CopyRequest::DenyStandby(find_key(&args.host, &members)?),
         &members,
     )
 }
 
 fn change_hosts(
     master: &MasterAddressArgs,
-    request: &Request,
-    members: &[Member],
+    request: &CopyRequest,
+    members: &[JoinedMember],
 ) -> Result<ExitCode, CommandError> {
     let keys = master.with_address(async |address, credentials| {
         let accepted = ask(address, credentials, request).await?;
@@ -150,7 +150,7 @@ fn change_hosts(
 }
 
 /// Returns the members of the federation, if this host has its key.
-fn members(master: &MasterAddressArgs) -> Vec<Member> {
+fn members(master: &MasterAddressArgs) -> Vec<JoinedMember> {
     let dir = master.keys.clone().or_else(|| dirs::keys().ok());
     match dir.map(|dir| Keys::open(&dir)) {
         Some(Ok(Keys::Authority(authority))) => authority.members().unwrap_or_default(),
@@ -158,14 +158,14 @@ fn members(master: &MasterAddressArgs) -> Vec<Member> {
     }
 }
 
-fn find_key(host: &str, members: &[Member]) -> Result<Digest, UnknownHost> {
+fn find_key(host: &str, members: &[JoinedMember]) -> Result<Digest, UnknownHost> {
     if let Ok(key) = host.parse() {
         return Ok(key);
     }
-    let may_run_masters = |member: &&Member| {
+    let may_run_masters = |member: &&JoinedMember| {
         matches!(member.peer.role, Role::Master | Role::User) && member.revoked.is_none()
     };
-    let is_named = |member: &&Member| {
+    let is_named = |member: &&JoinedMember| {
         member.peer.name == host
             || member.peer.to_string() == host
             || host.len() >= KEY_DIGITS_MIN && member.key.to_string().starts_with(host)

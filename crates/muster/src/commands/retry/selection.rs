@@ -20,7 +20,7 @@ use crate::task_list::TaskFilter;
 
 /// The tasks of a retry.
 #[derive(Debug, Default)]
-pub struct Selection {
+pub struct RetrySelection {
     /// The tasks that are to run again.
     pub tasks: Records,
     /// Those of them that were not selected, and have failed because of those that were.
@@ -31,7 +31,7 @@ pub struct Selection {
     pub has_gaps: bool,
 }
 
-impl Selection {
+impl RetrySelection {
     /// Finds the tasks that `text`, parsed as `filter`, selects at the master `name`, and says
     /// which it leaves out. `submitted_again` run again without the master's knowledge.
     ///
@@ -44,16 +44,16 @@ impl Selection {
         name: &str,
         submitted_again: &BTreeSet<TaskId>,
         records: &mut RecordedTasks,
-    ) -> Result<Selection, CommandError> {
+    ) -> Result<RetrySelection, CommandError> {
         let numbering = client.numbering().await?;
         let selector = TaskSelector::parse(text).ok();
         let scope = match &selector {
             Some(_) => existing_tasks(text, name, &numbering)?,
             None => TaskSet::from_iter([(TaskId(1), numbering.last_used)]),
         };
-        let mut selection = Selection {
+        let mut selection = RetrySelection {
             is_by_number: matches!(selector, Some(TaskSelector::Ranges(_))),
-            ..Selection::default()
+            ..RetrySelection::default()
         };
         selection.list(client, filter, &scope).await?;
         let tasks = &mut selection.tasks;

@@ -20,7 +20,9 @@ use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_windowed,
 };
 use muster_frontend::submit::task_rows::TaskRows;
-use muster_frontend::{Arrivals, Client, ClientError, MasterUse, OutcomeWatch, StreamContents};
+use muster_frontend::{
+    Client, ClientError, MasterUse, OutcomeWatch, StreamContents, WatchedOutcomes,
+};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task_set::tasks_of;
@@ -32,9 +34,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::failure_limit::{HaltCondition, RunningTasks};
-use super::job_log::{JobLog, LoggedTask};
-use super::progress::Progress;
+use super::failure_limit::{AtFailureLimit, HaltCondition};
+use super::job_log::{JobLog, JobLogEntry};
+use super::progress::ProgressPrinter;
 use super::result_files::ResultFiles;
 use super::streams::{Streams, TaggedStreams};
 use super::window::Window;
@@ -88,7 +90,7 @@ pub struct Execution<'a> {
     /// Prints the tasks' streams.
     pub streams: Streams,
     /// Shows the progress.
-    pub progress: Progress,
+    pub progress: ProgressPrinter,
     /// Counts the outcomes.
     pub tally: Tally,
     /// The rows of the ensemble by task.
@@ -194,7 +196,8 @@ impl Execution<'_> {
             self.add_part(more)?;
         }
         let running_tasks = self.halt.map(|halt| halt.running_tasks);
-        if matches!(end, Ok(Completion::FailureLimit)) && running_tasks == Some(RunningTasks::Kept)
+        if matches!(end, Ok(Completion::FailureLimit))
+            && running_tasks == Some(AtFailureLimit::Kept)
         {
             self.client.cancel_waiting(self.rows.ranges()).await?;
             tokio::select! {
@@ -351,7 +354,7 @@ impl Execution<'_> {
     }
 
     /// Delivers outcomes, and stops waiting for the results that another command has taken.
-    async fn accept(&mut self, arrivals: Arrivals) -> Result<(), CommandError> {
+    async fn accept(&mut self, arrivals: WatchedOutcomes) -> Result<(), CommandError> {
         for task in arrivals.taken.ranges().flat_map(tasks_of) {
             self.taken.push(task);
             if let Some(row) = self.rows.row(task) {
@@ -435,7 +438,7 @@ impl Execution<'_> {
         self.places
             .note(|notes| unplaced.extend(notes.unplaced.iter().map(|result| result.task)));
         let row_of = |outcome: &Outcome| self.rows.row(outcome.task).unwrap_or_default();
-        let logged = outcomes.iter().map(|outcome| LoggedTask {
+        let logged = outcomes.iter().map(|outcome| JobLogEntry {
             number: self.ensemble.number_of(row_of(outcome)),
             command: self.ensemble.given_command_of(row_of(outcome)),
             outcome,
@@ -552,7 +555,7 @@ pub fn lock(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
 }
 
 /// Says after a moment that running tasks are waited for. Never completes.
-fn exit_hint(progress: &Progress) -> impl Future<Output = ()> + use<> {
+fn exit_hint(progress: &ProgressPrinter) -> impl Future<Output = ()> + use<> {
     let is_silent = progress.is_silent();
     async move {
         sleep(EXIT_HINT_DELAY).await;

@@ -41,12 +41,12 @@ pub struct HaltCondition {
     /// The failures that are tolerated.
     pub limit: FailureLimit,
     /// The treatment of running tasks.
-    pub running_tasks: RunningTasks,
+    pub running_tasks: AtFailureLimit,
 }
 
 /// The treatment of running tasks when too many have failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RunningTasks {
+pub enum AtFailureLimit {
     /// They are told to exit.
     Stopped,
     /// They run to their end.
@@ -64,8 +64,8 @@ pub fn parse_halt(text: &str) -> Result<HaltCondition, String> {
             .to_owned()
     };
     let (running_tasks, condition) = match text.split_once(',') {
-        Some(("now", condition)) => (RunningTasks::Stopped, condition),
-        Some(("soon", condition)) => (RunningTasks::Kept, condition),
+        Some(("now", condition)) => (AtFailureLimit::Stopped, condition),
+        Some(("soon", condition)) => (AtFailureLimit::Kept, condition),
         Some(_) | None => return Err(wrong()),
     };
     let limit = match condition.strip_prefix("fail=").map(parse_failure_limit) {
@@ -89,8 +89,8 @@ mod tests {
         assert_eq!(parse_failure_limit("0"), Ok(FailureLimit::Count(0)));
         assert_eq!(parse_failure_limit("5%").map(|fails| fails.of(412)), Ok(20));
         for (text, running_tasks) in [
-            ("now,fail=1", RunningTasks::Stopped),
-            ("soon,fail=1", RunningTasks::Kept),
+            ("now,fail=1", AtFailureLimit::Stopped),
+            ("soon,fail=1", AtFailureLimit::Kept),
         ] {
             let limit = FailureLimit::Count(0);
             let wanted = HaltCondition {

@@ -46,7 +46,7 @@ pub struct JobLog {
 }
 
 /// A task that has ended.
-pub struct LoggedTask<'a> {
+pub struct JobLogEntry<'a> {
     /// Its number, counted from 1.
     pub number: u64,
     pub command: Vec<String>,
@@ -146,7 +146,7 @@ impl JobLog {
     /// The log cannot be written.
     pub fn add<'a>(
         &mut self,
-        tasks: impl Iterator<Item = LoggedTask<'a>>,
+        tasks: impl Iterator<Item = JobLogEntry<'a>>,
     ) -> Result<(), FileError> {
         let now = wall_ms() as f64 / 1e3;
         let mut lines = String::new();
@@ -176,7 +176,7 @@ fn one_line(command: &[String]) -> String {
 }
 
 /// Returns exit code and signal of a task. Both are 0 only for a success whose outputs are here.
-fn exit_of(task: &LoggedTask<'_>) -> (i32, i32) {
+fn exit_of(task: &JobLogEntry<'_>) -> (i32, i32) {
     let failure = match &task.outcome.kind {
         OutcomeKind::Ran { ran, .. } => ran.result.as_ref().err(),
         OutcomeKind::GivenUp(failure) => Some(failure),

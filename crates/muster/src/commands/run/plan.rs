@@ -21,7 +21,7 @@ use crate::recorder::recorded_command;
 
 /// What a run knows of its tasks beyond their descriptions.
 #[derive(Debug)]
-pub struct Plan {
+pub struct RunPlan {
     pub identities: TaskIdentities,
     pub versions: TaskVersions,
     /// When the last run with this job log began.
@@ -42,7 +42,7 @@ pub struct KeptTasks {
     uncompared: u64,
 }
 
-impl Plan {
+impl RunPlan {
     /// Removes from the ensemble the tasks that do not run again.
     ///
     /// # Errors

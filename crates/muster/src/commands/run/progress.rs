@@ -13,7 +13,7 @@ use crate::output::Tally;
 
 /// Writes the progress to standard error.
 #[derive(Debug)]
-pub struct Progress {
+pub struct ProgressPrinter {
     style: Style,
     clock: Clock,
     started: Time,
@@ -36,14 +36,14 @@ enum Style {
     },
 }
 
-impl Progress {
+impl ProgressPrinter {
     /// Makes a display that shows nothing.
-    pub fn silent(clock: Clock) -> Progress {
-        Progress::new(clock, Style::Silent)
+    pub fn silent(clock: Clock) -> ProgressPrinter {
+        ProgressPrinter::new(clock, Style::Silent)
     }
 
     /// Makes a display for standard error: bars if it is a terminal, lines if not.
-    pub fn detect(clock: Clock) -> Progress {
+    pub fn detect(clock: Clock) -> ProgressPrinter {
         let dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
         let style = if io::stderr().is_terminal() && !dumb {
             Style::Bars {
@@ -53,12 +53,12 @@ impl Progress {
         } else {
             Style::Lines
         };
-        Progress::new(clock, style)
+        ProgressPrinter::new(clock, style)
     }
 
-    fn new(clock: Clock, style: Style) -> Progress {
+    fn new(clock: Clock, style: Style) -> ProgressPrinter {
         let now = clock.now();
-        Progress {
+        ProgressPrinter {
             style,
             clock,
             started: now,

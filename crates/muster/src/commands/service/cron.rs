@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::CommandError;
 
-use super::definition::Definition;
+use super::definition::ServiceDefinition;
 use crate::output::shell_quote;
 
 /// Whether this user has a crontab here, or may have one.
@@ -20,12 +20,12 @@ pub fn is_available() -> bool {
 }
 
 /// Adds the lines of a service, in the place of those that it had.
-pub fn install(definition: &Definition) -> Result<(), CommandError> {
+pub fn install(definition: &ServiceDefinition) -> Result<(), CommandError> {
     write(&(without(&read()?, definition) + &lines(definition)))
 }
 
 /// Removes the lines of a service, if there are any.
-pub fn remove(definition: &Definition) -> Result<(), CommandError> {
+pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     if !is_available() {
         return Ok(());
     }
@@ -39,7 +39,7 @@ pub fn remove(definition: &Definition) -> Result<(), CommandError> {
 }
 
 /// The lines that start a service at boot, and again if it has ended.
-fn lines(definition: &Definition) -> String {
+fn lines(definition: &ServiceDefinition) -> String {
     let program = definition.program().to_string_lossy().into_owned();
     let words = Vec::from_iter([program].into_iter().chain(definition.start_words()));
     let log = [definition.log().to_string_lossy().into_owned()];
@@ -51,11 +51,11 @@ fn lines(definition: &Definition) -> String {
 }
 
 /// The end of a service's lines: a comment of the shell.
-fn mark(definition: &Definition) -> String {
+fn mark(definition: &ServiceDefinition) -> String {
     format!(" # {}", definition.name())
 }
 
-fn without(table: &str, definition: &Definition) -> String {
+fn without(table: &str, definition: &ServiceDefinition) -> String {
     let mark = mark(definition);
     let others = table.lines().filter(|line| !line.ends_with(&mark));
     others.map(|line| format!("{line}\n")).collect()

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 /// A service.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Definition {
+pub struct ServiceDefinition {
     name: String,
     /// This program, and its arguments.
     program: PathBuf,
@@ -34,10 +34,10 @@ pub struct Definition {
     place: PathBuf,
 }
 
-impl Definition {
+impl ServiceDefinition {
     /// A service that runs `muster` with `words` here.
-    pub fn new(name: &str, words: &[String]) -> Result<Definition, CommandError> {
-        Ok(Definition {
+    pub fn new(name: &str, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+        Ok(ServiceDefinition {
             name: name.to_owned(),
             program: env::current_exe().map_err(DaemonError::System)?,
             words: words.to_vec(),
@@ -223,14 +223,14 @@ pub fn this_host() -> String {
 }
 
 /// Reads the definition of a service in `dir`, or else in the state directory.
-pub fn open(name: &str, dir: Option<&Path>) -> Result<Definition, CommandError> {
+pub fn open(name: &str, dir: Option<&Path>) -> Result<ServiceDefinition, CommandError> {
     let known = all(dir)?;
     let found = known.into_iter().find(|definition| definition.name == name);
     Ok(found.ok_or_else(|| UnknownService(name.to_owned()))?)
 }
 
 /// Reads the definitions of all services, in the order of their names.
-pub fn all(dir: Option<&Path>) -> Result<Vec<Definition>, CommandError> {
+pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
     let entries = fs::read_dir(dir.map_or_else(services, |dir| Ok(dir.to_owned()))?);
     let mut places: Vec<PathBuf> = entries
         .into_iter()
@@ -243,9 +243,10 @@ pub fn all(dir: Option<&Path>) -> Result<Vec<Definition>, CommandError> {
     let read = |place: PathBuf| {
         let path = place.join(FILE);
         let text = fs::read(&path);
-        let definition = text.and_then(|text| Ok(serde_json::from_slice::<Definition>(&text)?));
+        let definition =
+            text.and_then(|text| Ok(serde_json::from_slice::<ServiceDefinition>(&text)?));
         let definition = definition.map_err(|source| FileError::new(&path, source))?;
-        Ok(Definition {
+        Ok(ServiceDefinition {
             place,
             ..definition
         })

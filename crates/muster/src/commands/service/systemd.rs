@@ -9,7 +9,7 @@ use muster_frontend::FileError;
 use muster_frontend::records::dirs::NoHome;
 use muster_proto::diagnostic::CommandError;
 
-use super::definition::{Definition, this_host};
+use super::definition::{ServiceDefinition, this_host};
 
 /// Whether this user has a systemd here.
 pub fn is_available() -> bool {
@@ -19,7 +19,7 @@ pub fn is_available() -> bool {
 }
 
 /// Writes the unit of a service, and starts it.
-pub fn install(definition: &Definition) -> Result<(), CommandError> {
+pub fn install(definition: &ServiceDefinition) -> Result<(), CommandError> {
     let path = unit_path(definition)?;
     let parent = path.parent().unwrap_or(&path);
     let written = fs::create_dir_all(parent).and_then(|()| fs::write(&path, unit(definition)));
@@ -30,7 +30,7 @@ pub fn install(definition: &Definition) -> Result<(), CommandError> {
 }
 
 /// Stops a service and removes its unit, if there is one.
-pub fn remove(definition: &Definition) -> Result<(), CommandError> {
+pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     let path = unit_path(definition)?;
     if !path.exists() {
         return Ok(());
@@ -65,7 +65,7 @@ fn loginctl(words: &[&str]) -> Command {
 
 /// Returns the unit. Hosts that share the home directory all read it. The workers of a local pool
 /// outlive the foreman, and a task that is ended for its memory does not stop it.
-fn unit(definition: &Definition) -> String {
+fn unit(definition: &ServiceDefinition) -> String {
     // systemd replaces `%` and `$`, and reads backslashes as C does.
     let quote = |word: String| {
         format!(
@@ -91,7 +91,7 @@ fn unit(definition: &Definition) -> String {
     )
 }
 
-fn unit_path(definition: &Definition) -> Result<PathBuf, CommandError> {
+fn unit_path(definition: &ServiceDefinition) -> Result<PathBuf, CommandError> {
     let config = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let config = config.filter(|path| path.is_absolute());
     let home = || env::var_os("HOME").map(|home| PathBuf::from(home).join(".config"));

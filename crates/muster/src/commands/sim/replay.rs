@@ -15,7 +15,7 @@ use muster_proto::machine::Record;
 use muster_proto::task::Algorithm;
 use muster_report::escape::escape_lines;
 use muster_report::recorded_run::{RunStatistics, policy_table};
-use muster_sim::replay::{AssumedWorkers, NotReplayable, RecordedRun, simulate};
+use muster_sim::replay::{AssumedWorkers, JournaledRun, NotReplayable, simulate};
 use muster_sim::run::RunOptions;
 use muster_sim::scenario::{Override, sweep};
 use muster_store::journal;
@@ -104,7 +104,7 @@ fn settings(args: &ReplayArgs) -> Result<Vec<Vec<Override>>, SimError> {
 }
 
 /// Returns the statistics as a line of JSON with the schema `muster.sim.replay/1`.
-fn statistics_line(statistics: &RunStatistics, run_time: &RecordedRun) -> String {
+fn statistics_line(statistics: &RunStatistics, run_time: &JournaledRun) -> String {
     let line = json!({
         "schema": "muster.sim.replay/1",
         "master": run_time.master.0,
@@ -134,12 +134,12 @@ fn assumptions(workers: &AssumedWorkers, args: &ReplayArgs) -> String {
 }
 
 /// Reads the journal of a master in `dir`.
-fn read_journal(dir: &Path) -> Result<RecordedRun, CommandError> {
+fn read_journal(dir: &Path) -> Result<JournaledRun, CommandError> {
     let not_replayable = |why| SimError::Replay {
         path: dir.to_owned(),
         why,
     };
-    let mut run_time = RecordedRun::default();
+    let mut run_time = JournaledRun::default();
     for record in journal::read(dir)? {
         let (lsn, bytes) = record?;
         let event = MasterEvent::decode(&bytes);

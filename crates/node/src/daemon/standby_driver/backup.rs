@@ -14,7 +14,7 @@ use muster_proto::machine::Record;
 use muster_proto::outcome::OutcomeKind;
 use muster_proto::peer::is_name;
 use muster_proto::wire::CloseCode;
-use muster_proto::wire::copies::{Item, Request};
+use muster_proto::wire::copies::{CopyItem, CopyRequest};
 use muster_proto::{Digest, TaskId};
 use muster_transfer::store_handle::blocking;
 use muster_transport::identity::Credentials;
@@ -23,11 +23,11 @@ use serde::Serialize;
 use super::items::{ItemReader, malformed};
 use super::pipe;
 use super::state_writer::StateWriter;
-use crate::copy_request::{RequestError, ask};
+use crate::copy_request::{CopyRequestError, ask};
 
 /// What a backup holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Coverage {
+pub struct BackupContents {
     /// The name of the project.
     pub project: String,
     /// The time of the backup in milliseconds since 1970.
@@ -57,7 +57,7 @@ pub struct Coverage {
 pub enum BackupError {
     /// The master does not send it.
     #[error(transparent)]
-    Request(#[from] RequestError),
+    Request(#[from] CopyRequestError),
     /// The master has stopped sending it.
     #[error("the backup was interrupted, and nothing was written; the master's log may say why")]
     Interrupted,
@@ -110,7 +110,7 @@ pub async fn write(
     address: SocketAddr,
     credentials: &Credentials,
     path: &Path,
-) -> Result<Coverage, BackupError> {
+) -> Result<BackupContents, BackupError> {
     match fs::symlink_metadata(path) {
         Ok(found) if !found.is_file() => return Err(BackupError::NotABackup(path.to_owned())),
         Ok(found) if found.len() > 0 => drop(open(path)?),
@@ -121,7 +121,7 @@ pub async fn write(
         .prefix(".muster-backup-")
         .tempfile_in(dir)
         .map_err(file_error(path))?;
-    let mut accepted = ask(address, credentials, &Request::Backup).await?;
+    let mut accepted = ask(address, credentials, &CopyRequest::Backup).await?;
     let (mut input, receive) = pipe::from_stream(&mut accepted.receiving);
     let written = blocking(move || {
         file.write_all(MAGIC)?;
@@ -146,7 +146,7 @@ pub async fn write(
 ///
 /// # Errors
 /// See [`BackupError`].
-pub fn inspect(path: &Path) -> Result<Coverage, BackupError> {
+pub fn inspect(path: &Path) -> Result<BackupContents, BackupError> {
     read_coverage(&mut open(path)?).map_err(|error| {
         let why = if error.kind() == io::ErrorKind::UnexpectedEof {
             "it is incomplete".to_owned()
@@ -178,8 +178,8 @@ pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
         let (mut writer, _) = StateWriter::open(temporary.path()).map_err(io::Error::other)?;
         loop {
             match items.next()? {
-                (Item::Backup { .. }, _) => {}
-                (Item::End(_), _) => break,
+                (CopyItem::Backup { .. }, _) => {}
+                (CopyItem::End(_), _) => break,
                 (item, payload) => writer.apply(item, payload, &mut items, &|| {})?,
             }
         }
@@ -211,26 +211,26 @@ fn open(path: &Path) -> Result<ItemReader<BufReader<File>>, BackupError> {
     Ok(ItemReader::hashing(input))
 }
 
-fn read_coverage(items: &mut ItemReader<impl Read>) -> io::Result<Coverage> {
+fn read_coverage(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents> {
     let (mut coverage, mut state, mut files) = (
-        Coverage::default(),
+        BackupContents::default(),
         DurableState::default(),
         BTreeSet::new(),
     );
     let mut records = Vec::new();
     loop {
         let (item, payload) = items.next()?;
-        if let Item::Backup { project, at_ms } = item {
+        if let CopyItem::Backup { project, at_ms } = item {
             (coverage.project, coverage.at_ms) = (project, at_ms);
-        } else if let Item::File { digest, bytes } = item {
+        } else if let CopyItem::File { digest, bytes } = item {
             let mut hasher = blake3::Hasher::new();
             items.read_file(bytes, |part| hasher.write_all(part))?;
             if *hasher.finalize().as_bytes() == digest.0 && files.insert(digest) {
                 coverage.file_bytes += bytes;
             }
-        } else if item == Item::SnapshotRecord {
+        } else if item == CopyItem::SnapshotRecord {
             records.push(payload);
-        } else if matches!(item, Item::End(_)) {
+        } else if matches!(item, CopyItem::End(_)) {
             break;
         }
     }
@@ -243,7 +243,7 @@ fn read_coverage(items: &mut ItemReader<impl Read>) -> io::Result<Coverage> {
     }
     let is_missing =
         |digest: &Digest| !files.contains(digest) && !state.site_outputs.contains_key(digest);
-    Ok(Coverage {
+    Ok(BackupContents {
         epoch: state.epoch.0,
         submitted: state.submitted,
         last_task: state.numbering.last_task(),

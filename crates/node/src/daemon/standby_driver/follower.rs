@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_proto::MasterId;
 use muster_proto::wire::CloseCode;
-use muster_proto::wire::copies::{MirrorStart, Progress, Reply, Request, Signal};
+use muster_proto::wire::copies::{CopyRequest, MirrorStart, Progress, Reply, Signal};
 use muster_standby::{LocalCopy, PRIMARY_TIMEOUT};
 use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, TransferError};
@@ -19,9 +19,9 @@ use tokio::time::{sleep, timeout};
 
 use super::mirror_dir::MirrorDir;
 use super::{HEARTBEAT_INTERVAL, pipe};
-use crate::catalog::Client;
+use crate::catalog::CatalogClient;
 use crate::catalog::find_project::find_project;
-use crate::copy_request::{Accepted, RequestError, ask, read_message, write_message};
+use crate::copy_request::{Accepted, CopyRequestError, ask, read_message, write_message};
 use crate::daemon::state::host_name;
 
 /// What a follower reports to the standby's state machine.
@@ -35,7 +35,7 @@ pub(super) enum FollowerEvent {
 pub(super) struct Follower {
     pub project: String,
     pub credentials: Arc<Credentials>,
-    pub catalog: Client,
+    pub catalog: CatalogClient,
     /// The addresses of this process, which the catalog has if it was the primary.
     pub own_addresses: Vec<SocketAddr>,
     /// Is locked as long as a thread writes to it.
@@ -49,7 +49,7 @@ enum MirrorError {
     #[error("the catalog names no other master of the project")]
     NoPrimary,
     #[error(transparent)]
-    Request(#[from] RequestError),
+    Request(#[from] CopyRequestError),
     #[error("the connection to the primary has ended")]
     Ended,
     #[error("the mirror cannot be stored: {0}")]
@@ -106,7 +106,7 @@ impl Follower {
     async fn follow(&self, address: SocketAddr) -> Result<(), MirrorError> {
         let mut dir = Arc::clone(&self.dir).lock_owned().await;
         let (master, position) = blocking(move || Ok((dir.master(), dir.position()?))).await?;
-        let request = Request::Mirror {
+        let request = CopyRequest::Mirror {
             host: host_name(),
             master,
             position,

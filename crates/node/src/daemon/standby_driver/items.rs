@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 
 use muster_proto::Digest;
-use muster_proto::wire::copies::{self, Item, MESSAGE_BYTES_MAX};
+use muster_proto::wire::copies::{self, CopyItem, MESSAGE_BYTES_MAX};
 use muster_store::journal::RECORD_BYTES_MAX;
 
 /// Writes items.
@@ -29,7 +29,7 @@ impl<W: Write> ItemWriter<W> {
         }
     }
 
-    pub fn write(&mut self, item: &Item, payload: &[u8]) -> io::Result<()> {
+    pub fn write(&mut self, item: &CopyItem, payload: &[u8]) -> io::Result<()> {
         let length = u32::try_from(payload.len())
             .map_err(io::Error::other)?
             .to_le_bytes();
@@ -45,7 +45,7 @@ impl<W: Write> ItemWriter<W> {
     /// Writes the checksum, and all that is buffered.
     pub fn finish(mut self) -> io::Result<()> {
         let hash = self.hasher.take().unwrap_or_default().finalize();
-        self.write(&Item::End(Digest(*hash.as_bytes())), &[])?;
+        self.write(&CopyItem::End(Digest(*hash.as_bytes())), &[])?;
         self.output.flush()
     }
 }
@@ -64,7 +64,7 @@ impl<R: Read> ItemReader<R> {
         }
     }
 
-    /// Creates a reader that checks the checksum of [`Item::End`].
+    /// Creates a reader that checks the checksum of [`CopyItem::End`].
     pub fn hashing(input: R) -> Self {
         ItemReader {
             input,
@@ -73,12 +73,12 @@ impl<R: Read> ItemReader<R> {
     }
 
     /// Returns the next item with its payload.
-    pub fn next(&mut self) -> io::Result<(Item, Vec<u8>)> {
+    pub fn next(&mut self) -> io::Result<(CopyItem, Vec<u8>)> {
         let bytes = self.read_framed(MESSAGE_BYTES_MAX)?;
         let item = copies::decode(&bytes).ok_or_else(|| malformed("an item is malformed"))?;
         let payload = self.read_framed(RECORD_BYTES_MAX as usize)?;
         match (&item, &mut self.hasher) {
-            (Item::End(sum), Some(hasher)) if *hasher.finalize().as_bytes() != sum.0 => {
+            (CopyItem::End(sum), Some(hasher)) if *hasher.finalize().as_bytes() != sum.0 => {
                 return Err(malformed("the checksum does not match"));
             }
             (_, Some(hasher)) => {
@@ -105,7 +105,7 @@ impl<R: Read> ItemReader<R> {
         Ok(bytes)
     }
 
-    /// Calls `each` with the parts of the contents that an [`Item::File`] has announced.
+    /// Calls `each` with the parts of the contents that an [`CopyItem::File`] has announced.
     pub fn read_file(
         &mut self,
         mut left: u64,
@@ -115,7 +115,7 @@ impl<R: Read> ItemReader<R> {
             let (item, part) = self.next()?;
             let rest = left
                 .checked_sub(part.len() as u64)
-                .filter(|_| item == Item::FilePart);
+                .filter(|_| item == CopyItem::FilePart);
             left = rest.ok_or_else(|| malformed("a file is incomplete"))?;
             each(&part)?;
         }

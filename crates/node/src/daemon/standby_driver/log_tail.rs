@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use muster_proto::Lsn;
-use muster_proto::wire::copies::Item;
+use muster_proto::wire::copies::CopyItem;
 use muster_transfer::CHUNK_BYTES;
 use serde::Deserialize;
 
@@ -39,7 +39,7 @@ impl LogTail {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             opened => Some((opened?, 0)),
         };
-        items.write(&Item::LogStart, &[])?;
+        items.write(&CopyItem::LogStart, &[])?;
         self.send_lines(last, items)
     }
 
@@ -54,7 +54,7 @@ impl LogTail {
             return self.send_lines(last, items);
         }
         self.send_whole(last, items)?;
-        items.write(&Item::LogEnd, &[])
+        items.write(&CopyItem::LogEnd, &[])
     }
 
     /// A line about a record that the standby lacks would be wrong there after a take-over.
@@ -74,7 +74,7 @@ impl LogTail {
                 part.extend_from_slice(&line);
             }
             if !part.is_empty() && (!is_due || part.len() >= CHUNK_BYTES) {
-                items.write(&Item::LogPart, &part)?;
+                items.write(&CopyItem::LogPart, &part)?;
                 *sent += part.len() as u64;
                 part.clear();
             }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use muster_proto::wire::copies::{Item, MirrorPosition, MirrorStart, Progress};
+use muster_proto::wire::copies::{CopyItem, MirrorPosition, MirrorStart, Progress};
 use muster_proto::{Digest, Epoch, MasterId};
 use muster_standby::LocalCopy;
 use tokio::sync::watch;
@@ -128,11 +128,11 @@ impl MirrorDir {
         let mut committed_at = 0;
         loop {
             let (item, payload) = items.next()?;
-            let is_snapshot = matches!(item, Item::SnapshotEnd(_));
-            let is_large = matches!(item, Item::File { bytes, .. } if bytes > LARGE_BYTES);
+            let is_snapshot = matches!(item, CopyItem::SnapshotEnd(_));
+            let is_large = matches!(item, CopyItem::File { bytes, .. } if bytes > LARGE_BYTES);
             if is_snapshot {
                 self.role.begin_snapshot()?;
-            } else if matches!(item, Item::Record(_)) && !self.is_mirror(start) {
+            } else if matches!(item, CopyItem::Record(_)) && !self.is_mirror(start) {
                 return Err(malformed("a record has come before the snapshot"));
             } else if is_large {
                 self.confirm(start, progress)?;

@@ -11,7 +11,7 @@ use muster_proto::catalog::Refusal as NameRefusal;
 use muster_proto::limits::STANDBY_HOSTS_MAX;
 use muster_proto::machine::Machine;
 use muster_proto::wire::StandbyState;
-use muster_proto::wire::copies::{MirrorPosition, Refusal, Settings};
+use muster_proto::wire::copies::{CopyRefusal, MirrorPosition, ProjectSettings};
 use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, MirrorId, Span, Time};
 use muster_standby::{
     Backlog, CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput,
@@ -26,10 +26,10 @@ use tokio::time::sleep;
 
 use super::copy_role::{CopyRole, RoleFile};
 use super::{primary_record, requests, settings};
-use crate::catalog::Client;
+use crate::catalog::CatalogClient;
 use crate::daemon::{DaemonError, DaemonOptions};
 use crate::driver::mirror_feed::FeedState;
-use crate::driver::{Copies, MirrorFeed, Successor};
+use crate::driver::{Copies, MirrorFeed, SuccessorNotice};
 
 /// What the tasks of a primary start with.
 pub(in crate::daemon) struct PrimarySetup<'a> {
@@ -37,7 +37,7 @@ pub(in crate::daemon) struct PrimarySetup<'a> {
     pub clock: Clock,
     pub config: PrimaryConfig,
     /// The catalog that keeps its record. Without one it has no standby.
-    pub catalog: Option<Client>,
+    pub catalog: Option<CatalogClient>,
     pub role: RoleFile,
     pub owner: &'a str,
     pub store: &'a Arc<ContentStore>,
@@ -67,7 +67,7 @@ pub(super) struct PrimaryContext {
     /// The key by which a later primary knows this host.
     pub own_key: Option<Digest>,
     pub events: mpsc::Sender<Event>,
-    settings: Mutex<Settings>,
+    settings: Mutex<ProjectSettings>,
     role: Mutex<RoleFile>,
     is_handing_over: AtomicBool,
 }
@@ -83,24 +83,24 @@ pub(super) enum Event {
         orders: mpsc::UnboundedSender<Order>,
     },
     /// The owner asks for a hand-over. The sender gets a refusal, or is dropped with the process's role.
-    HandOver(oneshot::Sender<Refusal>),
+    HandOver(oneshot::Sender<CopyRefusal>),
 }
 
 /// An order to the task of a standby's link. The link is closed when the sender is dropped.
 pub(super) enum Order {
     /// Send this mirror, after the given record or with a snapshot.
     Send(MirrorId, Option<Lsn>),
-    Refuse(Refusal),
+    Refuse(CopyRefusal),
     AskToTakeOver,
 }
 
 impl PrimaryContext {
-    pub fn settings(&self) -> MutexGuard<'_, Settings> {
+    pub fn settings(&self) -> MutexGuard<'_, ProjectSettings> {
         self.settings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the settings with this host among the standbys, so that it can return as one.
-    pub fn settings_for_copies(&self) -> Settings {
+    pub fn settings_for_copies(&self) -> ProjectSettings {
         let mut settings = self.settings().clone();
         let hosts = &mut settings.standby_hosts;
         hosts.extend(
@@ -171,7 +171,7 @@ impl PrimaryTasks {
             start_record: Lsn(setup.last.0 + 2),
             own_key: setup.credentials.keys().last().copied(),
             events,
-            settings: Mutex::new(Settings {
+            settings: Mutex::new(ProjectSettings {
                 owner: setup.owner.to_owned(),
                 standby_hosts,
             }),
@@ -229,9 +229,9 @@ impl PrimaryTasks {
     }
 
     /// Ends the tasks of a replaced master, and notes that in its directory. Returns whether the owner had asked for it.
-    pub async fn end_replaced(mut self, successor: &Successor) -> bool {
+    pub async fn end_replaced(mut self, successor: &SuccessorNotice) -> bool {
         self.tasks.stop().await;
-        if matches!(successor, Successor::Lock(_) | Successor::Name) {
+        if matches!(successor, SuccessorNotice::Lock(_) | SuccessorNotice::Name) {
             // The directory belongs to the successor, or no other copy has run.
             return false;
         }
@@ -260,15 +260,15 @@ async fn watch_for_successor(
     loop {
         tokio::select! {
             Some(refusal) = refusals.recv() => if refusal == NameRefusal::Outdated {
-                return feed.fence(Successor::Catalog(None));
+                return feed.fence(SuccessorNotice::Catalog(None));
             } else if needs_name {
-                return feed.fence(Successor::Name);
+                return feed.fence(SuccessorNotice::Name);
             },
             () = sleep(LOCK_INTERVAL) => {}
         }
         let lock = lock.clone();
         if let Ok(Err(error)) = blocking(move || Ok(lock.check())).await {
-            return feed.fence(Successor::Lock(error.to_string()));
+            return feed.fence(SuccessorNotice::Lock(error.to_string()));
         }
     }
 }
@@ -281,7 +281,7 @@ enum Job {
 
 async fn run_jobs(
     context: Arc<PrimaryContext>,
-    client: Client,
+    client: CatalogClient,
     mut jobs: mpsc::UnboundedReceiver<Job>,
 ) {
     while let Some(job) = jobs.recv().await {
@@ -312,7 +312,7 @@ struct PrimaryDriver {
     jobs: mpsc::UnboundedSender<Job>,
     /// The host of each standby's link, and the way to its task.
     links: BTreeMap<LinkId, (String, mpsc::UnboundedSender<Order>)>,
-    hand_overs: Vec<oneshot::Sender<Refusal>>,
+    hand_overs: Vec<oneshot::Sender<CopyRefusal>>,
     /// The time at which users are sent to the catalog, if the standby blocks until then.
     next_redirect: Time,
 }
@@ -423,7 +423,9 @@ impl PrimaryDriver {
                     .drain(..)
                     .for_each(|reply| reply.send(refusal).unwrap_or_default());
             }
-            PrimaryOutput::Replaced(record) => state.fence(Successor::Catalog(Some(record.epoch))),
+            PrimaryOutput::Replaced(record) => {
+                state.fence(SuccessorNotice::Catalog(Some(record.epoch)))
+            }
         }
     }
 

@@ -3,20 +3,24 @@
 use std::time::Duration;
 
 use muster_proto::MasterId;
-use muster_proto::catalog::{Command, CommandReply};
+use muster_proto::catalog::{CatalogCommand, CommandReply};
 use muster_standby::{CatalogAnswer, CatalogCall, Recorded};
 
-use crate::catalog::Client;
+use crate::catalog::CatalogClient;
 use crate::catalog::find_project::find_primary;
 
 /// Reads or replaces the record of a master's primary.
-pub(super) async fn call(client: &Client, master: MasterId, call: CatalogCall) -> CatalogAnswer {
+pub(super) async fn call(
+    client: &CatalogClient,
+    master: MasterId,
+    call: CatalogCall,
+) -> CatalogAnswer {
     match call {
         CatalogCall::Read => find_primary(client, master, CALL_TIMEOUT)
             .await
             .map_or(CatalogAnswer::Failed, CatalogAnswer::Found),
         CatalogCall::Swap { expect, record } => {
-            let command = Command::SetPrimary {
+            let command = CatalogCommand::SetPrimary {
                 master,
                 record: record.clone(),
                 expect,

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use muster_proto::limits::STANDBY_HOSTS_MAX;
 use muster_proto::peer::is_name;
-use muster_proto::wire::copies::{MirrorPosition, MirrorStart, Refusal, Reply, Request, Signal};
+use muster_proto::wire::copies::{
+    CopyRefusal, CopyRequest, MirrorPosition, MirrorStart, Reply, Signal,
+};
 use muster_proto::wire::{CloseCode, MasterProcess, RunningMaster};
 use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, Role};
 use muster_standby::PrimaryInput;
@@ -23,7 +25,7 @@ use tokio::time::timeout;
 use super::primary::{Event, Order, PrimaryContext};
 use super::{HEARTBEAT_INTERVAL, pipe, sender, settings};
 use crate::copy_request::{read_message, write_message};
-use crate::driver::{MirrorFeed, Successor};
+use crate::driver::{MirrorFeed, SuccessorNotice};
 
 /// Starts a task for each connection.
 pub(super) async fn serve_all(context: Arc<PrimaryContext>, mut links: mpsc::Receiver<Link>) {
@@ -47,7 +49,7 @@ struct Connection {
 
 /// The reason why a request was not served to its end.
 enum Failure {
-    Refused(Refusal),
+    Refused(CopyRefusal),
     Interrupted,
 }
 
@@ -92,7 +94,7 @@ impl Connection {
         let peer = self.link.peer();
         let reply = match (read_message(receiving).await?, peer.role) {
             (
-                Request::Mirror {
+                CopyRequest::Mirror {
                     host,
                     master,
                     position,
@@ -104,22 +106,24 @@ impl Connection {
                     .map_err(Failure::Refused)?;
                 return self.mirror(host, position, sending, receiving).await;
             }
-            (Request::Identify, Role::Foreman) => return self.identify(sending, receiving).await,
-            (Request::Backup, Role::User) => return self.backup(sending).await,
-            (Request::HandOver, Role::User) => self.hand_over().await,
-            (Request::ListStandbyHosts, Role::User) => self.change_hosts(|_| {}).await,
-            (Request::AllowStandby(key), Role::User) => {
+            (CopyRequest::Identify, Role::Foreman) => {
+                return self.identify(sending, receiving).await;
+            }
+            (CopyRequest::Backup, Role::User) => return self.backup(sending).await,
+            (CopyRequest::HandOver, Role::User) => self.hand_over().await,
+            (CopyRequest::ListStandbyHosts, Role::User) => self.change_hosts(|_| {}).await,
+            (CopyRequest::AllowStandby(key), Role::User) => {
                 self.change_hosts(move |hosts| hosts.extend((!hosts.contains(&key)).then_some(key)))
                     .await
             }
-            (Request::DenyStandby(key), Role::User) if self.context.own_key == Some(key) => {
-                Err(Refusal::OwnHost)
+            (CopyRequest::DenyStandby(key), Role::User) if self.context.own_key == Some(key) => {
+                Err(CopyRefusal::OwnHost)
             }
-            (Request::DenyStandby(key), Role::User) => {
+            (CopyRequest::DenyStandby(key), Role::User) => {
                 self.change_hosts(move |hosts| hosts.retain(|host| *host != key))
                     .await
             }
-            _ => Err(Refusal::NotOwner),
+            _ => Err(CopyRefusal::NotOwner),
         };
         Ok(write_message(sending, &reply.map_err(Failure::Refused)?).await?)
     }
@@ -147,7 +151,7 @@ impl Connection {
         stream::read_exact(receiving, &mut [0]).await?;
         context
             .feed
-            .fence(Successor::Foreman(self.link.peer().clone()));
+            .fence(SuccessorNotice::Foreman(self.link.peer().clone()));
         Ok(())
     }
 
@@ -170,27 +174,27 @@ impl Connection {
     }
 
     /// Returns only if the hand-over fails. Otherwise the end of the role closes the connection.
-    async fn hand_over(&self) -> Result<Reply, Refusal> {
+    async fn hand_over(&self) -> Result<Reply, CopyRefusal> {
         let (sender, refused) = oneshot::channel();
         self.context
             .events
             .send(Event::HandOver(sender))
             .await
-            .map_err(|_| Refusal::NotInSync)?;
+            .map_err(|_| CopyRefusal::NotInSync)?;
         refused.await.map_or(Ok(Reply::Accepted), Err)
     }
 
     async fn change_hosts(
         &self,
         change: impl FnOnce(&mut Vec<Digest>) + Send + 'static,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, CopyRefusal> {
         let context = Arc::clone(&self.context);
         let changed = blocking(move || {
             let mut current = context.settings();
             let mut new = current.clone();
             change(&mut new.standby_hosts);
             if new.standby_hosts.len() > STANDBY_HOSTS_MAX {
-                return Ok(Err(Refusal::TooManyHosts));
+                return Ok(Err(CopyRefusal::TooManyHosts));
             }
             if new != *current {
                 settings::save(&context.dir, &new)?;
@@ -198,11 +202,11 @@ impl Connection {
             }
             Ok(Ok(Reply::StandbyHosts(current.standby_hosts.clone())))
         });
-        changed.await.unwrap_or(Err(Refusal::Disk))
+        changed.await.unwrap_or(Err(CopyRefusal::Disk))
     }
 
-    async fn check_standby(&self, host: &str, master: Option<MasterId>) -> Result<(), Refusal> {
-        let key = self.link.member_key().ok_or(Refusal::NotOwner)?;
+    async fn check_standby(&self, host: &str, master: Option<MasterId>) -> Result<(), CopyRefusal> {
+        let key = self.link.member_key().ok_or(CopyRefusal::NotOwner)?;
         if !self.is_listed() && !self.has_authority_key(key).await {
             let now = self.context.clock.now();
             let before = self
@@ -214,7 +218,7 @@ impl Connection {
             if before.is_none_or(|(.., refused)| refused != key) {
                 tracing::warn!(%host, "a host may not be the standby; to allow it: muster master allow-standby {key}");
             }
-            return Err(Refusal::HostNotAllowed(key));
+            return Err(CopyRefusal::HostNotAllowed(key));
         }
         self.context
             .feed
@@ -222,7 +226,7 @@ impl Connection {
             .refused
             .take_if(|(.., refused)| *refused == key);
         if master.is_some_and(|master| master != self.context.master) {
-            Err(Refusal::OtherProject)
+            Err(CopyRefusal::OtherProject)
         } else {
             Ok(())
         }
@@ -271,7 +275,7 @@ impl Connection {
             Some(Order::Send(mirror, resumed)) => (mirror, resumed),
             Some(Order::Refuse(refusal)) => return Err(Failure::Refused(refusal)),
             Some(Order::AskToTakeOver) | None => {
-                return Err(Failure::Refused(Refusal::NotRecorded));
+                return Err(Failure::Refused(CopyRefusal::NotRecorded));
             }
         };
         let start = MirrorStart {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use muster_proto::wire::copies::{Item, Settings};
+use muster_proto::wire::copies::{CopyItem, ProjectSettings};
 use muster_proto::{Digest, Lsn, Span};
 use muster_standby::{Cursor, Step};
 use muster_store::{ContentError, journal};
@@ -21,7 +21,7 @@ use crate::daemon::state;
 pub(super) fn send_backup(context: &PrimaryContext, output: PipeWriter) -> io::Result<()> {
     let mut sender = Sender::new(context, ItemWriter::hashing(output));
     sender.items.write(
-        &Item::Backup {
+        &CopyItem::Backup {
             project: context.project.clone(),
             at_ms: wall_ms(),
         },
@@ -52,7 +52,7 @@ struct Sender<'a> {
     items: ItemWriter<PipeWriter>,
     log: LogTail,
     /// The settings that were sent last.
-    settings: Option<Settings>,
+    settings: Option<ProjectSettings>,
 }
 
 impl Sender<'_> {
@@ -82,11 +82,11 @@ impl Sender<'_> {
         }
         self.log.send_whole(last, &mut self.items)?;
         for record in records {
-            self.items.write(&Item::SnapshotRecord, &record)?;
+            self.items.write(&CopyItem::SnapshotRecord, &record)?;
         }
-        self.items.write(&Item::SnapshotEnd(last), &[])?;
+        self.items.write(&CopyItem::SnapshotEnd(last), &[])?;
         for digest in held.difference(&sent) {
-            self.items.write(&Item::Forget(*digest), &[])?;
+            self.items.write(&CopyItem::Forget(*digest), &[])?;
         }
         Ok((last, sent))
     }
@@ -146,10 +146,10 @@ impl Sender<'_> {
                         }
                     }
                     Step::Record(lsn, bytes) => {
-                        self.items.write(&Item::Record(lsn), &bytes)?;
+                        self.items.write(&CopyItem::Record(lsn), &bytes)?;
                         last = lsn;
                     }
-                    Step::Forget(digest) => self.items.write(&Item::Forget(digest), &[])?,
+                    Step::Forget(digest) => self.items.write(&CopyItem::Forget(digest), &[])?,
                 }
             }
         }
@@ -158,7 +158,8 @@ impl Sender<'_> {
     fn send_settings(&mut self) -> io::Result<()> {
         let settings = self.context.settings_for_copies();
         if self.settings.as_ref() != Some(&settings) {
-            self.items.write(&Item::Settings(settings.clone()), &[])?;
+            self.items
+                .write(&CopyItem::Settings(settings.clone()), &[])?;
             self.settings = Some(settings);
         }
         Ok(())
@@ -172,7 +173,7 @@ impl Sender<'_> {
         };
         let mut left = file.metadata()?.len();
         self.items.write(
-            &Item::File {
+            &CopyItem::File {
                 digest,
                 bytes: left,
             },
@@ -184,7 +185,7 @@ impl Sender<'_> {
             let part = &mut buffer[..left.min(CHUNK_BYTES as u64) as usize];
             file.read_exact(part)?;
             hasher.update(part);
-            self.items.write(&Item::FilePart, part)?;
+            self.items.write(&CopyItem::FilePart, part)?;
             left -= part.len() as u64;
         }
         Ok(*hasher.finalize().as_bytes() == digest.0)

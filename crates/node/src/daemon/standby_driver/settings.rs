@@ -7,7 +7,7 @@ use std::path::Path;
 use muster_proto::Digest;
 use muster_proto::limits::STANDBY_HOSTS_MAX;
 use muster_proto::peer::is_name;
-use muster_proto::wire::copies::Settings;
+use muster_proto::wire::copies::ProjectSettings;
 
 use crate::daemon::state;
 
@@ -25,7 +25,7 @@ pub(super) fn load_standby_hosts(dir: &Path) -> io::Result<Vec<Digest>> {
 }
 
 /// Writes the settings to a state directory.
-pub(super) fn save(dir: &Path, settings: &Settings) -> io::Result<()> {
+pub(super) fn save(dir: &Path, settings: &ProjectSettings) -> io::Result<()> {
     if !is_name(&settings.owner) || settings.standby_hosts.len() > STANDBY_HOSTS_MAX {
         return Err(io::Error::other(
             "the settings of the project are malformed",

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::follower::{Follower, FollowerEvent};
 use super::mirror_dir::MirrorDir;
 use super::{HEARTBEAT_INTERVAL, primary_record};
-use crate::catalog::Client;
+use crate::catalog::CatalogClient;
 use crate::catalog::addresses::resolve;
 use crate::daemon::master::{MasterStart, RELATIONS, load_identity};
 use crate::daemon::master_roles::RoleContext;
@@ -89,7 +89,7 @@ pub(in crate::daemon) async fn run_standby(
 async fn drive(
     mut machine: Standby,
     clock: Clock,
-    catalog: &Client,
+    catalog: &CatalogClient,
     mut master: Option<MasterId>,
     mut events: mpsc::Receiver<FollowerEvent>,
 ) {

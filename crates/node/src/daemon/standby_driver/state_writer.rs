@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use muster_master::{DurableState, MasterEvent};
 use muster_proto::machine::Record;
-use muster_proto::wire::copies::Item;
+use muster_proto::wire::copies::CopyItem;
 use muster_proto::{Digest, Lsn};
 use muster_store::{ContentError, ContentStore};
 
@@ -57,24 +57,24 @@ impl StateWriter {
     /// Stores an item. The parts of a file are read from `items`, and reported to `on_part`.
     pub fn apply(
         &mut self,
-        item: Item,
+        item: CopyItem,
         payload: Vec<u8>,
         items: &mut ItemReader<impl Read>,
         on_part: &dyn Fn(),
     ) -> io::Result<()> {
         match item {
-            Item::Settings(settings) => settings::save(&self.dir, &settings),
-            Item::File { digest, bytes } => self.store_file(digest, bytes, items, on_part),
-            Item::Forget(digest) => self
+            CopyItem::Settings(settings) => settings::save(&self.dir, &settings),
+            CopyItem::File { digest, bytes } => self.store_file(digest, bytes, items, on_part),
+            CopyItem::Forget(digest) => self
                 .store
                 .remove(digest)
                 .map(drop)
                 .map_err(io::Error::other),
-            Item::LogStart => {
+            CopyItem::LogStart => {
                 self.new_log = Some(File::create(self.dir.join(NEW_LOG))?);
                 Ok(())
             }
-            Item::LogPart => match &mut self.new_log {
+            CopyItem::LogPart => match &mut self.new_log {
                 Some(file) => file.write_all(&payload),
                 None => {
                     // No line may be there before its record.
@@ -85,22 +85,23 @@ impl StateWriter {
                         .write_all(&payload)
                 }
             },
-            Item::LogEnd => self.commit().and_then(|_| self.replace_log()),
-            Item::SnapshotRecord => {
+            CopyItem::LogEnd => self.commit().and_then(|_| self.replace_log()),
+            CopyItem::SnapshotRecord => {
                 check_record(&payload)?;
                 self.snapshot.push(payload);
                 Ok(())
             }
-            Item::SnapshotEnd(last) => self.install_snapshot(last),
-            Item::Record(lsn) if lsn.0 == self.last.0 + 1 => {
+            CopyItem::SnapshotEnd(last) => self.install_snapshot(last),
+            CopyItem::Record(lsn) if lsn.0 == self.last.0 + 1 => {
                 self.unsynced.extend(check_record(&payload)?.files());
                 self.journal.append(&payload);
                 self.last = lsn;
                 Ok(())
             }
-            Item::Record(_) | Item::FilePart | Item::Backup { .. } | Item::End(_) => {
-                Err(malformed("an item is out of order"))
-            }
+            CopyItem::Record(_)
+            | CopyItem::FilePart
+            | CopyItem::Backup { .. }
+            | CopyItem::End(_) => Err(malformed("an item is out of order")),
         }
     }
 

@@ -10,7 +10,7 @@ use muster_proto::protection::Protection;
 use muster_proto::task::TaskBody;
 use muster_proto::wire::{
     Assign, Assigned, CacheStatus, CancelTasks, CancelWaiting, Cancelled, Delivered, Demand,
-    DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, FileUse, Frame,
+    DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, FileStatistics, Frame,
     FrameKind, HeldAttempt, Hello, Inventory, LinkStatus, Offer, Outcomes, OutputChunk,
     OutputSource, OutputUnavailable, PoolCapacity, ReadOutput, ReadOutputReply, Reports,
     RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, SiteStatus, Status, StatusReply,
@@ -197,8 +197,8 @@ impl Draw {
         }
     }
 
-    fn file_use(&mut self) -> FileUse {
-        FileUse {
+    fn file_use(&mut self) -> FileStatistics {
+        FileStatistics {
             digest: self.digest(),
             bytes: self.number(),
             wanted: self.small(),

@@ -10,7 +10,8 @@ use crate::run::RunOptions;
 use crate::run::metrics::groups::Groups;
 use crate::run::metrics::{AbortThresholds, ActorLevel, RunMetrics, core_microseconds};
 use crate::run::report::{
-    Bar, CacheReport, Claim, CoreDays, DoneTimes, Latency, MastersLoad, PoolTime, RunReport, Spread,
+    Bar, CacheReport, CoreDays, DoneTimes, Latency, MastersLoad, MeanAndDeviation, PoolHours,
+    PublishedFigure, RunReport,
 };
 use crate::scenario::Scenario;
 use crate::world::World;
@@ -81,7 +82,7 @@ pub(in crate::run) fn make_report(
         pools: pool_names.collect(),
         pool_times: job_time
             .iter()
-            .map(|(pool, time)| PoolTime::new(pool, time))
+            .map(|(pool, time)| PoolHours::new(pool, time))
             .collect(),
         marks: metrics.marks.clone(),
         tasks: attempts.tasks.clone().unwrap_or_default(),
@@ -129,13 +130,13 @@ fn core_days_from(core_us: u128) -> f64 {
     core_us as f64 / 86_400e6
 }
 
-fn mean_and_sd(sum: f64, squares: f64, count: u64) -> Spread {
+fn mean_and_sd(sum: f64, squares: f64, count: u64) -> MeanAndDeviation {
     if count == 0 {
-        return Spread::default();
+        return MeanAndDeviation::default();
     }
     let mean = sum / count as f64;
     let variance = (squares / count as f64 - mean * mean).max(0.0);
-    Spread {
+    MeanAndDeviation {
         mean: mean / 60.0,
         sd: variance.sqrt() / 60.0,
     }
@@ -215,11 +216,11 @@ fn abort_lines(scenario: &Scenario, groups: &Groups) -> AbortThresholds {
         .collect()
 }
 
-fn claims(scenario: &Scenario, report: &RunReport) -> Vec<Claim> {
+fn claims(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {
     let claims = scenario.claims.iter();
     claims
         .filter_map(|(name, published)| {
-            Some(Claim {
+            Some(PublishedFigure {
                 name: name.clone(),
                 published: *published,
                 emerged: report.figure(name)?,

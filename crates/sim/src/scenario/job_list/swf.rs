@@ -3,7 +3,7 @@
 
 use muster_proto::Span;
 
-use super::{FoundJob, InvalidJobs, Job, JobKind, span_of};
+use super::{FoundJob, InvalidJobs, JobKind, ListedTask, span_of};
 
 /// Whether a text has this format.
 pub(super) fn is_swf(text: &str) -> bool {
@@ -53,7 +53,7 @@ fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
             cores,
             memory_bytes: memory.unwrap_or(usual.memory_bytes),
         },
-        job: Job {
+        job: ListedTask {
             at: span_of(fields[1]).unwrap_or(Span::ZERO),
             run_time,
             input_bytes: 0,

@@ -2,7 +2,7 @@
 
 use csv::StringRecord;
 
-use super::{FoundJob, InvalidJobs, Job, JobKind, category_name, parse_span};
+use super::{FoundJob, InvalidJobs, JobKind, ListedTask, category_name, parse_span};
 use crate::scenario::csv_reader;
 use crate::scenario::quantity::Bytes;
 
@@ -108,7 +108,7 @@ impl Row {
                 cores: cores.unwrap_or(usual.cores),
                 memory_bytes: memory.unwrap_or(usual.memory_bytes),
             },
-            job: Job {
+            job: ListedTask {
                 at: self
                     .value(columns.submit, time, parse_span)?
                     .unwrap_or_default(),

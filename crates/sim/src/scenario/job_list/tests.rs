@@ -11,7 +11,7 @@ fn usual() -> JobKind {
 /// Returns each kind as text, with the submits, run times and files of its jobs in seconds and bytes.
 fn list(text: &str) -> Vec<String> {
     let list = read(text, &usual()).expect("a list");
-    let job = |job: &Job| {
+    let job = |job: &ListedTask| {
         let seconds = |span: Span| span.as_secs_f64();
         let (at, run) = (seconds(job.at), seconds(job.run_time));
         match (job.input_bytes, job.output_bytes) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_proto::Span;
 use serde_json::Value;
 
-use super::{FoundJob, Job, JobKind, category_name};
+use super::{FoundJob, JobKind, ListedTask, category_name};
 
 /// Whether a text has this format.
 pub(super) fn is_log(text: &str) -> bool {
@@ -106,7 +106,7 @@ impl Progress {
                 cores: self.cores.unwrap_or(usual.cores),
                 memory_bytes: self.memory_bytes.unwrap_or(usual.memory_bytes),
             },
-            job: Job {
+            job: ListedTask {
                 at: Span(submitted),
                 run_time: Span(self.ended?.saturating_sub(started).max(1)),
                 input_bytes,

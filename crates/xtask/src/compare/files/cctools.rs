@@ -14,10 +14,10 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::super::server::{NetworkNamespace, Server};
+use super::super::server::{NetworkNamespace, ObservedProcess};
 use super::super::work_queue;
 use super::Taken;
-use super::load::{Load, input, output};
+use super::load::{FileLoad, input, output};
 use crate::clock::Stopwatch;
 
 /// The manager, and the processes between it and the workers.
@@ -89,7 +89,7 @@ impl Tree {
 }
 
 /// Moves the load from the moment all workers are known until makeflow has every output.
-pub fn measure(load: &Load, folder: &Path, tree: Tree) -> Result<Taken> {
+pub fn measure(load: &FileLoad, folder: &Path, tree: Tree) -> Result<Taken> {
     let work = folder.join("work");
     fs::write(work.join("flow.mf"), rules(load, tree.gathering_s()))?;
     let namespace = NetworkNamespace::new()?;
@@ -99,7 +99,7 @@ pub fn measure(load: &Load, folder: &Path, tree: Tree) -> Result<Taken> {
         Tree::Direct | Tree::TaskVine => (Vec::new(), vec![port]),
         Tree::Foremen => foremen(&namespace, load, folder, &port)?,
     };
-    let mut workers: Vec<Server> = Vec::new();
+    let mut workers: Vec<ObservedProcess> = Vec::new();
     for number in 0..load.sites * load.workers {
         let home = folder.join(format!("worker.{number}"));
         fs::create_dir(&home)?;
@@ -135,10 +135,10 @@ fn bytes_sent(log: &str) -> Result<u64> {
 /// Starts a foreman for each site, and returns where they listen.
 fn foremen(
     namespace: &NetworkNamespace,
-    load: &Load,
+    load: &FileLoad,
     folder: &Path,
     manager: &str,
-) -> Result<(Vec<Server>, Vec<String>)> {
+) -> Result<(Vec<ObservedProcess>, Vec<String>)> {
     let (mut foremen, mut ports) = (Vec::new(), Vec::new());
     for site in 0..load.sites {
         let home = folder.join(format!("site.{site}"));
@@ -190,13 +190,17 @@ fn words(owned: &[String]) -> Vec<&str> {
     owned.iter().map(String::as_str).collect()
 }
 
-fn rules(load: &Load, gathering_s: u64) -> String {
+fn rules(load: &FileLoad, gathering_s: u64) -> String {
     let mut text =
         format!("CORES=1\nMEMORY=10\nDISK=10\nready:\n\tsleep {gathering_s} && echo > ready\n");
     for task in 1..=load.tasks {
         let (out, own) = (output(task), input(task));
         let command = load.command(&task.to_string());
-        let _ = write!(text, "{out}: {} {own} ready\n\t{command}\n", Load::SHARED);
+        let _ = write!(
+            text,
+            "{out}: {} {own} ready\n\t{command}\n",
+            FileLoad::SHARED
+        );
     }
     text
 }

@@ -9,7 +9,7 @@ use std::thread;
 use anyhow::{Context as _, Result};
 
 use super::super::{in_parallel, run_program};
-use super::load::{Load, input, output};
+use super::load::{FileLoad, input, output};
 use super::{Taken, fresh};
 use crate::clock::Stopwatch;
 
@@ -35,13 +35,13 @@ impl Tool {
 
 /// The folders that stand for hosts.
 struct Hierarchy<'a> {
-    load: &'a Load,
+    load: &'a FileLoad,
     folder: &'a Path,
     tool: Tool,
 }
 
 /// Moves the load with as many copies at once as there are cores.
-pub fn measure(load: &Load, folder: &Path, tool: Tool) -> Result<Taken> {
+pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Taken> {
     let hierarchy = Hierarchy { load, folder, tool };
     let workers = load.sites * load.workers;
     for worker in 0..workers {
@@ -52,7 +52,7 @@ pub fn measure(load: &Load, folder: &Path, tool: Tool) -> Result<Taken> {
     }
     fresh(&hierarchy.master())?;
     let watch = Stopwatch::start();
-    let shared = Path::new(Load::SHARED);
+    let shared = Path::new(FileLoad::SHARED);
     let work = folder.join("work");
     in_parallel(cores(), load.sites, |site| {
         tool.copy(&work.join(shared), &hierarchy.site(site).join(shared))
@@ -79,7 +79,10 @@ impl Hierarchy<'_> {
         let work = self.folder.join("work");
         fs::create_dir(&sandbox)?;
         self.along(&input(task), [&work, &site, &worker_folder, &sandbox])?;
-        fs::hard_link(worker_folder.join(Load::SHARED), sandbox.join(Load::SHARED))?;
+        fs::hard_link(
+            worker_folder.join(FileLoad::SHARED),
+            sandbox.join(FileLoad::SHARED),
+        )?;
         let mut shell = Command::new("sh");
         shell.args(["-c", &self.load.command(&task.to_string())]);
         run_program(shell.current_dir(&sandbox))?;

@@ -12,19 +12,19 @@ use serde_json::Value;
 use super::super::output_of;
 use super::super::server::{Process, until};
 use super::Taken;
-use super::load::Load;
+use super::load::FileLoad;
 use crate::clock::Stopwatch;
 
 /// A master, its foremen and their workers, all with nothing in their stores.
 struct Federation<'a> {
-    load: &'a Load,
+    load: &'a FileLoad,
     folder: &'a Path,
     processes: Vec<Process>,
     master: String,
 }
 
 /// Moves the load through a federation that has just been started.
-pub fn measure(load: &Load, folder: &Path) -> Result<Taken> {
+pub fn measure(load: &FileLoad, folder: &Path) -> Result<Taken> {
     let federation = Federation::start(load, folder)?;
     let before = federation.sent()?;
     let watch = Stopwatch::start();
@@ -44,7 +44,7 @@ pub fn measure(load: &Load, folder: &Path) -> Result<Taken> {
 
 impl<'a> Federation<'a> {
     /// Starts all of it, and waits until the master knows of every worker.
-    fn start(load: &'a Load, folder: &'a Path) -> Result<Self> {
+    fn start(load: &'a FileLoad, folder: &'a Path) -> Result<Self> {
         let mut federation = Self {
             load,
             folder,
@@ -126,7 +126,7 @@ impl<'a> Federation<'a> {
         let numbers = format!("1-{}", self.load.tasks);
         let mut command = self.muster(&["run", "--quiet", "--master", &self.master]);
         command
-            .args(["--array", &numbers, "--input", Load::SHARED])
+            .args(["--array", &numbers, "--input", FileLoad::SHARED])
             .args(["--input", "in.{}", "--output", "out.{}"])
             .args(["--", "sh", "-c", &script]);
         let said = output_of(&mut command)?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 
 /// The tasks, their files, and the sites.
-pub struct Load {
+pub struct FileLoad {
     pub tasks: u64,
     pub shared_bytes: u64,
     /// The size of each task's own input, and of its output.
@@ -20,7 +20,7 @@ pub struct Load {
     pub muster: PathBuf,
 }
 
-impl Load {
+impl FileLoad {
     /// The name of the file that all tasks read.
     pub const SHARED: &str = "shared.bin";
 
@@ -104,11 +104,11 @@ pub mod tests {
     use super::*;
 
     /// Few and small files, in a folder of the test's own.
-    pub fn small(test: &str) -> Load {
+    pub fn small(test: &str) -> FileLoad {
         let name = format!("xtask-{test}-{}", std::process::id());
         let scratch = std::env::temp_dir().join(name);
         let _ = fs::remove_dir_all(&scratch);
-        Load {
+        FileLoad {
             tasks: 3,
             shared_bytes: 4096,
             own_bytes: 1024,

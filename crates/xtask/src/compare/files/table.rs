@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 use super::super::ROUNDS;
 use super::super::table::median;
 use super::copies::cores;
-use super::load::Load;
+use super::load::FileLoad;
 use super::{Contender, Entry};
 
 /// Shows medians, each as a multiple of what `cp` took.
-pub fn format_table(load: &Load, entries: &[Entry]) -> String {
+pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
     let mut text = format!(
         "\n{} tasks, {} MiB shared, {} KiB in and {} KiB out of each, {} sites of {} workers, medians of {ROUNDS}\n\n",
         load.tasks,

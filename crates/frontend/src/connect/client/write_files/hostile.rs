@@ -219,7 +219,7 @@ fn check_temp_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let protected = ProtectedTree::create(&dir.path().join("protected"));
     let results = dir.path().join("results");
-    let root = OutputDir::open(&results, &Arc::default(), muster_store::Durability::Synced)
+    let root = DownloadDir::open(&results, &Arc::default(), muster_store::Durability::Synced)
         .expect("a root");
 
     let mut file = root
@@ -265,7 +265,7 @@ fn check_temp_files() {
 }
 
 fn place(root: &Path, name: &str) -> io::Result<WriteResult> {
-    let mut file = OutputDir::open(root, &Arc::default(), muster_store::Durability::Synced)?
+    let mut file = DownloadDir::open(root, &Arc::default(), muster_store::Durability::Synced)?
         .create_file(&result(name, true))?;
     file.write(RESULT)?;
     file.finish(digest(RESULT))

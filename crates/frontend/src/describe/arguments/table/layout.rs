@@ -6,7 +6,7 @@
 
 use super::cells::{ValueKind, column_kind};
 use super::records::{Record, Separator, read_records};
-use super::{Header, TableDoubt, TableOptions};
+use super::{HeaderPlace, TableDoubt, TableOptions};
 
 /// The use of a table.
 #[derive(Clone, Copy)]
@@ -55,7 +55,7 @@ pub(super) fn find(
             choose(readings, || read(Separator::Blanks), purpose, &mut doubts)?
         }
     };
-    if options.header == Header::Unknown {
+    if options.header == HeaderPlace::Unknown {
         doubts.extend(layout.describe_titles());
         if !layout.has_used_name {
             let doubt = layout.decide_on_header();
@@ -111,7 +111,7 @@ impl Layout {
     fn read(
         text: &str,
         separator: Separator,
-        place: Header,
+        place: HeaderPlace,
         purpose: Purpose<'_>,
     ) -> Option<Layout> {
         let mut rows = read_records(text, &separator)?;
@@ -123,15 +123,15 @@ impl Layout {
             }
         };
         let title_count = match place {
-            Header::First | Header::Absent => 0,
-            Header::Line(line) => rows.partition_point(|row| row.line < line),
-            Header::Unknown => {
+            HeaderPlace::First | HeaderPlace::Absent => 0,
+            HeaderPlace::Line(line) => rows.partition_point(|row| row.line < line),
+            HeaderPlace::Unknown => {
                 find_named_header(&rows, used_names).unwrap_or_else(|| count_titles(&rows))
             }
         };
         let titles = rows.drain(..title_count).collect();
         let width = drop_empty_end(&mut rows)?;
-        let header = (place != Header::Absent).then(|| rows.remove(0));
+        let header = (place != HeaderPlace::Absent).then(|| rows.remove(0));
         Some(Layout {
             has_used_name: header
                 .as_ref()

@@ -276,12 +276,12 @@ fn options_of(option: &str) -> TableOptions {
     match option.split_once(' ').unwrap_or((option, "")) {
         ("--verbatim", _) => options.cells = Cells::Verbatim,
         ("--decimal-comma", _) => options.cells = Cells::DecimalComma,
-        ("--header", "none") => options.header = Header::Absent,
-        ("--header", line) => options.header = Header::Line(line.parse().unwrap()),
+        ("--header", "none") => options.header = HeaderPlace::Absent,
+        ("--header", line) => options.header = HeaderPlace::Line(line.parse().unwrap()),
         ("--colsep", "' '") => options.separator = ColumnSeparator::parse(" ").ok(),
         _ => {
             options.separator = ColumnSeparator::parse(";").ok();
-            options.header = Header::Line(2);
+            options.header = HeaderPlace::Line(2);
         }
     }
     options

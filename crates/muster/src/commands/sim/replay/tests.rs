@@ -117,8 +117,8 @@ fn all_algorithms_are_tried_unless_something_is_asked_for() {
 }
 
 /// Six tasks: two go well, one fails, one is cancelled, one is given up, one has not ended.
-fn recorded_run() -> RecordedRun {
-    let mut run = RecordedRun::default();
+fn recorded_run() -> JournaledRun {
+    let mut run = JournaledRun::default();
     events().into_iter().for_each(|event| run.apply(event));
     run
 }
