@@ -1,5 +1,17 @@
 //! The main loop of a slot supervisor. It runs one task at a time, and reports a result when all processes of the task
 //! are dead.
+//!
+//! The worker sends runs over a socket. `execute` takes each through these steps:
+//!
+//! 1. It places the inputs in the sandbox, and prepares the software.
+//! 2. It starts the program, or sends a call to the slot's function server.
+//! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills what the task
+//!    leaves.
+//! 4. `build_result` stores the streams, the outputs and a checkpoint.
+//! 5. `clean_up` empties the sandbox for the next run.
+//!
+//! `execute_in_place` does the same without a sandbox. `docs/decisions/0002-slot-supervisor.md`
+//! says why each slot has a process, and `0004-queued-runs.md` why runs are queued in it.
 
 mod end_task;
 mod full_disk;
@@ -67,6 +79,7 @@ pub(super) fn run_supervisor(
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let mut supervisor = SlotSupervisor::create(request, confinement, umask, group, guard, link)?;
     supervisor.send(&FromSupervisor::Ready(confinement))?;
+    // No `?`: the processes of a task must die also if the supervisor fails.
     let result = supervisor.serve();
     supervisor.kill_survivors(None)?;
     result
@@ -190,6 +203,8 @@ impl<'a> SlotSupervisor<'a> {
                 }
                 self.queue_result(finished)?;
             }
+            // The queue is empty, so no further result will join these, and the worker has to know
+            // that the slot is free.
             self.flush()?;
             match self.wait_idle()? {
                 LinkState::Open => {}
@@ -243,6 +258,8 @@ impl<'a> SlotSupervisor<'a> {
             Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
         };
+        // Only now: until a program starts, the supervisor may die at once with the fork server.
+        // From here on it has to survive it, to kill the task.
         self.guard.arm()?;
         let started = software.and_then(|software| {
             let before = self.begin_stretch(run, self.sandbox.dir())?;
@@ -254,6 +271,7 @@ impl<'a> SlotSupervisor<'a> {
                 match self.wait_for_end(run, &mut program, &mut upkeep)? {
                     LinkState::Open => {
                         self.sandbox.restore_slot_mode()?;
+                        // The task may have passed its limit after the last periodic check.
                         if let (None, Upkeep::Quota(quota)) = (&program.stop, &mut upkeep)
                             && let Some(reason) = quota.check_final(&self.sandbox)?
                         {
@@ -273,6 +291,7 @@ impl<'a> SlotSupervisor<'a> {
                             }
                             finished.disk_bytes += quota.peak;
                         }
+                        // Before `clean_up` empties the sandbox.
                         if finished.has_failed() {
                             keep_sandbox(self.kept_dir, run, self.sandbox.dir());
                         }
@@ -299,10 +318,12 @@ impl<'a> SlotSupervisor<'a> {
             // It would write to a file that is no longer read.
             self.kill_survivors(None)?;
         }
+        // Before the reset, which frees the space that would show a full disk.
         if finished.reason != ExitReason::Exited(0) {
             self.store.note_full_disk();
         }
         self.sandbox.reset()?;
+        // A disk that is still full without this task's files is not the task's fault.
         if finished.reason == ExitReason::NoSpace
             && (self.sandbox.is_nearly_full()? || self.store.note_full_disk())
         {
@@ -328,6 +349,8 @@ impl<'a> SlotSupervisor<'a> {
         };
         let mut program = RunningProgram::new(0, self.clock, Span::ZERO);
         let mut other = OtherAttempt::default();
+        // An earlier attempt that was given up may still run on another host. Two attempts must
+        // never write to the user's directory at once.
         let claim = loop {
             let now = self.clock.now();
             match RunClaim::take(&directory, &in_place.task, now, &mut self.beat, &mut other) {
@@ -338,6 +361,7 @@ impl<'a> SlotSupervisor<'a> {
                     return not_started(ExitReason::CannotStart(code));
                 }
             }
+            // This wait can take a minute, which the results of earlier runs must not share.
             self.flush()?;
             if self.wait_ready(CHECK_INTERVAL)?.has_message
                 && let LinkState::Closed = self.read_messages(Some((run.run_id, &mut program)))?
@@ -642,6 +666,7 @@ impl<'a> SlotSupervisor<'a> {
                     self.remove_queued(run_id, ExitReason::Cancelled)?
                 }
                 (ToSupervisor::Recall { run_id }, _) => {
+                    // Only a queued run is recalled. One that has started meanwhile continues.
                     self.remove_queued(run_id, ExitReason::Recalled)?
                 }
                 (ToSupervisor::DropIdleCopies, _) => {

@@ -1,4 +1,13 @@
 //! Decides which jobs to submit and to cancel.
+//!
+//! [`Pool::plan`] starts from the waiting tasks:
+//!
+//! 1. `cover` subtracts what queued jobs and idle workers will take, so that no task gets two jobs.
+//! 2. `cancel_jobs` ends the jobs that are late, useless or no longer needed.
+//! 3. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
+//! 4. `is_list_due` decides whether to ask the batch system for its jobs.
+//!
+//! Nothing is performed here. The pool's keeper stores the pool, and then runs the commands.
 
 use muster_proto::counted::Counted;
 use muster_proto::fit::{WHOLE_GPU, WorkerLimits};
@@ -72,6 +81,7 @@ impl Pool {
             let is_late = job
                 .waits_ms(now)
                 .is_some_and(|waits| waits > definition.queue_time_ms);
+            // A late job is about to be cancelled, so its tasks need another.
             if workers == 0 || is_late || job.cancelled_ms.is_some() {
                 continue;
             }
@@ -97,6 +107,8 @@ impl Pool {
                     .propose(now, definition, tasks)
                     .is_ok_and(|it| !it.is_guess)
         };
+        // No job has to go if there is room, if none could be submitted in its place, or if one is
+        // leaving already.
         if self.jobs.len() < definition.max_jobs()
             || self.hold.is_on(now)
             || self.jobs.values().any(|job| job.cancelled_ms.is_some())
@@ -132,12 +144,14 @@ impl Pool {
         // If others have started, the fault is that of a job and not of the batch system.
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
         let mut late = None;
+        // Newest first: if only some are spare, those that have queued longest stay.
         for (number, job) in self.jobs.iter_mut().rev() {
             job.unneeded_ms = if unneeded.contains(number) {
                 job.unneeded_ms.or(Some(now))
             } else {
                 None
             };
+            // A short gap between two batches of tasks must not cost a job its place in the queue.
             let is_unneeded = job
                 .unneeded_ms
                 .is_some_and(|since| now.saturating_sub(since) >= UNNEEDED_MS);
@@ -226,6 +240,7 @@ impl Pool {
     /// Whether one more job may be submitted.
     fn has_room(&self, definition: &Definition) -> bool {
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
+        // After a refusal, one job shows whether the batch system works again.
         let is_probe = |job: &Job| {
             self.hold.is_probing() && !job.has_connected && job.submitted_ms >= self.hold.until_ms
         };
@@ -247,6 +262,7 @@ impl Pool {
             });
             is_new && job.request() == proposal.request
         };
+        // If the guess is wrong, every further job of this kind would be wasted too.
         if proposal.is_guess && self.jobs.values().any(is_awaited) {
             return None;
         }
@@ -296,6 +312,8 @@ impl Pool {
     /// The number of jobs that may wait in the queue: in a slow one as many as are needed to replace workers in time.
     fn backlog(&self, definition: &Definition) -> u32 {
         let life = definition.time_limit_ms.unwrap_or(USUAL_LIFE_MS).max(1);
+        // A full pool loses `max_jobs / life` jobs per unit of time, and each replacement spends
+        // `queue_wait_ms` in the queue.
         let needed = definition.max_jobs() as u64 * self.queue_wait_ms / life;
         let needed = u32::try_from(needed).unwrap_or(u32::MAX);
         let has_queue = definition.system.hosts().is_none();

@@ -1,4 +1,8 @@
 //! Compares earlier work with wanted work (U2, U3). Commands decide resumes by it, and masters keys.
+//!
+//! The caller finds the last task with the same identity, and describes it as an [`EarlierTask`]: a
+//! command from its record and the master's answer, a master from its table of keys. [`runs_again`]
+//! then decides, by one rule for both. A key always counts as [`Resumed::Unchanged`].
 
 /// The earlier outcomes that a run keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,9 +39,12 @@ pub enum EarlierTask {
 /// Returns whether a wanted task runs, and replaces the earlier one. Otherwise that one counts.
 pub fn runs_again(earlier: EarlierTask, resumed: Resumed) -> bool {
     match earlier {
+        // An outdated open task would return the result of a task that is no longer wanted.
         EarlierTask::Absent | EarlierTask::OpenOutdated => true,
+        // `--resume` keeps failures, and only runs what has not ended.
         EarlierTask::Failed => resumed != Resumed::Ended,
         EarlierTask::Open | EarlierTask::Succeeded => resumed == Resumed::Nothing,
+        // A recorded success runs again only if the user has asked for that (U2).
         EarlierTask::OlderInput | EarlierTask::LostOutput => {
             matches!(resumed, Resumed::Nothing | Resumed::Unchanged)
         }

@@ -3,6 +3,10 @@
 //! With enough space every task fetches its inputs. On a full disk that would be a deadlock: each task holds some of its
 //! inputs, none has all, and none ends. So one task goes on, the others release their inputs and are parked, and parked
 //! tasks are admitted again in order, as far as there is space.
+//!
+//! Workers and foremen use it alike. The size of the disk does not say what fits, because others
+//! write to it too. So the limit is learned: it falls to what is needed when the disk is full
+//! ([`Admission::limit`]), and rises with each file that is stored ([`Admission::raise_limit`]).
 
 use std::collections::BTreeSet;
 
@@ -63,6 +67,7 @@ impl<K: Copy + Ord> Admission<K> {
 
     /// Whether `missing` bytes are known to fit beside the `needed` ones.
     pub fn has_space(&self, needed: u64, missing: u64) -> bool {
+        // If no file is needed, waiting frees nothing. The task tries, and shows whether it fits.
         needed == 0 || needed.saturating_add(missing) <= self.bytes_max
     }
 }

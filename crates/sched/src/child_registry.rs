@@ -120,6 +120,7 @@ impl ChildRegistry {
             self.disconnected.remove(&(*until, child));
         }
         self.inventories.insert(child, InventoryProgress::default());
+        // The child may have restarted, so a new link carries each template again.
         let state = LinkState::Connected {
             link,
             templates: BTreeSet::new(),
@@ -135,6 +136,7 @@ impl ChildRegistry {
                 featured: Vec::new(),
                 sites: Vec::new(),
                 protection: Vec::new(),
+                // These tasks outlast the link, like leases. The inventory decides about them.
                 without_slot: known.map(|known| known.without_slot).unwrap_or_default(),
             },
         );
@@ -165,6 +167,8 @@ impl ChildRegistry {
         self.inventories.remove(&child);
         let known = self.children.get_mut(&child)?;
         let (mut until, mut long) = (now + WORKER_GRACE, BTreeMap::new());
+        // A site goes on working without its link. The more run time a task would lose, the longer
+        // it is worth waiting for; see `SiteGrace`.
         if known.peer.role == Role::Foreman {
             let end = |at_stake| now + self.site_grace.of(&known.peer.site, at_stake);
             until = end(Span::ZERO);
@@ -175,6 +179,7 @@ impl ChildRegistry {
                     .filter(|(_, end)| *end > until),
             );
         }
+        // The grace only protects tasks. A child without any is forgotten at the next tick.
         if sched.lease_count(child) == 0 && known.without_slot.is_empty() {
             until = now;
         }
@@ -192,6 +197,7 @@ impl ChildRegistry {
                 return;
             };
             sched.add_child(*child, ChildKind::of(peer.role), &peer.site, &offer.host);
+            // An offer comes before the inventory, and must not open the child for new tasks.
             if self.awaits_inventory(*child) {
                 sched.pause(*child);
             } else {
@@ -290,6 +296,8 @@ impl ChildRegistry {
             return Vec::new();
         };
         sched.resume(child);
+        // A restarted foreman still waits for its own workers, which may hold more. It gets new
+        // work, but nothing counts as lost before its settled inventory.
         if !settled {
             if let Some(inventory) = self.inventories.get_mut(&child) {
                 inventory.has_come = true;

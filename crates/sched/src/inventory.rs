@@ -1,4 +1,12 @@
 //! Inventories: what a child sends after each reconnect, and what a restarted parent waits for.
+//!
+//! Frames may be lost with a link, and no journal records single leases. So on each new link a
+//! child sends its unacknowledged results ([`send_results`]), and then the attempts that it holds
+//! ([`send_inventory`]). The order matters: the parent takes a lease for lost if the inventory
+//! lacks it, and an attempt that has ended is not listed.
+//!
+//! A restarted parent knows from its journal only which children had leases. It waits for these
+//! with [`AwaitedInventories`], so that it does not start tasks again which still run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,6 +56,7 @@ pub fn send_inventory<E, C>(
     out: &mut Vec<Output<E, C>>,
 ) {
     let mut parts = cut(held, |_| 0);
+    // An empty inventory is sent too: the parent places nothing here before it has one.
     let last = parts.pop().unwrap_or_default();
     let parts = parts.into_iter().map(|held| (held, false));
     for (held, last) in parts.chain([(last, true)]) {
@@ -113,6 +122,7 @@ impl AwaitedInventories {
 
     /// Returns the time at which the wait is over, for the reason `why`.
     pub fn deadline(&self, why: &'static str) -> Deadline {
+        // A deadline in the past asks for a tick at once.
         let at = if self.peers.is_empty() {
             Time(0)
         } else {

@@ -251,12 +251,17 @@ impl Scheduler {
     /// Replaces the shapes that a child offers, each with its number of workers. Its leases stay.
     pub fn set_offer(&mut self, child: ChildId, shapes: &[(Resources, u32)]) {
         if let Some(number) = self.children.find(child) {
+            // A task avoids a child by its `offering_since`. A site that has lost all its workers
+            // and got new ones gets a new number, so that the old losses no longer count against
+            // it.
             let has_offered_nothing = self.children.get(number).shapes.is_empty();
             if has_offered_nothing && !shapes.is_empty() {
                 let since = self.children.next_joined();
                 self.children.get_mut(number).offering_since = since;
             }
             let classes = &mut self.classes;
+            // Other shapes change which leases can run and which wait, so the child leaves both
+            // sums and enters them again.
             self.total.subtract_sum(self.children.get(number).total());
             self.prefetched -= self.children.get(number).prefetched_leases();
             self.children
@@ -352,6 +357,8 @@ impl Scheduler {
             .or_else(|| self.avoided_child(key))
             .and_then(|child| self.children.find(child))
             .map(|number| self.children.get(number).offering_since);
+        // `service_order` is sorted by the first task of each class. Its entry can only be found by
+        // the rank from before the change.
         let old = self.rank(class.0);
         let queue = &mut self.classes.get_mut(class.0).queue;
         let task = match end {
@@ -481,10 +488,12 @@ impl Scheduler {
         let class = self.classes.get(self.tasks.get(task).class);
         let (category, master) = (class.category, class.master);
         let number = self.tasks.get(task).class;
+        // There is a fresh run time to judge by, so the class may be prefetched again.
         self.classes.get_mut(number).was_recalled = false;
         self.classes.shares.add_run(master, wall);
         self.categories.get_mut(category).run_times.add(wall);
         if let Some(child) = self.tasks.get(task).state.child() {
+            // Each child has its own run times too, which `Algorithm::FastestTime` compares.
             let holder = self.children.get_mut(child);
             holder.end_probe(number, task, self.now, Some(wall));
             holder
@@ -532,6 +541,7 @@ impl Scheduler {
     /// Returns the numbers of waiting and of leased tasks.
     pub fn counts(&self) -> Counts {
         Counts {
+            // A speculative run has a lease of its own, but is no further task.
             leased: self.counts.leased - self.run_twice.len() as u64,
             ..self.counts
         }
@@ -597,6 +607,7 @@ impl Scheduler {
         self.count_end(task);
         let number = self.tasks.get(task).class;
         let master = self.classes.get(number).master;
+        // Its master may answer the result with a new task; see `place_by_share`.
         self.classes.shares.note_end(master, self.now);
         self.classes.get_mut(number).leased -= 1;
         self.counts.leased -= 1;
@@ -609,6 +620,7 @@ impl Scheduler {
         let request = self.classes.get(number).spec.request.clone();
         self.project
             .release(&self.classes.get(number).spec.of_project);
+        // The freed slot may let a prefetched lease run, so the child's are counted anew.
         self.prefetched -= holder.prefetched_leases();
         holder.remove_lease(number, &request, &mut self.classes);
         self.prefetched += holder.prefetched_leases();

@@ -1,4 +1,15 @@
 //! The life of an attempt at a worker: staging, waiting, running.
+//!
+//! An attempt passes these methods; the crate's documentation draws its stages.
+//!
+//! 1. `accept` takes it from the parent, and `staging` requests its inputs.
+//! 2. `add_input` counts them down, and `finish_staging` lets it wait for resources.
+//! 3. `start_runs` gives it a free slot, or queues it behind a short run (`slot_queue`).
+//!    `hand_over` passes it to the task runner.
+//! 4. `finish_run` reports its end. A run that was recalled, or found the disk full (`full_disk`),
+//!    waits again as the same attempt.
+//!
+//! Its inputs are pinned in the cache from step 1 until `end_attempt`, except while it is parked.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -77,6 +88,7 @@ impl Worker {
     ) {
         let AttemptId { key, attempt_no } = attempt;
         if let Some(active) = self.attempts.get(&key) {
+            // The master numbers attempts in order, so this is a duplicate or a late frame.
             if active.attempt_no >= attempt_no {
                 return;
             }
@@ -85,6 +97,7 @@ impl Worker {
         let has_all = suffice(&self.config.features, &template)
             && template.counted.times_in(&self.devices.counted) > 0;
         if !self.config.people.allow(&template) || !has_all {
+            // Lost, not failed: another worker may serve the task.
             return self.report(attempt, AttemptEnd::Lost(Loss::NotServed));
         }
         self.accepted_count += 1;
@@ -190,6 +203,7 @@ impl Worker {
             return;
         }
         self.paused_until = Time(0);
+        // A run that is retried on a full disk runs alone, to show whether it fits at all.
         let concurrent_max = if self.full_disk_retries > 0 {
             1
         } else {
@@ -235,6 +249,8 @@ impl Worker {
     /// Queues attempts in slots of just the resources that they ask for, strictly in order. An attempt whose start
     /// has to be known, or that needs a device, is not queued.
     fn fill_queues(&mut self, now: Time, out: &mut Vec<Effect>) {
+        // While an attempt is short of space, the worker limits the runs at once. Queued runs would
+        // start without it.
         if self.waiting.is_empty() || self.short_of_space.is_some() {
             return;
         }
@@ -313,6 +329,7 @@ impl Worker {
             self.slots.add_wall(ran.measured.wall);
             self.count_success();
         }
+        // `drop_attempt` has pinned these until the run is certainly over.
         for file in self.abandoned_inputs.remove(&run).into_iter().flatten() {
             self.cache.unpin(file.digest);
         }
@@ -329,6 +346,7 @@ impl Worker {
         };
         let id = attempt.id(key);
         let stop = attempt.stop;
+        // A recalled run waits for another slot, unless it was told to exit.
         let Some(mut end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
             return self.wait_for_resources(key);
         };
@@ -390,6 +408,8 @@ impl Worker {
                 self.waiting.remove(&attempt.position(key));
             }
             AttemptStage::Running { run } => {
+                // A queued run may start before the kill reaches its supervisor, so its inputs must
+                // not be evicted yet.
                 if self.slots.abandon(run) {
                     let inputs = inputs(&attempt.template, &attempt.body).into_values();
                     let files: Vec<FileRef> = inputs.map(|input| input.file).collect();
@@ -398,6 +418,8 @@ impl Worker {
                         .for_each(|file| self.cache.insert_pinned(*file));
                     self.abandoned_inputs.insert(run, files);
                 }
+                // A worker that leaves has ten seconds in all, whatever grace the task has asked
+                // for.
                 let grace_max = if self.is_draining {
                     LEAVING_GRACE_MAX
                 } else {
@@ -430,6 +452,7 @@ impl Worker {
             self.full_disk_retries = 0;
         }
         self.admission.unpark(attempt.position(key));
+        // A parked attempt holds no inputs.
         if attempt.stage != AttemptStage::Parked {
             self.cache
                 .release_inputs(key, &attempt.template, &attempt.body);
@@ -517,6 +540,7 @@ impl ActiveAttempt {
             .chain(&self.body.inputs)
             .filter(|input| !is_made(input));
         let inputs = inputs.chain(made.iter().flat_map(|input| &input.files));
+        // Time that earlier attempts were charged for counts against the same time limit.
         let charged = self.body.checkpoint().map_or(0, |it| it.charged_time.0);
         let outputs = template.outputs.iter().chain(&self.body.outputs);
         StartRun {

@@ -1,4 +1,9 @@
 //! Staging: requests the inputs of attempts, or parks attempts while the disk is full.
+//!
+//! Usually a new attempt requests its inputs at once, so that they arrive while other attempts run.
+//! When the disk is full, attempts that each hold a part of their inputs would wait for each other
+//! for ever. Then `park_all_but_first` releases the inputs of all but one, and `admit_parked` lets
+//! the others in again as [`muster_sched::Admission`] finds space.
 
 use muster_proto::TaskKey;
 
@@ -11,6 +16,7 @@ impl Worker {
         if !self.admission.is_limited() {
             return self.stage(key, out);
         }
+        // Even if it fits, it must not overtake parked attempts that start before it.
         self.park(key);
         self.admit_parked(out);
     }
@@ -50,6 +56,7 @@ impl Worker {
     pub(crate) fn park_all_but_first(&mut self, out: &mut Vec<Effect>) -> bool {
         let mut staging = self.positions(|stage| matches!(stage, AttemptStage::Staging { .. }));
         staging.sort();
+        // The attempt that starts first keeps what it has, so that one can complete.
         let others = staging.split_off(staging.len().min(1));
         let has_freed = self.free_space(&others, out);
         // Runs free space when they end, and results when they are acknowledged.
@@ -84,6 +91,7 @@ impl Worker {
             }
             self.park(key);
         }
+        // After the release: what is still needed now is all that is known to fit.
         self.admission.limit(self.cache.bytes_needed());
         self.delete_idle_files(out) || !parked.is_empty()
     }

@@ -2,6 +2,11 @@
 //!
 //! The records say which task a file has come from. The file of an unsuccessful task gives way to
 //! that of its repeat, and of two results the one of the later run has the name.
+//!
+//! The downloader asks [`ResultPlaces::choose`] for the name of each file. That looks first at what
+//! this command has written. For other files, `protects` compares the file's change time with the
+//! time of the submit, and its contents with the deliveries in the records. The loser of a conflict
+//! gets its task as a suffix, as in `result.txt.t2`, and a note for the user.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -197,9 +202,11 @@ impl ResultPlaces {
         if !self.is_for_command {
             return Ok(name.to_vec());
         }
+        // By device and inode, because links can give one directory several paths.
         let found = rustix::fs::fstat(dir)?;
         let key = |name: &[u8]| (found.st_dev, found.st_ino, name.to_vec());
         let mut placed = self.lock();
+        // Two generations bound the memory, however many results a command receives.
         if self.since.is_some() && placed.written.len() >= GENERATION_RESULTS_MAX {
             placed.older = std::mem::take(&mut placed.written);
         }
@@ -208,6 +215,7 @@ impl ResultPlaces {
         let own = key(name);
         let conflict = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
             Some(other) => match other.source.zip(source) {
+                // A repeated download, or equal contents: replacing the file loses nothing.
                 _ if other.task == task || other.digest == digest => None,
                 Some((it, next)) if it.gives_way_to(next) => None,
                 Some((it, next)) if it.is_outdated_by(next) => Some(Conflict::Moves(it.task)),
@@ -320,6 +328,7 @@ impl Placed {
                 && it.source.has_succeeded
                 && source.is_some_and(|own| own.directory != it.source.directory)
         };
+        // The usual case is decided without reading the file.
         if !is_changed
             && !earlier
                 .iter()
@@ -328,6 +337,7 @@ impl Placed {
             return None;
         }
         let contents = read_digest(dir, name, &there);
+        // A delivery explains the file only if the file still has the delivered contents.
         let delivery = earlier
             .iter()
             .rfind(|it| contents.map(short_contents) == Some(it.digest));
@@ -393,6 +403,7 @@ fn name_apart(name: &[u8], task: TaskId) -> Vec<u8> {
 }
 
 fn change_time(found: &Stat) -> FileTime {
+    // Not the modification time, which programs can set, and which results bring with them.
     (found.st_ctime, found.st_ctime_nsec as i64)
 }
 

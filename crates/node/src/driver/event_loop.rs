@@ -1,4 +1,14 @@
 //! The event loop: waits, handles a burst of inputs, starts the outputs, flushes.
+//!
+//! [`Driver::run`] repeats one turn (`docs/decisions/0001-turns-and-ticks.md`):
+//!
+//! 1. `wait` sleeps until there is an input, or the machine's deadline has come.
+//! 2. `handle_wake` and `handle_waiting` pass on that input, and what else has arrived.
+//! 3. `tick` lets the machine place tasks and send what the inputs have queued.
+//! 4. `flush` writes one batch to the journal, wakes each link once, and starts transfers.
+//!
+//! `perform` starts each output and waits for none. A frame or a deletion behind a record that is
+//! not durable yet goes to [`PendingEffects`], from which `apply_durable` takes it in a later turn.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -179,6 +189,7 @@ where
         while !self.is_finished() {
             let reason = self.wait().await?;
             self.handle_wake(reason);
+            // Before the tick: a process that has been replaced must not place more tasks.
             if let Some(error) = self.reason_to_stop() {
                 self.shut_down().await;
                 return Err(error);
@@ -217,6 +228,8 @@ where
             SHUTDOWN_POLL_INTERVAL
         };
         let sleep_time = due.map_or(sleep_max, |at| self.clock.until(at).min(sleep_max));
+        // Back pressure: while the journal is behind, links are not read, so their frames make no
+        // further records.
         let is_full = self.journal.as_ref().is_some_and(JournalWriter::is_full);
         let has_forgotten = self.fetch_queue.has_forgotten() && self.may_delete();
         let durable = async {
@@ -389,6 +402,7 @@ where
 
     /// Adds a link. An older one of the same peer is closed first.
     fn add_link(&mut self, new_link: NewLink) {
+        // A peer that has restarted or reconnected may be back before its old link times out.
         if let Some(older) = self.links.existing_link(&new_link) {
             self.links.close_now(older, CloseCode::Superseded);
             self.remove_link(older);
@@ -445,6 +459,7 @@ where
     }
 
     fn step(&mut self, input: Input<L>) {
+        // Taken and put back: `perform` needs `self`, and the buffer is reused.
         let mut outputs = std::mem::take(&mut self.outputs);
         self.machine.handle(self.clock.now(), input, &mut outputs);
         for output in outputs.drain(..) {
@@ -533,6 +548,7 @@ where
 
     fn start_fetch(&mut self, link: LinkId, wanted: FileRef, urgency: Urgency) {
         if self.links.contains(link) {
+            // A deletion that still waits for its record would remove the file after this fetch.
             self.pending_effects
                 .cancel_forget(|digest| *digest == wanted.digest);
             self.fetch_queue.push(link, wanted, urgency);
@@ -645,6 +661,7 @@ where
     }
 
     fn delete_forgotten(&mut self) {
+        // A turn waits for nothing. If the store's queue is full, `wait` wakes up when it has room.
         let forgotten = self.fetch_queue.take_forgotten();
         match (self.store.try_forget(forgotten.clone()), &self.feed) {
             (Ok(()), Some(feed)) => feed.add_deletions(&forgotten),

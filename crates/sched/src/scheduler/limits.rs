@@ -2,6 +2,11 @@
 //!
 //! Second tries and speculative runs count as any other run. The interval begins when a child
 //! reports the start, because a leased task may wait for its files or for a slot.
+//!
+//! A class with limits belongs to a [`LimitGroup`]. Placement asks `limit_of` before each task. The
+//! scheduler calls `count_run` when a lease begins, `count_start` when the child reports the start,
+//! and `count_end` when the lease ends. `pacing_deadline` asks for the tick in which the next task
+//! may start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -83,6 +88,7 @@ impl Scheduler {
         if self.limits.permitted.contains(&key) || self.limit_of(class).is_some() {
             return false;
         }
+        // A task without a group has no limit to count against.
         if let Some(child) = self.tasks.get(task).state.child()
             && self.classes.get(class).spec.group.is_some()
         {
@@ -105,6 +111,7 @@ impl Scheduler {
         if let Some(most) = spec.leased_max.filter(|most| state.runs >= *most) {
             return Some(WaitReason::AtLimit { most });
         }
+        // While a start is awaited, its interval has not even begun.
         (!state.starting.is_empty() || self.now < state.next_start).then_some(WaitReason::Paced)
     }
 
@@ -116,6 +123,8 @@ impl Scheduler {
         };
         state.runs += 1;
         if let Some(interval) = spec.start_interval {
+            // A child without `START_REPORTS` never reports the start, and would block the group
+            // until the task ends. For it, the interval counts from the lease.
             state.next_start = self.now + interval;
             let reports = self
                 .children
@@ -160,6 +169,7 @@ impl Scheduler {
     /// Returns the time at which the next waiting task of a paced group may start.
     pub(super) fn pacing_deadline(&self) -> Option<Deadline> {
         let has_tasks = |class: &u32| self.classes.get(*class).queue.length > 0;
+        // A group that awaits a start needs no timer: the report of the start is an input.
         let paced = self.limits.groups.values().filter(|state| {
             state.starting.is_empty()
                 && self.now < state.next_start

@@ -1,4 +1,17 @@
 //! Placement: chooses the next task, and the child it goes to.
+//!
+//! One call of [`Scheduler::place`] goes through these steps:
+//!
+//! 1. `place_in_order`, or `place_by_share` if there are several masters, picks the class that is
+//!    due.
+//! 2. `serve_class` checks its limits, and takes tasks from the head of its queue.
+//! 3. `choose_child` collects the children with a free slot or, failing that, those that may
+//!    prefetch. The task's algorithm picks one of them.
+//! 4. A class that finds no child is blocked. No class behind it prefetches where it could run, and
+//!    `reservation` makes room for a task that needs more than one slot frees.
+//!
+//! A class does not search all children. It keeps those that may have a slot, adds those that have
+//! changed since its last look, and drops each that turns out to be full.
 
 use std::cmp::Reverse;
 use std::num::NonZeroU32;
@@ -68,6 +81,8 @@ impl Scheduler {
             0 | 1 => self.place_in_order(full, inputs, out),
             _several => self.place_by_share(full, inputs, out),
         };
+        // Only a complete pass has looked at every class, and so shows that a class no longer needs
+        // its reserved worker.
         if progress == PlacementProgress::Complete {
             let blocked = &self.blocked_classes;
             self.reservation
@@ -106,6 +121,8 @@ impl Scheduler {
         inputs: &impl TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
+        // The first class of each master. Ranks are sorted by master, so one look-up skips all
+        // other classes of a master.
         let mut next: Vec<Rank> = Vec::new();
         let mut rank = self.service_order.first().copied();
         while let Some(first) = rank {
@@ -117,6 +134,9 @@ impl Scheduler {
         let (now, total) = (self.now, self.total);
         let shares = &mut self.classes.shares;
         shares.count_until(now, &total, is_waiting);
+        // A master that sends its next task only after a result has nothing queued at the moment
+        // when its slot becomes free. Without a short wait it would lose that slot to a long task
+        // of another master.
         let replying = shares.replying(&total, is_waiting);
         let replying = replying.filter(|_| self.may_hold());
         loop {
@@ -133,6 +153,7 @@ impl Scheduler {
             let received = self.classes.shares.expected(rank.master, &total);
             match replying.filter(|(other, _)| *other < received && self.is_long(rank.class)) {
                 Some((_, until)) => self.held_until = Some(until),
+                // One task only: each placement changes which master has the least.
                 None => self.serve_class(rank.class, out.len() + 1, inputs, out),
             }
             match self
@@ -185,6 +206,8 @@ impl Scheduler {
         let mut now = Some(rank);
         while out.len() < full && now.is_some_and(|now| due.is_none_or(|due| now < due)) {
             if let Some(limit) = self.limit_of(class) {
+                // Otherwise later classes that need less would take each unit that becomes free.
+                // Nothing is kept for a class that no child could run.
                 if limit == WaitReason::ProjectResourcesInUse && self.has_child_for(class) {
                     self.project
                         .keep_for(&self.classes.get(class).spec.of_project);
@@ -226,6 +249,8 @@ impl Scheduler {
                     .class_leases(placed_class, &spec.request)
                     .begin_probe(task, self.now);
             }
+            // The child will fetch these. Assuming that now sends the next task with the same
+            // inputs after this one, before the files have arrived.
             for file in inputs.drain(..) {
                 holder.files.insert(file, holder.kind.files_max());
             }
@@ -307,6 +332,8 @@ impl Scheduler {
             return Some((child, SlotKind::Running));
         }
         let algorithm = self.classes.get(class).spec.policy.algorithm;
+        // `FirstCome` takes the first candidate, so it needs only one more than
+        // `drop_small_candidates` can remove. The other algorithms choose among all.
         let wanted = if algorithm == Algorithm::FirstCome {
             1 + self
                 .too_small
@@ -385,6 +412,7 @@ impl Scheduler {
                 return;
             };
             after = Some(child);
+            // A full child is dropped until it changes, so that later tasks do not test it again.
             if !self.has_slot(class, child, kind) {
                 let class = self.classes.get_mut(class);
                 class.candidates(kind).remove(&child);
@@ -423,6 +451,8 @@ impl Scheduler {
             }
             SlotKind::Prefetched => {
                 let mean = self.categories.get(class.category).run_times.recent();
+                // A prefetched task starts whenever its child has a slot, which would defeat
+                // `--delay`. It would also hold resources of the project while it only waits.
                 let may_wait =
                     class.spec.start_interval.is_none() && class.spec.of_project.is_empty();
                 let Some(mean) = mean.filter(|_| !class.was_recalled && may_wait) else {
@@ -434,6 +464,7 @@ impl Scheduler {
                 if !known.may_prefetch(number, request, mean, share, has_several) {
                     return false;
                 }
+                // A prefetched task would take the next free slot from a class that is ahead of it.
                 let mut others = self
                     .blocked_classes
                     .iter()
