@@ -117,10 +117,10 @@ impl IncomingSnapshot {
             ref membership,
             ref bytes,
         } = self.snapshot;
+        // A repeated chunk is ignored, and a missing one invalidates all later ones.
         (self.from, self.term, self.total) == (from, term, chunk.total)
             && (index, log_term) == (chunk.index, chunk.log_term)
             && *membership == chunk.membership
-            // A repeated chunk is ignored, and a missing one invalidates all later ones.
             && bytes.len() as u64 == chunk.offset
     }
 }

@@ -37,11 +37,11 @@ pub(crate) fn is_valid_message(
     let is_read = matches!(message.body, MessageBody::ReadIndex { .. });
     // The sender is the certificate's node, not what the message says. The receiver must be this storage, not a wiped
     // one.
+    // Term 0 would count as a local message; the highest terms leave no room for elections.
     message.from == from
         && message.to == replica.id
         && from != replica.id
         && from.0 != 0
-        // Term 0 would count as a local message; the highest terms leave no room for elections.
         && (message.term == 0) == is_read
         && message.term <= COUNT_MAX
         && is_valid_body(message, replica)

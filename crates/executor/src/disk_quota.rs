@@ -117,9 +117,9 @@ impl DiskQuota {
                     Err(error) => return Err(error.into()),
                 }
             } else if depth < DEPTH_MAX
-                // A directory that the task has closed to itself cannot grow either.
                 && let Ok(below) = open(dir, &name).and_then(read)
             {
+                // A directory that the task has closed to itself is skipped: it cannot grow either.
                 levels.push(below);
             }
         }

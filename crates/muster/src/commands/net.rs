@@ -91,10 +91,10 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
     runtime()?.block_on(check_steps(args, &mut steps))?;
     let is_right = steps.0.iter().all(|step| step.verdict != Verdict::Wrong);
     if args.json {
-        let steps = steps
-            .0
-            .iter()
-            .map(|step| json!({"step": step.name, "ok": step.verdict == Verdict::Right, "text": step.text}));
+        let steps = steps.0.iter().map(|step| {
+            let is_right = step.verdict == Verdict::Right;
+            json!({"step": step.name, "ok": is_right, "text": step.text})
+        });
         let steps: Vec<_> = steps.collect();
         let json = json!({"schema": "muster.net-check/1", "ok": is_right, "steps": steps});
         print(&format!("{json}\n"))?;

@@ -56,7 +56,12 @@ pub async fn has_standby(client: &CatalogClient, project: &str, timeout: Duratio
         .list(&filter, Freshness::Linearizable, timeout)
         .await
         .unwrap_or_default();
-    items.iter().any(|named| matches!(&named.item.value, Value::Primary(record) if record.project == project && record.standby.is_some()))
+    items.iter().any(|named| {
+        let Value::Primary(record) = &named.item.value else {
+            return false;
+        };
+        record.project == project && record.standby.is_some()
+    })
 }
 
 /// Returns the record of a master's primary.

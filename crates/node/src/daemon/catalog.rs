@@ -78,12 +78,12 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         let is_new = events.is_empty();
         let join = find_others(options, is_new, address.port(), &credentials).await?;
         let role = if join.is_empty() && !options.waits_to_be_added {
-InitialRole::Founder {
+            InitialRole::Founder {
                 addresses: addresses.clone(),
             }
-} else {
-InitialRole::Joiner
-};
+        } else {
+            InitialRole::Joiner
+        };
         let config = replica_config(&credentials, next, role);
         let catalog = CatalogReplica::new(clock.now(), config, events);
         let catalog = catalog.map_err(|_| DaemonError::Misfit(common.state_dir.clone()))?;
@@ -103,7 +103,8 @@ InitialRole::Joiner
             let gateway = gateway::open_gateway(http)
                 .await
                 .map_err(DaemonError::System)?;
-            tracing::info!(address = %gateway.address(), "the list of projects is served over HTTP");
+            let address = gateway.address();
+            tracing::info!(%address, "the list of projects is served over HTTP");
             tasks.spawn("gateway", gateway.serve(requests.clone()));
         }
         let port_file = report_ready(common, &credentials, Some(&listener))?;

@@ -163,16 +163,29 @@ impl ChaosRun {
 
     fn require(&self, is_so: bool, sentence: &str) -> Result<(), String> {
         is_so.then_some(()).ok_or_else(|| {
-            let short = |nodes: &[NodeId]| nodes.iter().map(|node| format!("{:04x}", node.0 >> 48)).collect::<Vec<_>>().join(" ");
+            let short = |nodes: &[NodeId]| {
+                let ids = nodes.iter().map(|node| format!("{:04x}", node.0 >> 48));
+                Vec::from_iter(ids).join(" ")
+            };
             let status = |host: &ReplicaHost| {
                 let id = short(&[host.storage]);
-                host.replica.as_ref().map_or(format!("{id} is down"), |node| {
-                    let s = node.status();
-                    let ReplicaStatus { term, committed, applied, .. } = s;
-                    let leader = short(&Vec::from_iter(s.leader));
-                    let (voters, outgoing, learners) = (short(&s.voters), short(&s.outgoing), short(&s.learners));
-                    format!("{id} follows {leader} in {term}, {applied} of {committed}, [{voters}] [{outgoing}] [{learners}]")
-                })
+                host.replica
+                    .as_ref()
+                    .map_or(format!("{id} is down"), |node| {
+                        let s = node.status();
+                        let ReplicaStatus {
+                            term,
+                            committed,
+                            applied,
+                            ..
+                        } = s;
+                        let leader = short(&Vec::from_iter(s.leader));
+                        let (voters, outgoing, learners) =
+                            (short(&s.voters), short(&s.outgoing), short(&s.learners));
+                        let log = format!("{applied} of {committed}");
+                        let members = format!("[{voters}] [{outgoing}] [{learners}]");
+                        format!("{id} follows {leader} in {term}, {log}, {members}")
+                    })
             };
             let standings: Vec<String> = self.world.hosts.iter().map(status).collect();
             format!("{sentence}:\n{}", standings.join("\n"))

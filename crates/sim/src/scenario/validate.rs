@@ -220,9 +220,10 @@ impl Validator<'_, '_> {
                 );
                 return Err(self.error_at("pool", at, what));
             }
-            let is_added = self.scenario.events.iter().any(
-                |event| matches!(&event.action, EventAction::Add { pool: name, .. } if *name == pool.name),
-            );
+            let is_added = self.scenario.events.iter().any(|event| {
+                let action = &event.action;
+                matches!(action, EventAction::Add { pool: name, .. } if *name == pool.name)
+            });
             if pool.initial_workers == 0
                 && pool.request_interval.is_none()
                 && pool.kept.is_none()

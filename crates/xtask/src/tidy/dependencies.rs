@@ -310,7 +310,12 @@ mod tests {
                 "/tree/crates/{}/Cargo.toml",
                 name.trim_start_matches("muster-")
             );
-            packages.push(json!({"id": name, "name": name, "manifest_path": manifest, "dependencies": dependencies}));
+            packages.push(json!({
+                "id": name,
+                "name": name,
+                "manifest_path": manifest,
+                "dependencies": dependencies,
+            }));
             let deps = targets
                 .iter()
                 .map(|(to, kind)| json!({"pkg": to, "dep_kinds": [{"kind": kind}]}));

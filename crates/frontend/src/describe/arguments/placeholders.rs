@@ -112,7 +112,11 @@ impl PlaceholderText {
     pub(super) fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
         self.pieces.iter().enumerate().any(|(at, piece)| {
             let next = self.pieces.get(at + 1);
-            matches!(piece, Piece::Placeholder(it) if it.is_directory() && it.values(row) != it.values(sandbox_row))
+            let Piece::Placeholder(it) = piece else {
+                return false;
+            };
+            it.is_directory()
+                && it.values(row) != it.values(sandbox_row)
                 && !matches!(next, Some(Piece::Text(text)) if text.starts_with('/'))
         })
     }
