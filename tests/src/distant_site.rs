@@ -208,7 +208,10 @@ fn a_workflow_goes_on_after_a_lost_file_could_not_be_made_again_or_has_to_come_h
         if fails_again {
             fs::write(&broken, "").unwrap();
             let failed = fixture.run(line.as_str(), LONG).ended_with(1);
-            assert!(failed.stderr.contains("The first: rule x"), "{failed:?}");
+            assert!(
+                failed.stderr.contains("First failure: rule x"),
+                "{failed:?}"
+            );
             fs::remove_file(&broken).unwrap();
         }
 

@@ -234,7 +234,7 @@ fn more_memory_repeats_no_rule_and_a_second_run_at_once_is_refused() {
                 .run(second, LONG)
                 .ended_with(2)
                 .stderr
-                .contains("runs already")
+                .contains("is already running")
         );
     }
     fixture.write("go", "");

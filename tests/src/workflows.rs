@@ -48,7 +48,7 @@ fn a_killed_workflow_goes_on_without_running_a_complete_rule_again() {
     let done = complete();
     let ended = fixture.run("makeflow -j 2", LONG).ended_with(0);
     assert!(
-        ended.stderr.contains("all 60 rule(s) are complete"),
+        ended.stderr.contains("all 60 rules are complete"),
         "{ended:?}"
     );
     let runs = runs(&fixture);
@@ -68,6 +68,24 @@ fn a_removed_file_is_made_again_when_it_becomes_an_output_of_the_workflow() {
 }
 
 #[test]
+fn rules_that_fail_in_the_same_way_are_reported_once() {
+    let fixture = Fixture::new();
+    let rules = ["a", "b", "c"].map(|name| format!("{name}.txt:\n\t./typo {name}.txt\n"));
+    fixture.write("Makeflow", rules.concat());
+
+    let ended = fixture.run("makeflow", SOON).ended_with(1);
+
+    assert_eq!(ended.stderr.matches("./typo: ").count(), 1, "{ended:?}");
+    let summary = "2 more rules failed in the same way";
+    assert!(ended.stderr.contains(summary), "{ended:?}");
+    assert!(
+        fixture
+            .read("makeflow.failed.2/stderr")
+            .contains("./typo: ")
+    );
+}
+
+#[test]
 fn a_failed_rule_is_named_and_the_others_run() {
     let fixture = Fixture::new();
     fixture.write(
@@ -76,8 +94,8 @@ fn a_failed_rule_is_named_and_the_others_run() {
     );
     let ended = fixture.run("makeflow", SOON).ended_with(1);
     for part in [
-        "ended with code 3",
-        "1 rule(s) are complete, 1 failed, and 1",
+        "ended with exit code 3",
+        "1 rule complete, 1 failed, 1 blocked by failed rules",
         "makeflow.failed.0",
     ] {
         assert!(ended.stderr.contains(part), "{part}: {ended:?}");

@@ -7,6 +7,7 @@ mod adoption;
 mod clean;
 mod ends;
 mod engine;
+mod failures;
 mod file_log;
 mod host_files;
 mod job;
@@ -39,6 +40,7 @@ use crate::{Place, Reporter};
 
 pub use clean::{CleanWhat, clean};
 use engine::Engine;
+use failures::Failures;
 use host_files::HostFiles;
 use local_load::LocalLoad;
 use nesting::Nesting;
@@ -102,7 +104,7 @@ pub enum MakeflowError {
     #[error("{}", missing_text(.0))]
     Missing(Vec<(String, String)>),
     /// Another run has the log.
-    #[error("the workflow runs already: another process has its log {0}")]
+    #[error("the workflow is already running: another process has locked its log {0}")]
     Running(String),
     /// The storage does not suffice.
     #[error(transparent)]
@@ -122,7 +124,7 @@ impl Diagnostic for MakeflowError {
 fn missing_text(files: &[(String, String)]) -> String {
     let shown = files.iter().take(MISSING_SHOWN_MAX);
     let shown = shown.map(|(file, rule)| {
-        format!("{file} does not exist and is not made by any rule; {rule} needs it")
+        format!("{file} does not exist and is not made by any rule; the rule for {rule} needs it")
     });
     let mut lines: Vec<String> = shown.collect();
     if files.len() > MISSING_SHOWN_MAX {
@@ -226,7 +228,7 @@ fn run_pass(
         manager,
         received,
         tries: vec![0; makeflow.rules.len()],
-        failures: Vec::new(),
+        failures: Failures::default(),
         at_workers: 0,
         is_at_project: vec![false; makeflow.rules.len()],
         running: BTreeMap::new(),
@@ -254,7 +256,7 @@ fn check_inputs(makeflow: &Makeflow, graph: &Graph) -> Result<(), MakeflowError>
                 let made = rule
                     .outputs
                     .first()
-                    .map_or("a rule", |output| makeflow.name(output));
+                    .map_or("(no output)", |output| makeflow.name(output));
                 missing.push((name.to_owned(), made.to_owned()));
             }
         }

@@ -164,7 +164,12 @@ fn own_directory(job: &WorkflowJob) -> io::Result<TempDir> {
         match &input.here {
             JobSource::Path(path) => std::os::unix::fs::symlink(here.join(path), there)?,
             JobSource::Bytes(bytes) => fs::write(there, bytes)?,
-            JobSource::Made(_) => return Err(io::Error::other("a file is not made yet")),
+            JobSource::Made(_) => {
+                return Err(io::Error::other(format!(
+                    "the input {} has not been created yet",
+                    input.there
+                )));
+            }
         }
     }
     for output in &job.outputs {
@@ -188,7 +193,10 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
     let failure = match status {
         Ok(Some(status)) if status.success() => describe_full_disk().or(missing),
         Ok(Some(status)) => Some(describe(status)),
-        Ok(None) => Some("ended because it took longer than its time limit".to_owned()),
+        Ok(None) => {
+            let limit = started.job.wall_max.unwrap_or(wall);
+            Some(format!("exceeded its time limit of {limit}"))
+        }
         Err(error) => Some(error.to_string()),
     };
     let [stdout, stderr] = streams
@@ -288,8 +296,8 @@ pub fn move_path(from: &Path, to: &Path) -> io::Result<()> {
 
 pub fn describe(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
-        (Some(code), _) => format!("ended with code {code}"),
-        (None, Some(signal)) => format!("was ended by signal {signal}"),
+        (Some(code), _) => format!("ended with exit code {code}"),
+        (None, Some(signal)) => format!("was killed by signal {signal}"),
         (None, None) => status.to_string(),
     }
 }

@@ -428,7 +428,8 @@ fn name_there(name: &str) -> Result<RelPath, CommandError> {
     let parsed = parse_sandbox_path(name);
     let parsed = parsed.map_err(|why| {
         let text = format!(
-            "{why}: files of jobs at workers have names below the directory; run the rule here, or name it FILE->NAME_THERE"
+            "{why}. A rule that runs on a worker can only name files below the working directory: \
+             mark the rule LOCAL, or rename the file with FILE->REMOTE_NAME"
         );
         FileError::new(Path::new(name), io::Error::other(text))
     });
@@ -471,13 +472,11 @@ fn pass_on(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
 fn end_of(ended: EndedTask) -> JobEnd {
     // These have the words of a job that runs on this host.
     let failure = match ended.failure() {
-        Some(Failure::Exit(code)) => Some(format!("ended with code {code}")),
+        Some(Failure::Exit(code)) => Some(format!("ended with exit code {code}")),
         Some(Failure::OutputMissing(name) | Failure::OutputUnchanged(name)) => {
             Some(format!("did not make {name}"))
         }
-        Some(Failure::TimeLimit) => {
-            Some("ended because it took longer than its time limit".to_owned())
-        }
+        Some(Failure::TimeLimit) => Some("exceeded its time limit".to_owned()),
         _ => ended.error.as_ref().map(ToString::to_string),
     };
     // What cannot be read any more is lost with the job's directory.
@@ -485,7 +484,8 @@ fn end_of(ended: EndedTask) -> JobEnd {
     let mut stderr = read(&ended.downloaded.stderr);
     for name in &ended.downloaded.left_out {
         let warning = format!(
-            "muster: warning: {} stays at the worker: it is a socket, pipe, device or a link that leads elsewhere\n",
+            "muster: warning: the output {} was not returned: it is a socket, a pipe, a device or \
+             a symbolic link that leaves the sandbox\n",
             muster_proto::text::escape::escape_control(name)
         );
         stderr.extend(warning.as_bytes());

@@ -10,6 +10,7 @@ use muster_workflow::makeflow::up_to_date::stamp_of_outputs;
 
 use super::clean::{failed_directory, remove};
 use super::engine::Engine;
+use super::failures::FailurePattern;
 use super::file_log::{FileLog, now_us};
 use super::starts::RunningRule;
 use crate::jobs::{JobEnd, Skipped, move_path};
@@ -45,26 +46,46 @@ impl Engine<'_> {
             self.schedule.retry(number);
             return self.log_change(number, RuleState::Waiting);
         }
-        self.reporter.job_output(&end.stdout, &end.stderr);
-        let Some(failure) = &end.failure else {
-            return self.succeeded(number, &running, &end);
-        };
-        let tries = &mut self.tries[number as usize];
-        if *tries < self.options.retries && self.options.place.project().is_none() {
-            *tries += 1;
-            self.reporter.message(&format!(
-                "{} {failure}; it is tried again",
-                self.describe(number)
-            ));
-            self.schedule.retry(number);
-            return self.log_change(number, RuleState::Waiting);
+        match &end.failure {
+            Some(cause) => self.failed(number, cause, &end),
+            None => {
+                self.reporter.job_output(&end.stdout, &end.stderr);
+                self.succeeded(number, &running, &end)
+            }
         }
-        let kept = self.keep_failed(number, &end)?;
-        self.reporter
-            .message(&format!("{} {failure}; see {kept}", self.describe(number)));
-        self.failures.push((number, kept));
-        self.schedule.fail(number);
-        self.log_change(number, RuleState::Failed)
+    }
+
+    /// Retries a rule or gives it up. Of rules that fail in the same way, only the first is
+    /// reported here; the summary counts the others.
+    fn failed(&mut self, number: u32, cause: &str, end: &JobEnd) -> Result<(), CommandError> {
+        let rule = &self.makeflow.rules[number as usize];
+        let files = rule.inputs.iter().chain(&rule.outputs);
+        let files = files.map(|file| self.makeflow.name(file)).collect();
+        let pattern = FailurePattern::new(cause, &end.stderr, &files);
+        let tries = &mut self.tries[number as usize];
+        let is_retried = *tries < self.options.retries && self.options.place.project().is_none();
+        let is_reported = if is_retried {
+            *tries += 1;
+            self.failures.add_retry(pattern, number)
+        } else {
+            self.failures.add(pattern, number, cause)
+        };
+        let stderr: &[u8] = if is_reported { &end.stderr } else { &[] };
+        self.reporter.job_output(&end.stdout, stderr);
+        let (next_step, state) = if is_retried {
+            self.schedule.retry(number);
+            ("retrying".to_owned(), RuleState::Waiting)
+        } else {
+            let kept = self.keep_failed(number, end)?;
+            self.schedule.fail(number);
+            (format!("see {kept}"), RuleState::Failed)
+        };
+        if is_reported {
+            let rule = self.describe(number);
+            self.reporter
+                .message(&format!("{rule} {cause}; {next_step}"));
+        }
+        self.log_change(number, state)
     }
 
     /// Notes what a rule has made, and moves back what was set aside for it.

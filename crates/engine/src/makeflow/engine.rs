@@ -6,11 +6,14 @@ use std::time::Duration;
 
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
+use muster_proto::text::quantity::counted;
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Graph, Makeflow, Schedule};
 use rustix::process::Signal;
 
 use super::MakeflowOptions;
+use super::clean::failed_directory;
+use super::failures::{FailureGroup, Failures};
 use super::file_log::FileLog;
 use super::host_files::HostFiles;
 use super::local_load::LocalLoad;
@@ -46,7 +49,7 @@ pub struct Engine<'a> {
     pub received: Receiver<WorkflowJobEvent>,
     /// The number of times that each rule has failed.
     pub tries: Vec<u16>,
-    pub failures: Vec<(u32, String)>,
+    pub failures: Failures,
     /// Rules that workers have.
     pub at_workers: usize,
     /// Whether each rule is a task at a running master.
@@ -69,15 +72,14 @@ impl Engine<'_> {
             if self.void_changed_rules()? {
                 return Ok(None);
             }
-            self.reporter.message(&format!(
-                "nothing left to do: all {all} rule(s) are complete"
-            ));
+            self.reporter
+                .message(&format!("nothing left to do: {}", all_complete(all)));
             self.log.end("COMPLETED")?;
             return Ok(Some(ExitCode::Success));
         }
         if done > 0 {
             self.reporter.message(&format!(
-                "{done} of {all} rules are complete; the others run now"
+                "resuming: {done} of {all} rules are already complete"
             ));
         }
         self.adopt_rules()?;
@@ -135,29 +137,59 @@ impl Engine<'_> {
     /// Names a rule for people.
     pub fn describe(&self, number: u32) -> String {
         let rule = &self.makeflow.rules[number as usize];
-        let made = rule
-            .outputs
-            .first()
-            .map_or("", |output| self.makeflow.name(output));
+        let made = self.first_output(number);
         let command: String = rule.command().chars().take(COMMAND_SHOWN_MAX).collect();
         escape_control(&format!("rule {made} ({command})")).clone()
+    }
+
+    fn first_output(&self, number: u32) -> &str {
+        let outputs = &self.makeflow.rules[number as usize].outputs;
+        outputs
+            .first()
+            .map_or("", |output| self.makeflow.name(output))
     }
 
     fn finish(mut self) -> Result<ExitCode, CommandError> {
         let [waiting, _, complete, failed] = self.schedule.counts();
         self.reporter.clear_progress();
-        if self.failures.is_empty() {
+        let groups = self.failures.groups();
+        let Some(first) = groups.first().map(|group| group.first) else {
             self.log.end("COMPLETED")?;
-            self.reporter
-                .message(&format!("all {complete} rule(s) are complete"));
+            self.reporter.message(&all_complete(complete));
             return Ok(ExitCode::Success);
-        }
+        };
         self.log.end("FAILED")?;
-        let first = &self.failures[0];
-        self.reporter.message(&format!("{complete} rule(s) are complete, {failed} failed, and {waiting} that need their files did not run. The first: {}; \
-             what it wrote is in {}. When that is repaired, the same command goes on",
-            self.describe(first.0), first.1));
+        for group in groups.iter().filter(|group| !group.others.is_empty()) {
+            self.reporter.message(&self.describe_repeats(group));
+        }
+        let blocked = match waiting {
+            0 => String::new(),
+            _ => format!(", {waiting} blocked by failed rules"),
+        };
+        self.reporter.message(&format!(
+            "{} complete, {failed} failed{blocked}. First failure: {}; its output is in {}. \
+             Fix the cause, then run the same command again to resume",
+            counted(complete, "rule"),
+            self.describe(first),
+            failed_directory(first as usize).display()
+        ));
         Ok(ExitCode::Failed)
+    }
+
+    /// Counts and names the rules whose failures were not reported one by one.
+    fn describe_repeats(&self, group: &FailureGroup) -> String {
+        let shown = group.others.iter().take(RULES_SHOWN_MAX);
+        let mut names: Vec<&str> = shown.map(|rule| self.first_output(*rule)).collect();
+        if group.others.len() > RULES_SHOWN_MAX {
+            names.push("...");
+        }
+        format!(
+            "{} {}, and {} failed in the same way: {}; see makeflow.failed.*",
+            self.describe(group.first),
+            group.cause,
+            counted(group.others.len(), "more rule"),
+            escape_control(&names.join(", "))
+        )
     }
 
     /// Ends all processes.
@@ -199,9 +231,13 @@ impl Engine<'_> {
         let [_, _, complete, _] = self.schedule.counts();
         let all = self.makeflow.rules.len();
         match self.options.place.project().filter(|_| self.at_workers > 0) {
-            Some(project) => self.reporter.message(&format!("{complete} of {all} rules are complete. Those at {project} go on; the same command brings their files"
+            Some(project) => self.reporter.message(&format!(
+                "{complete} of {all} rules are complete. The rules submitted to {project} keep \
+                 running; run the same command again to fetch their outputs"
             )),
-            None => self.reporter.message(&format!("interrupted after {complete} of {all} rules; the same command goes on"
+            None => self.reporter.message(&format!(
+                "interrupted after {complete} of {all} rules; run the same command again to \
+                 resume"
             )),
         }
         Ok(ExitCode::Interrupted)
@@ -222,8 +258,15 @@ impl Engine<'_> {
         let parts = parts.map(|(name, (complete, all))| format!("{name} {complete}/{all}"));
         let parts: Vec<String> = parts.take(CATEGORIES_SHOWN_MAX).collect();
         let [_, running, _, failed] = self.schedule.counts();
-        let line = format!("{}; {running} run, {failed} failed", parts.join(", "));
+        let line = format!("{}; {running} running, {failed} failed", parts.join(", "));
         self.reporter.progress(&escape_control(&line));
+    }
+}
+
+fn all_complete(rules: usize) -> String {
+    match rules {
+        1 => "the only rule is complete".to_owned(),
+        _ => format!("all {rules} rules are complete"),
     }
 }
 
@@ -231,4 +274,5 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The time that processes have to exit.
 const GRACE: Duration = Duration::from_secs(10);
 const COMMAND_SHOWN_MAX: usize = 60;
+const RULES_SHOWN_MAX: usize = 5;
 const CATEGORIES_SHOWN_MAX: usize = 6;

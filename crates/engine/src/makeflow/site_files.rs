@@ -176,7 +176,7 @@ impl Engine<'_> {
     pub fn void_rules(&mut self) -> Result<(), FileError> {
         for (number, reason) in std::mem::take(&mut self.site_files.changed) {
             self.reporter.message(&format!(
-                "a file of {} {reason}; the rule and its readers run again",
+                "an output of {} {reason}; running that rule and the rules that depend on it again",
                 self.describe(number)
             ));
             let rule = &self.makeflow.rules[number as usize];
@@ -227,6 +227,6 @@ impl Engine<'_> {
     }
 }
 
-const OTHER_BYTES: &str = "was made again with other bytes";
+const OTHER_BYTES: &str = "was recomputed with different contents";
 /// Results that the master keeps for their readers. It sends no more while too many are unanswered.
 const HELD_MAX: usize = OUTCOMES_OUT_MAX / 4;

@@ -89,7 +89,11 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
             | Value::Number(_)
             | Value::String(_)
             | Value::Array(_) => {
-                return Err(invalid(file, &"variables are an object in braces").into());
+                return Err(invalid(
+                    file,
+                    &"expected an object of variables, such as {\"N\": 10}",
+                )
+                .into());
             }
         }
     }
@@ -97,7 +101,7 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
         let place = Path::new("--jx-define");
         let (name, value) = definition
             .split_once('=')
-            .ok_or_else(|| invalid(place, &"write NAME=VALUE"))?;
+            .ok_or_else(|| invalid(place, &"expected NAME=VALUE"))?;
         // A word without quotes is a text.
         let value = match jx::evaluate(value, &variables, &Files, decimals) {
             Ok(value) => value,

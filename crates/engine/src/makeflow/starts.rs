@@ -129,7 +129,7 @@ impl<'a> Engine<'a> {
         let rule = &self.makeflow.rules[number as usize];
         if let Some(other) = self.outputs.remove(number, &self.schedule)? {
             self.reporter.message(&format!(
-                "warning: {} runs again, but did not make {}; such files stay as they are",
+                "warning: {} runs again; {} is not deleted first, because the rule did not create it",
                 self.describe(number),
                 escape_control(&other)
             ));
