@@ -111,7 +111,7 @@ fn a_run_leaves_a_report_whose_attempts_add_up() {
     assert!(
         fixture
             .read("r.html")
-            .contains("4 of 4 tasks have ended, 3 of them with success.")
+            .contains("4 of 4 tasks have ended, 3 of them successfully.")
     );
     assert_eq!(fixture.read("done"), "1\n");
     let report = fixture.run("report last", SOON).ended_with(0).stdout;

@@ -73,7 +73,7 @@ pub(crate) async fn find_tasks(
         let Some(records) = list(client, choice, (first, last)).await? else {
             found
                 .notes
-                .push("The master is of an earlier release, which lists no tasks.".to_owned());
+                .push("The master runs an earlier release that cannot list tasks.".to_owned());
             return Ok(found);
         };
         let Some(end) = records.last().map(|record| record.task) else {

@@ -18,6 +18,7 @@ use std::io::{self, BufRead};
 
 use muster_proto::logs::load_history::LoadHistory;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::text::quantity::counted;
 
 pub use buckets::{Buckets, Slots};
 pub use muster_proto::logs::event::Event;
@@ -277,24 +278,34 @@ impl History {
     pub fn notes(&self) -> Vec<String> {
         let open = self.load.samples().last().map_or(0, |it| it.phases.open());
         let open = open.min(self.submitted.saturating_sub(self.ended()));
-        let open = (open > 0).then(|| {
+        let dropped = self.dropped();
+        let mut notes = Vec::new();
+        if open > 0 {
             let tasks = if open == 1 { "task is" } else { "tasks are" };
-            format!(
+            notes.push(format!(
                 "{open} {tasks} open: the curves include open tasks, the counts and tables do not."
-            )
-        });
-        open.into_iter().chain(self.note_on_dropped()).collect()
+            ));
+        }
+        if dropped > 0 {
+            notes.push(format!(
+                "The event log has dropped {dropped} earlier tasks: the curves include them, the \
+                 counts and tables do not."
+            ));
+        }
+        // The number of open tasks is that of the last sample. Without this note, the numbers on
+        // the page would not add up to the submitted tasks.
+        let known = self.ended().saturating_add(open).saturating_add(dropped);
+        if open > 0 && self.submitted > known {
+            let others = counted(self.submitted - known, "other task");
+            notes.push(format!("The event log has no outcome for {others}."));
+        }
+        notes
     }
 
-    /// Says how many ended tasks the log has dropped, if any.
-    fn note_on_dropped(&self) -> Option<String> {
-        let all = self.load.samples().last()?.phases.ended();
-        let dropped = all
-            .checked_sub(self.ended())
-            .filter(|dropped| *dropped > 0)?;
-        Some(format!(
-            "The event log has dropped {dropped} earlier tasks: the curves include them, the counts and tables do not."
-        ))
+    /// The number of ended tasks that the log has dropped.
+    fn dropped(&self) -> u64 {
+        let last = self.load.samples().last();
+        last.map_or(0, |it| it.phases.ended().saturating_sub(self.ended()))
     }
 
     /// The number of tasks that have ended.

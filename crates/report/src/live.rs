@@ -189,7 +189,10 @@ impl LiveProject {
         }
         let ended = submit.done.saturating_add(submit.failed);
         let age_s = self.overview.at_ms.saturating_sub(submit.at_ms) as f64 / 1e3;
-        (submit.open > 0 && ended > 0).then(|| submit.open as f64 * age_s / ended as f64)
+        let own_s =
+            (submit.open > 0 && ended > 0).then(|| submit.open as f64 * age_s / ended as f64)?;
+        // The mean rate includes the wait for the first workers. No submit ends after its project.
+        Some(self.expected_s().map_or(own_s, |all_s| own_s.min(all_s)))
     }
 }
 
@@ -210,7 +213,7 @@ fn is_share_note(note: &str) -> bool {
 
 /// The note for a count of running tasks that is not exact.
 pub const ESTIMATE_NOTE: &str =
-    "running tasks are estimated from slots where a process is of an earlier release";
+    "running tasks are estimated from slots for workers and sites that run an earlier release";
 /// The name of ended tasks whose end is not known.
 const FORGOTTEN: &str = "ended with an unknown result";
 /// A silent peer is noticed by the third request, which is within two seconds.

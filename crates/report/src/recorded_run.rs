@@ -140,7 +140,7 @@ impl RunStatistics {
     }
 
     fn outcomes(&self) -> Table {
-        let mut table = Table::new("Results of the tasks", ["", "how many"]);
+        let mut table = Table::new("Results of the tasks", ["", "count"]);
         for (name, count) in [
             ("submitted", self.tasks),
             ("done", self.done),
@@ -148,7 +148,7 @@ impl RunStatistics {
             ("given up", self.given_up),
             ("cancelled", self.cancelled),
             ("without an outcome", self.open),
-            ("attempts at those that ended", self.attempts),
+            ("attempts of ended tasks", self.attempts),
             ("starts of the master", u64::from(self.starts)),
         ] {
             table.push([name.to_owned(), amounts::count(count)]);
@@ -192,7 +192,7 @@ impl RunStatistics {
     }
 
     fn by_failure(&self) -> Table {
-        let mut table = Table::new("Failures", ["it", "tasks"]);
+        let mut table = Table::new("Failures", ["cause", "tasks"]);
         for (why, count) in &self.failures {
             table.push([why.clone(), amounts::count(*count)]);
         }
@@ -203,14 +203,7 @@ impl RunStatistics {
 /// Compares simulations of the same tasks under different policies; the first has the recorded policy.
 pub fn policy_table(reports: &[RunReport]) -> Table {
     let columns = [
-        "policy",
-        "makespan",
-        "to the first",
-        "attempts",
-        "results",
-        "failed",
-        "lost",
-        "goodput",
+        "policy", "makespan", "ratio", "attempts", "results", "failed", "lost", "goodput",
     ];
     let mut table = Table::new("The same tasks, simulated", columns);
     let first_s = reports.first().map_or(0.0, |report| report.makespan_s);

@@ -45,7 +45,7 @@ impl Player {
         let mut keys = read_keys();
         let mut events = read_events(&self.path)?.peekable();
         let (mut replay, mut view) = (Replay::default(), View::new(LiveProject::default()));
-        view.keys = "q leave  Space pause  + - speed  w workers  f failed tasks  ? keys";
+        view.keys = "q quit  Space pause  + - speed  w workers  f failed tasks  ? keys";
         let mut speed = self.length_ms.div_ceil(PLAY_MS).max(1);
         let (mut at_ms, mut shown_ms, mut is_paused) = (0, None, false);
         loop {

@@ -57,7 +57,7 @@ impl View {
             Page::Help => draw_lines(frame, body, &HELP.map(str::to_owned)),
         }
         let keys = if self.is_typing || !self.filter.is_empty() {
-            format!("only what contains: {}", escape_control(&self.filter))
+            format!("filter: {}", escape_control(&self.filter))
         } else {
             self.keys.to_owned()
         };
@@ -348,11 +348,11 @@ const HELP: [&str; 11] = [
     "w          the workers at all sites",
     "c          the connections of the master",
     "f          the latest failed tasks",
-    "Enter      the details of the chosen site, worker or task",
-    "l          the last lines of the chosen failed task",
+    "Enter      the details of the selected site, worker or task",
+    "l          the last lines of the selected failed task",
     "/          show only rows whose site or worker contains a text",
-    "s          sort workers by size, by what is used, or by name",
-    "Up, Down   choose; also k and j, PageUp and PageDown",
+    "s          sort workers by size, by usage, or by name",
+    "Up, Down   select; also k and j, PageUp and PageDown",
     "Esc        back",
     "q, Ctrl-C  leave",
 ];

@@ -81,7 +81,7 @@ impl View {
             sort: Sort::Size,
             filter: String::new(),
             is_typing: false,
-            keys: "q leave  o overview  w workers  f failed  Enter details  / filter  ? keys",
+            keys: "q quit  o overview  w workers  f failed  Enter details  / filter  ? keys",
             chosen: WorkerKey::default(),
             row: TableState::default().with_selected(0),
             earlier: Vec::new(),

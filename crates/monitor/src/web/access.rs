@@ -147,7 +147,9 @@ pub fn parse_token(text: &str) -> Result<String, String> {
     if is_plain && text.len() >= TOKEN_MIN {
         Ok(text.to_owned())
     } else {
-        Err(format!("it has at least {TOKEN_MIN} letters and digits"))
+        Err(format!(
+            "the token must have at least {TOKEN_MIN} characters, all letters or digits"
+        ))
     }
 }
 

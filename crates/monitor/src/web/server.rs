@@ -98,17 +98,17 @@ impl Server {
             .get(ACCEPT)
             .and_then(|accept| accept.to_str().ok());
         let reply = match refusal {
-            Some(AccessRefusal::Alien) => {
-                text(StatusCode::FORBIDDEN, "this server has another name\n")
-            }
+            Some(AccessRefusal::Alien) => text(
+                StatusCode::FORBIDDEN,
+                "the Host header does not name this server; open the link that `muster web` printed\n",
+            ),
             Some(AccessRefusal::NoToken) => text(
                 StatusCode::UNAUTHORIZED,
                 "open the link that `muster web` has printed\n",
             ),
-            None if !matches!(*request.method(), Method::GET | Method::HEAD) => text(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "the pages are for reading only\n",
-            ),
+            None if !matches!(*request.method(), Method::GET | Method::HEAD) => {
+                text(StatusCode::METHOD_NOT_ALLOWED, "this server is read-only\n")
+            }
             None => {
                 Rc::clone(&self)
                     .read(path, query.unwrap_or_default(), accept.unwrap_or_default())
@@ -143,7 +143,7 @@ impl Server {
                     let page = live_page(&page.title, page.navigation, page.sections);
                     whole("text/html; charset=utf-8", page)
                 } else {
-                    text(StatusCode::NOT_FOUND, "nothing is here; try /\n")
+                    text(StatusCode::NOT_FOUND, "not found; try /\n")
                 }
             }
         }

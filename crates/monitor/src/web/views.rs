@@ -200,7 +200,7 @@ fn start(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandle) {
 async fn workers(follower: &ProjectFollower, query: &str) -> Markup {
     match follower.ask(async |client| client.workers().await).await {
         Some(Some(page)) => pages::workers(&WorkerChoice::of_query(query), &page),
-        Some(None) => pages::alert("The master is of an earlier release, which lists no workers."),
+        Some(None) => pages::alert("The master runs an earlier release that cannot list workers."),
         None => pages::alert(NO_ANSWER),
     }
 }
@@ -215,7 +215,7 @@ async fn tasks(follower: &ProjectFollower, query: &str) -> Markup {
     };
     let Some(within) = within else {
         return pages::alert(
-            "The overview no longer has this submit; the page of all tasks has its tasks.",
+            "This submit is no longer in the overview. Look for its tasks in the list of all tasks.",
         );
     };
     match follower

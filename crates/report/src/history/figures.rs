@@ -285,10 +285,8 @@ pub fn run_times(history: &History) -> PercentileChart {
     PercentileChart {
         limits,
         title: "Run times by site.".to_owned(),
-        description:
-            "Half of the tasks took no longer than the first mark, all no longer than the last."
-                .to_owned()
-                + &notes.concat(),
+        description: "The first mark is the median run time, the last mark the maximum.".to_owned()
+            + &notes.concat(),
         x_title: "seconds".to_owned(),
         names: SHARES.iter().map(|(_, name)| (*name).to_owned()).collect(),
         rows: rows.collect(),

@@ -16,7 +16,7 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&RunReport
     let lead = match history.ended() {
         0 => "No task has ended yet.".to_owned(),
         _some => format!(
-            "{} of {} tasks have ended, {} of them with success.",
+            "{} of {} tasks have ended, {} of them successfully.",
             count(history.ended()),
             count(history.submitted),
             count(history.done)
@@ -31,7 +31,7 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&RunReport
     let numbers = [
         headline("tasks done", count(history.done)),
         headline("failed", count(history.failed)),
-        headline("from first to last", seconds(total_s)),
+        headline("elapsed time", seconds(total_s)),
         headline("core time", seconds(history.core_s)),
         headline("attempts with a result", percent(useful)),
         headline("workers", count(history.hosts() as u64)),
@@ -67,7 +67,7 @@ fn tables_or_note(heading: &str, tables: &[Table]) -> Markup {
     let full = tables.iter().filter(|table| !table.rows.is_empty());
     let full: Vec<Markup> = full.map(Table::html).collect();
     if full.is_empty() {
-        section(heading, [tag("p").text("There were none.")])
+        section(heading, [tag("p").text("None.")])
     } else {
         section(heading, full)
     }

@@ -15,7 +15,7 @@ pub fn totals(history: &History, prediction: Option<&RunReport>) -> Table {
     let columns = ["figure", "measured"]
         .into_iter()
         .chain(prediction.map(|_| "predicted"));
-    let mut table = Table::new("In all", columns);
+    let mut table = Table::new("Totals", columns);
     let mut row = |name: &str, measured: String, predicted: fn(&RunReport) -> String| {
         table.push(
             [name.to_owned(), measured]
@@ -34,7 +34,7 @@ pub fn totals(history: &History, prediction: Option<&RunReport>) -> Table {
     row("goodput, by attempts", percent(goodput), |run| {
         percent(share(run.received as f64, run.assigned as f64))
     });
-    row("mean run", seconds(times.mean()), |run| {
+    row("mean run time", seconds(times.mean()), |run| {
         seconds(60.0 * run.execution_minutes.mean)
     });
     row("deviation", seconds(times.deviation()), |run| {
@@ -83,11 +83,11 @@ fn work_table(title: &str, first: &str, groups: &BTreeMap<String, Work>) -> Tabl
         first,
         "done",
         "failed",
-        "mean run",
+        "mean run time",
         "deviation",
         "longest",
         "core time",
-        "most memory",
+        "peak memory",
         "workers",
     ];
     let mut table = Table::new(title, columns);
@@ -115,7 +115,7 @@ fn work_cells(name: &str, work: &Work) -> Vec<String> {
 
 /// Where the attempts went: the rows sum to the attempts that were assigned.
 pub fn attempts(history: &History) -> Table {
-    let mut table = Table::new("Attempts", ["", "how many", "share"]);
+    let mut table = Table::new("Attempts", ["", "count", "share"]);
     let mut known = 0;
     let mut row = |name: String, attempts: u64| {
         known += attempts;
@@ -139,16 +139,12 @@ pub fn attempts(history: &History) -> Table {
     if known < history.attempts {
         let rest = history.attempts - known;
         let part = percent(share(rest as f64, history.attempts as f64));
-        table.push([
-            "of open tasks, or not recorded".to_owned(),
-            count(rest),
-            part,
-        ]);
+        table.push(["cause not recorded".to_owned(), count(rest), part]);
     } else if known > history.attempts {
         // Attempts of tasks that have not ended, or that never ran.
         let rest = known - history.attempts;
         table.push([
-            "of these, not assigned or of open tasks".to_owned(),
+            "minus repeated attempts of open tasks, or that never started".to_owned(),
             format!("\u{2212}{}", count(rest)),
             String::new(),
         ]);
@@ -164,16 +160,16 @@ pub fn attempts(history: &History) -> Table {
 /// Says in words why an attempt was followed by another.
 pub fn describe_cause(cause: &str) -> &str {
     match cause {
-        "failed" => "it failed, and --retries allowed another",
-        "too_little" => "it needed more memory, disk or another processor",
-        "interrupted" => "it was interrupted, and went on with what it had saved",
-        "evicted" => "its worker left",
-        "link" => "its worker was lost",
-        "forgotten" => "its worker was restarted",
-        "fast_abort" => "it took too long",
+        "failed" => "the task failed and was retried (--retries)",
+        "too_little" => "the task needed more memory or disk, or another processor",
+        "interrupted" => "the task was interrupted and resumed from its checkpoint",
+        "evicted" => "the worker left",
+        "link" => "the worker was lost",
+        "forgotten" => "the worker was restarted",
+        "fast_abort" => "aborted as a straggler",
         "no_space" => "the disk was full",
         "not_staged" => "an input did not arrive",
-        "no_directory" => "a site or worker could not run it, and returned it",
+        "no_directory" => "a site or worker could not run the task and returned it",
         other => other,
     }
 }
@@ -181,7 +177,7 @@ pub fn describe_cause(cause: &str) -> &str {
 /// Equal failures, the most frequent first.
 pub fn failures(history: &History) -> Table {
     let mut table = Table::new(
-        "Failures that look alike",
+        "Failures, grouped by message",
         [
             "why",
             "tasks",
@@ -209,7 +205,10 @@ pub fn failures(history: &History) -> Table {
 
 /// The tasks that ran longest.
 pub fn slowest(history: &History) -> Table {
-    let mut table = Table::new("The longest runs", ["task", "run time", "where and what"]);
+    let mut table = Table::new(
+        "The longest runs",
+        ["task", "run time", "worker and command"],
+    );
     for slow in history.slowest() {
         table.push([
             slow.task.to_string(),

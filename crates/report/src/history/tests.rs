@@ -1,5 +1,7 @@
 //! Tests of the fold and its page, from lines as a master writes them.
 
+use muster_proto::logs::load_history::LoadSample;
+
 use super::page::report_page;
 use super::*;
 
@@ -45,6 +47,23 @@ fn a_log_is_folded_into_counts_times_and_groups() {
     assert_eq!((times.mean(), times.percentile(0.5)), (10.0, 10.0));
     let groups: Vec<_> = history.failures.keys().collect();
     assert!(groups[0].ends_with("no file #"), "{groups:?}");
+}
+
+#[test]
+fn the_notes_account_for_every_submitted_task() {
+    let mut history = History {
+        submitted: 368,
+        done: 264,
+        ..History::default()
+    };
+    let mut sample = LoadSample::default();
+    (sample.phases.done, sample.phases.running) = (264, 8);
+    history.load.add(sample);
+
+    let notes = history.notes();
+
+    assert!(notes[0].starts_with("8 tasks are open"), "{notes:?}");
+    assert_eq!(notes[1], "The event log has no outcome for 96 other tasks.");
 }
 
 #[test]

@@ -42,8 +42,9 @@ pub fn trouble(project: &LiveProject) -> Markup {
         .trouble
         .as_ref()
         .map_or_else(Markup::default, |trouble| {
-            let words =
-                format!("The master does not answer: {trouble}. The numbers are its last ones.");
+            let words = format!(
+                "The master does not answer: {trouble}. This page shows the last numbers received."
+            );
             tag("p")
                 .with("class", "alert")
                 .with("role", "alert")

@@ -146,7 +146,7 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
     Some(Panels {
         title: "Tasks over time.".to_owned(),
         description: format!(
-            "It begins {} ago. Running tasks are means over {}.{gap}",
+            "The chart begins {} ago. Running tasks are means over {}.{gap}",
             seconds(age_s.round()),
             seconds(steps.step_ms as f64 / 1e3)
         ),

@@ -208,22 +208,22 @@ pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
         (
             Phase::Queued,
             phases.queued.saturating_sub(in_queues),
-            "they are next at a site or worker, or in a further queue",
+            "prefetched by a site or worker, or in a queue that is not listed",
         ),
         (
             Phase::Waiting,
             phases.waiting,
-            "tasks that they depend on have not ended",
+            "blocked by tasks that have not ended",
         ),
         (
             Phase::Staging,
             phases.staging,
-            "their files are being transferred",
+            "input files are being transferred",
         ),
         (
             Phase::Unreachable,
             phases.unreachable,
-            "the link to their site or worker is lost; they may still run there",
+            "the link to the site or worker is lost; the tasks may still be running there",
         ),
     ];
     let others = others.map(|(phase, tasks, why)| WaitingGroup {
@@ -360,7 +360,7 @@ fn foremen(status: &StatusReply, name: &str) -> impl Iterator<Item = Table> {
         row("linked workers and foremen", count(site.below));
         row("slots", count(site.slots));
         row("leased", count(site.leased));
-        row("results on their way", count(site.results));
+        row("results in transit", count(site.results));
         row(
             "files cached",
             format!("{} in {}", bytes(cache.bytes as f64), count(cache.files)),

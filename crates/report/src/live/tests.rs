@@ -66,6 +66,24 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
 }
 
 #[test]
+fn no_submit_is_expected_to_end_after_its_project() {
+    let mut project = LiveProject::default();
+    for second in 0..100_u32 {
+        let mut status = status(1, "a");
+        status.tasks.accounted = u64::from(second) * 90;
+        project.add(u64::from(second) * 1_000, status);
+    }
+    let submit = |done| SubmitProgress {
+        open: 1_000,
+        done,
+        ..SubmitProgress::default()
+    };
+
+    assert_eq!(project.expected_s_of(&submit(1_000)), Some(99.0));
+    assert_eq!(project.expected_s_of(&submit(1)), Some(6_000.0));
+}
+
+#[test]
 fn cancelled_tasks_do_not_count_towards_the_rate() {
     let mut project = LiveProject::default();
     for second in 0..5 {

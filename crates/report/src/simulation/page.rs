@@ -170,7 +170,7 @@ fn latency(report: &RunReport) -> Markup {
 /// Makes a section of a chart and a table, or of a note if the table is empty.
 fn chart_and_table(heading: &str, table: &Table, figure: impl Fn() -> Markup) -> Markup {
     let parts = if table.rows.is_empty() {
-        tag("p").text("There was none.")
+        tag("p").text("None.")
     } else {
         all([figure(), table.html()])
     };

@@ -70,7 +70,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         .fold(project_corner(rows - 1).1, |low, corner| low.max(corner.1));
     let is_cut = federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
     let cut = if is_cut {
-        " The tables below have those that do not fit."
+        " Projects and sites that do not fit are in the tables below."
     } else {
         ""
     };

@@ -101,7 +101,7 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
         "cores",
         "project",
         "running",
-        "its cores",
+        "cores used",
         "share of the site",
     ];
     let mut table = Table::new("What each project uses of each site", columns);
@@ -135,7 +135,7 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
         }
         if busy.count() == 0 {
             let cells = if site.shares.is_empty() || summary.is_silent {
-                ["none that hears it", "\u{2013}", "\u{2013}", "\u{2013}"]
+                ["unknown", "\u{2013}", "\u{2013}", "\u{2013}"]
             } else {
                 ["none", "0", "0", "0.0 %"]
             };

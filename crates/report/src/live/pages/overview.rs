@@ -154,7 +154,7 @@ fn failures(project: &LiveProject) -> Markup {
 
 /// Says why tasks wait.
 fn reasons(project: &LiveProject) -> Markup {
-    let mut table = Table::new("Open tasks that do not run", ["phase", "tasks", "why"]);
+    let mut table = Table::new("Open tasks that are not running", ["phase", "tasks", "why"]);
     for (row, reason) in tables::wait_reasons(project).into_iter().enumerate() {
         table.push([
             reason.phase.label().to_owned(),
@@ -185,7 +185,7 @@ fn reasons(project: &LiveProject) -> Markup {
 
 fn losses(project: &LiveProject) -> Markup {
     let mut table = Table::new(
-        "Attempts without a result, since the master has started",
+        "Attempts without a result, since the master started",
         ["cause", "attempts"],
     );
     for (cause, lost) in project

@@ -54,7 +54,7 @@ pub fn files(project: &LiveProject) -> Markup {
         ],
     );
     let mut busiest = Table::new(
-        "Files that were wanted most",
+        "Most requested files",
         ["file", "site", "size", "wanted", "fetched"],
     );
     for site in &project.status.sites {
@@ -133,7 +133,8 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
         all([table.html()].into_iter().chain(more))
     } else if project.sites().is_empty() {
         alert(
-            "No worker or site is connected: muster worker, muster foreman and muster pool add start some.",
+            "No worker or site is connected. Start one with muster worker, muster foreman or \
+             muster pool add.",
         )
     } else {
         Markup::default()

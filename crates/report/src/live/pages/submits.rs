@@ -23,10 +23,7 @@ pub(super) fn submits(project: &LiveProject) -> Markup {
         .fold(0, u64::saturating_add);
     let further = project.phases().open().saturating_sub(shown);
     let further = (further > 0).then(|| {
-        let words = format!(
-            "{} open tasks belong to no submit that is shown",
-            count(further)
-        );
+        let words = format!("Open tasks of other submits: {}", count(further));
         tag("p").holding([link(&address("tasks", &[("state", "open")]), &words)])
     });
     if submits.is_empty() {

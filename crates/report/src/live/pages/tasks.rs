@@ -3,9 +3,9 @@
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
+use muster_proto::text::quantity::counted;
 
 use super::{address, alert, choice, link, search_form, value_of};
-use crate::amounts::count;
 use crate::history::{History, tables};
 use crate::live::tables::{place_of, run_time_of};
 use crate::markup::{Markup, all, tag, text};
@@ -144,9 +144,9 @@ impl TaskChoice {
         let limits = [
             "site",
             "worker",
-            "the submit of task",
-            "the message of task",
-            "the queue of task",
+            "tasks submitted with task",
+            "tasks that failed like task",
+            "tasks queued with task",
         ];
         let limits = limits
             .iter()
@@ -180,8 +180,8 @@ pub fn tasks(
     notes: &[String],
 ) -> Markup {
     let caption = format!(
-        "{} task(s) from number {} on",
-        count(records.len() as u64),
+        "{}, starting at task {}",
+        counted(records.len(), "task"),
         choice.from.max(1)
     );
     let mut table = Table::new(

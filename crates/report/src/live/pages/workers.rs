@@ -1,9 +1,9 @@
 //! The list of the workers at all sites.
 
+use muster_proto::text::quantity::counted;
 use muster_proto::wire::{WorkerInfo, WorkerPage};
 
 use super::{ROWS_MAX, address, alert, link, search_form, value_of};
-use crate::amounts::count;
 use crate::live::tables::{WORKER_TASKS_COLUMN, worker_matches, workers as worker_table};
 use crate::markup::{Markup, all, tag};
 
@@ -47,7 +47,7 @@ pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
     } else {
         format!(" at {}", choice.site)
     };
-    table.caption = format!("{} worker(s){at}", count(chosen.len() as u64));
+    table.caption = format!("{}{at}", counted(chosen.len(), "worker"));
     for (row, worker) in shown.iter().enumerate() {
         let fields = [
             ("state", "open"),
