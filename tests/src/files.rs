@@ -413,7 +413,7 @@ fn an_invalid_link_rate_is_refused() {
     let fixture = Fixture::new();
     for (rate, why) in [
         ("3", "the minimum is 16K per second"),
-        ("fast", "a size is a number"),
+        ("fast", "expected a size"),
     ] {
         let ran = fixture.run(format!("master --project p --link-rate {rate}"), SOON);
         assert!(ran.ended_with(2).stderr.contains(why), "{rate}");

@@ -15,7 +15,10 @@ pub fn catch_panic<T, E: From<CallError>>(call: impl FnOnce() -> Result<T, E>) -
         let text = text
             .or(payload.downcast_ref::<&str>().copied())
             .unwrap_or_default();
-        Err(CallError::from(QueueFailed::new(format!("a defect of Muster: {text}"))).into())
+        Err(CallError::from(QueueFailed::new(format!(
+            "internal error in Muster: {text}"
+        )))
+        .into())
     })
 }
 

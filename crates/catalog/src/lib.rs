@@ -184,7 +184,7 @@ pub enum HaltReason {
     #[error("this replica was removed from the catalog")]
     Removed,
     /// An entry or the command version is of a newer release.
-    #[error("entry {index} of the catalog's log is not of this release")]
+    #[error("entry {index} of the catalog's log cannot be read by this release")]
     NewerRelease {
         /// The entry.
         index: u64,

@@ -103,7 +103,8 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         let known = all - pairs.open();
         let file = lines.as_deref().unwrap_or(Path::new("")).display();
         reporter.message(&format!(
-            "{known} of {all} pairs are in {file}; without that file, they are compared again"
+            "resuming: {known} of {all} pairs are already in {file}; delete that file to compare \
+             them again"
         ));
     }
     let run = Run {
@@ -209,7 +210,7 @@ impl Run<'_> {
                 BlockEvent::Nothing => {}
                 BlockEvent::Interrupted => {
                     self.reporter.message(&format!(
-                        "interrupted after {done} of {} pairs; the same command goes on",
+                        "interrupted after {done} of {} pairs; run the same command again to resume",
                         self.open
                     ));
                     return Ok(ExitCode::Interrupted);
@@ -223,7 +224,9 @@ impl Run<'_> {
             self.reporter.message(&format!("{done} pairs compared"));
             return Ok(ExitCode::Success);
         };
-        self.reporter.message(&format!("{done} pairs compared; {} have no result. The first: {}. The same command tries them again",
+        self.reporter.message(&format!(
+            "{done} pairs compared; {} have no result. First failure: {}. Run the same command \
+             again to retry those pairs",
             self.missing,
             escape_control(failure.trim())
         ));

@@ -4,7 +4,7 @@ use muster_proto::diagnostic::{Diagnostic, ExitCode};
 
 /// An option of another program that this one does not have.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} is not supported; `--help` lists what is")]
+#[error("{0} is not supported; see `--help` for what is supported")]
 pub struct Unsupported(pub String);
 
 impl Diagnostic for Unsupported {

@@ -86,7 +86,8 @@ impl Matrix {
                 let (row, column) = (&self.names[0][row], &self.names[1][column]);
                 let text = cell.as_deref().unwrap_or_default();
                 io::Error::other(format!(
-                    "the result of {row} and {column} is no number: {text:?}; a name that ends in .csv takes text"
+                    "the result of {row} and {column} is not a number: {text:?}; write to a .csv \
+                     file to keep text results"
                 ))
             })?;
             bytes.extend(value.to_le_bytes());

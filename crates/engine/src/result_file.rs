@@ -105,7 +105,7 @@ impl ResultWriter {
             .map_err(failed)?;
         known.clear();
         reporter.message(&escape_control(&format!(
-            "{} has changed, so all is computed again; the earlier results are in {}",
+            "{} has changed, so all results are computed again; the earlier results are in {}",
             changed.display(),
             kept.display()
         )));

@@ -123,7 +123,8 @@ impl Run<'_> {
         let all = self.options.width * self.options.height;
         if self.known > 0 {
             self.reporter.message(&format!(
-                "{} of {all} cells are in the file of results; without it, they are computed again",
+                "resuming: {} of {all} cells are already in the results file; delete that file to \
+                 compute them again",
                 self.known
             ));
         }
@@ -146,7 +147,7 @@ impl Run<'_> {
                 BlockEvent::Nothing => {}
                 BlockEvent::Interrupted => {
                     self.reporter
-                        .message("interrupted; the same command goes on");
+                        .message("interrupted; run the same command again to resume");
                     return Ok(ExitCode::Interrupted);
                 }
             }
@@ -164,7 +165,9 @@ impl Run<'_> {
         );
         if let Some(failure) = &self.first_failure {
             let failure = escape_control(failure.trim());
-            self.reporter.message(&format!("{known} of {all} cells are known. The first failure: {failure}. The same command goes on"
+            self.reporter.message(&format!(
+                "{known} of {all} cells are known. First failure: {failure}. Fix the cause, then \
+                 run the same command again to resume"
             ));
             return Ok(ExitCode::Failed);
         }
@@ -181,7 +184,10 @@ impl Run<'_> {
                 .write(output, format.ok_or_else(unknown)?)?;
         }
         if known < all {
-            self.reporter.message(&format!("{known} of {all} cells are known. The others need borders that the input does not have"));
+            self.reporter.message(&format!(
+                "{known} of {all} cells are known. The other cells depend on border cells that \
+                 are missing from the input"
+            ));
             return Ok(ExitCode::Failed);
         }
         self.reporter.message(&format!("all {all} cells are known"));

@@ -115,7 +115,9 @@ pub(super) fn adopt(
 ) -> io::Result<Digest> {
     let found = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;
     if !is_same_file(&found, wanted) {
-        return Err(io::Error::other("another file has taken its place"));
+        return Err(io::Error::other(
+            "the output was replaced while it was being collected",
+        ));
     }
     let mut path = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
     path.push(OsStr::from_bytes(name));

@@ -174,7 +174,7 @@ impl ForkServer {
         if running.generation == server && running.has_died(SERVER_EXIT_TIMEOUT) {
             running.process = self.starter.start()?;
             running.generation += 1;
-            tracing::warn!("the fork server had died; another has taken its place");
+            tracing::warn!("the fork server died and was restarted");
         }
         Ok(())
     }

@@ -651,7 +651,9 @@ impl<'a> SlotSupervisor<'a> {
                     run.shared = Arc::clone(&self.shared);
                     self.queue.push_back(run);
                     if self.queue.len() > RUNS_QUEUED_MAX {
-                        return Err(io::Error::other("the worker sends more runs than it may"));
+                        return Err(io::Error::other(
+                            "the worker sent more runs than the slot's queue holds",
+                        ));
                     }
                 }
                 (ToSupervisor::Cancel { run_id, grace_max }, Some((current, program)))

@@ -20,9 +20,7 @@ pub enum CopyRequestError {
     #[error("the master cannot be reached: {0}")]
     Unreachable(DialError),
     /// It does not know this kind of connection.
-    #[error(
-        "the master is of an earlier release, which has no standbys and no backups: upgrade it"
-    )]
+    #[error("the master runs an earlier release without standbys and backups; upgrade the master")]
     EarlierRelease,
     /// It has refused.
     #[error("the master refuses: {0}")]

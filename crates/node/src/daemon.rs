@@ -103,7 +103,7 @@ pub enum DaemonError {
         source: io::Error,
     },
     /// Another process uses the state directory.
-    #[error("the state directory {} is taken: {source}", path.display())]
+    #[error("cannot lock the state directory {}: {source}", path.display())]
     Locked {
         /// The directory.
         path: PathBuf,
@@ -139,25 +139,27 @@ pub enum DaemonError {
     #[error(transparent)]
     Drive(#[from] DriverError),
     /// The facts in its journal are not those of one replica.
-    #[error("the journal in {} is not that of one replica of a catalog", .0.display())]
+    #[error("the journal in {} does not belong to a single catalog replica", .0.display())]
     Misfit(PathBuf),
     /// A new storage would found a second catalog.
     #[error(
-        "this replica has no data, and none of the others in MUSTER_CATALOG ({0}) answers: it may have lost its disk, and would \
-         answer as an empty catalog. Start the others first; or, to found a new catalog, give --new"
+        "this replica has no data, and no other replica in MUSTER_CATALOG ({0}) answers. Start \
+         the other replicas first, so that this one can copy their data, or give --new to create a \
+         new, empty catalog"
     )]
     CatalogUnreachable(String),
     /// Another process runs with a copy of the state.
     #[error(
-        "the catalog names another master at {0}, which runs with a copy of this state: stop it, or give --take-over, which ends it, \
-         or --standby"
+        "the catalog names another master at {0}, which runs with a copy of this state. Stop that \
+         master, give --take-over to replace it, or give --standby to become its standby"
     )]
     OtherCopy(String),
     /// Another project has the name.
     #[error(
-        "the name {project} is in use: the catalog names another master at {address}. Choose another name, or stop that master; if it has \
-         been killed, the name is free within 30 s. If this is a copy of its state, --take-over replaces it; with \
-         --standby, this host becomes its standby"
+        "the name {project} is in use: the catalog names another master at {address}. Choose \
+         another name, or stop that master (the name of a killed master is free within 30 s). If \
+         this state directory is a copy of that master's, give --take-over to replace it, or \
+         --standby to become its standby"
     )]
     NameInUse {
         /// The name.
@@ -167,7 +169,9 @@ pub enum DaemonError {
     },
     /// Another process has taken the place of this master, now or before its start.
     #[error(
-        "this master is replaced: {0}. With --standby it follows its successor; --take-over replaces that, and loses what only that has"
+        "this master is replaced: {0}. Give --standby to follow the new master. --take-over \
+         replaces the new master instead, and loses the tasks and results that only the new master \
+         has"
     )]
     Replaced(String),
     /// A process that is not the primary by itself has no catalog to ask.
@@ -178,8 +182,9 @@ pub enum DaemonError {
     NeedsCatalog,
     /// A new project would take the name of one that a standby has.
     #[error(
-        "the project {0} has a standby in sync, and this state directory is empty: start that standby, and give --standby here. If it is \
-         gone for good, --take-over starts a new, empty project"
+        "the project {0} has a standby in sync, and this state directory is empty: start that \
+         standby, and give --standby here. If the standby is gone for good, --take-over starts a \
+         new, empty project"
     )]
     HasStandby(String),
     /// A standby is to take over before it has a snapshot.

@@ -63,7 +63,10 @@ impl TryFrom<String> for Hours {
 
     fn try_from(text: String) -> Result<Hours, String> {
         Hours::parse(&text).ok_or_else(|| {
-            format!("{text:?} are no hours: write them as `Mon-Fri 18:00-08:00`, `Sat 00:00-24:00` or `20:00-06:00`")
+            format!(
+                "invalid hours {text:?}: write them as `Mon-Fri 18:00-08:00`, `Sat 00:00-24:00` \
+                 or `20:00-06:00`"
+            )
         })
     }
 }

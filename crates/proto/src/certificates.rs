@@ -76,10 +76,10 @@ pub enum CertificateReply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CertificateRefusal {
     /// No process with the authority's key can be reached.
-    #[error("no process that can read the authority's key is reached at the moment")]
+    #[error("no master, foreman or catalog with the authority's key is reachable at the moment")]
     NoAuthority,
     /// The invitation is unknown here.
-    #[error("this invitation is not known: it was used already, or withdrawn")]
+    #[error("this invitation is not known: it was used already, or withdrawn; ask for a new one")]
     UnknownInvitation,
     /// The invitation has expired.
     #[error("this invitation has expired: ask for a new one")]
@@ -96,13 +96,13 @@ pub enum CertificateRefusal {
     #[error("this key is revoked: {0}")]
     Revoked(String),
     /// The certificate expired more than a year ago.
-    #[error("its certificate expired more than a year ago: it needs an invitation")]
+    #[error("the certificate expired more than a year ago: join again with a new invitation")]
     Expired,
     /// The certificate is not of this federation.
-    #[error("its certificate is not of this federation")]
+    #[error("the certificate belongs to another federation")]
     OtherFederation,
     /// The request is not well-formed, or its signature is wrong.
-    #[error("its request is not well-formed")]
+    #[error("the request is malformed")]
     Malformed,
     /// The authority cannot sign, for example because its disk is full.
     #[error("the authority cannot sign at the moment")]

@@ -73,7 +73,7 @@ impl fmt::Display for Role {
 
 /// A text that names no role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a role is master, foreman, worker, catalog, user, submitter or observer")]
+#[error("the role must be master, foreman, worker, catalog, user, submitter or observer")]
 pub struct InvalidRole;
 
 impl FromStr for Role {

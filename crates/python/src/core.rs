@@ -227,7 +227,10 @@ impl Core {
             line_hash,
         };
         let lines = self.request(py, |reply| QueueRequest::Events(position, reply))?;
-        let lines = lines.ok_or_else(|| MusterError::new_err("the master sends no events: its queue has no project, or it is of an earlier release (MU0318)"))?;
+        let lines = lines.ok_or_else(|| MusterError::new_err(
+            "the master sends no events: the queue has no project, or the master runs an earlier \
+             release (MU0318)"
+        ))?;
         if lines.is_restart {
             return Err(MusterError::new_err(
                 "the event log has dropped lines while they were read: read it again",
@@ -301,7 +304,7 @@ pub fn find_program(bundled: PathBuf) -> PyResult<PathBuf> {
 /// Converts seconds; negative ones are 0.
 pub fn parse_seconds(seconds: f64) -> PyResult<Duration> {
     Duration::try_from_secs_f64(seconds.max(0.0))
-        .map_err(|_| value_error("a time is a number of seconds, and not too large"))
+        .map_err(|_| value_error("the number of seconds is too large"))
 }
 
 /// The kind of program, as status pages show it.

@@ -73,7 +73,11 @@ pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyR
             parse_name(&output).map_err(to_python)?,
             parse_name(&name).map_err(to_python)?,
         ),
-        _ => return Err(value_error(format!("{option:?} is no dependency"))),
+        _ => {
+            return Err(value_error(format!(
+                "{option:?} is not a kind of dependency"
+            )));
+        }
     };
     let (first, last) = (TaskId(if is_id { 0 } else { number }), TaskId(number));
     Ok(Dependency { first, last, kind })
@@ -87,7 +91,7 @@ fn parse_kind(name: &str) -> PyResult<Option<InputKind>> {
         "program" => Ok(Some(InputKind::Program)),
         "archive" => Ok(Some(InputKind::Archive)),
         _ => Err(value_error(format!(
-            "{name:?} is no form of an input: auto, data, program, archive or software"
+            "{name:?} is not a kind of input: use auto, data, program, archive or software"
         ))),
     }
 }

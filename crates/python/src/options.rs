@@ -83,8 +83,8 @@ fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {
             Ok(found) => PyTypeError::new_err(format!("{message}, not {found}")),
             Err(error) => error,
         };
-        let converted =
-            convert(value).ok_or_else(|| wrong_type(format!("{name} is a text or a number")))?;
+        let converted = convert(value)
+            .ok_or_else(|| wrong_type(format!("{name} must be a string or a number")))?;
         options.set(name, &converted).map_err(|error| match error {
             InvalidOption::Type { .. } => wrong_type(error.to_string()),
             InvalidOption::Unknown(_)

@@ -93,11 +93,13 @@ impl Pattern {
 /// Describes an error with the terms of Python, whose columns are parameters.
 fn to_exception(error: InvalidArguments) -> PyErr {
     if let InvalidArguments::Misspelt { text, column } = &error {
-        return value_error(format!("{{{text}}} is no parameter; there is {{{column}}}"));
+        return value_error(format!(
+            "{{{text}}} is not a parameter; did you mean {{{column}}}?"
+        ));
     }
     if let InvalidArguments::NoColumn { written, columns } = &error {
         // The keyword is missing, or has another name.
-        return PyTypeError::new_err(format!("{written} is no parameter; {columns}"));
+        return PyTypeError::new_err(format!("{written} is not a parameter; {columns}"));
     }
     value_error(error.to_string())
 }

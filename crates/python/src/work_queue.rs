@@ -99,7 +99,7 @@ impl Manager {
             "min" => rules::Bound::Min,
             "first" => rules::Bound::First,
             "max" => rules::Bound::Max,
-            _ => return Err(value_error("a bound is min, first or max")),
+            _ => return Err(value_error("the bound must be min, first or max")),
         };
         self.with(py, |manager| {
             manager.settings.set_bound(category, bound, &amounts)
@@ -320,7 +320,7 @@ fn parse_file((kind, remote, value): FileFields<'_>) -> PyResult<TaskFile> {
         "output" => value
             .extract()
             .map(|(path, flags)| FileSpec::Output(path, flags))?,
-        _ => return Err(value_error(format!("{kind:?} is no kind of file"))),
+        _ => return Err(value_error(format!("{kind:?} is not a kind of file"))),
     };
     Ok(TaskFile { remote, spec })
 }

@@ -78,7 +78,7 @@ def test_values_are_formatted(federation: Federation, quiet) -> None:
     assert ensemble.check()[0].outputs["0.5.txt"].read_text() == "0.50 007 'a b' 0.5 7 a b {n: 1} 7\n"
     with pytest.raises(ValueError, match=r"\{t:.2f\} cannot be filled with 'warm'"):
         federation.map("echo {t:.2f}", t=["warm"])
-    with pytest.raises(ValueError, match=r"\{p\[0\]\} is not filled"):
+    with pytest.raises(ValueError, match=r"cannot be indexed, as in \{p\[0\]\}"):
         federation.map("echo {p[0]}", p=[("a", "b")])
     with pytest.raises(ValueError, match="the only Perl"):
         federation.map("echo {t} {= $_=uc =}", t=["warm"])

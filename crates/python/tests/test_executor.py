@@ -394,13 +394,13 @@ def test_another_version_of_python_is_refused_before_anything_is_sent(home: Path
 
 def test_a_python_that_is_not_there_says_so(home: Path) -> None:
     with Executor(workers=1, python="/no/such/python") as executor:
-        with pytest.raises(muster.WorkerCrashed, match="there is no /no/such/python"):
+        with pytest.raises(muster.WorkerCrashed, match="/no/such/python was not found"):
             executor.submit(abs, 1).result(30)
 
 
 def test_a_call_has_its_limits(home: Path) -> None:
     with Executor(workers=1, time_limit=0.5) as executor:
-        with pytest.raises(muster.WorkerCrashed, match="ran longer than its limit"):
+        with pytest.raises(muster.WorkerCrashed, match="ran longer than its time limit"):
             executor.submit(time.sleep, 100).result(30)
         assert executor.submit(abs, -3).result(30) == 3
 

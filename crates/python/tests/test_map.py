@@ -41,13 +41,13 @@ def test_files_among_the_values_go_along_and_outputs_have_places_of_their_own(fe
 
 
 def test_what_cannot_be_meant_is_refused(federation: Federation) -> None:
-    with pytest.raises(TypeError, match="{x} is no parameter; the names are {y}"):
+    with pytest.raises(TypeError, match="{x} is not a parameter; the names are {y}"):
         federation.map("echo {x}", y=[1])
-    with pytest.raises(ValueError, match="as many values"):
+    with pytest.raises(ValueError, match="same number of values"):
         federation.map("echo {x} {y}", x=[1, 2], y=[1], link=True)
     with pytest.raises(TypeError, match="not both"):
         federation.map("echo {x}", cases=[{"x": 1}], x=[1])
-    with pytest.raises(ValueError, match="only the last would be left"):
+    with pytest.raises(ValueError, match="overwrite each other"):
         federation.map("echo {x} > out", x=[1, 2], outputs=["out"], output_dir="same")
     failed = federation.map("exit {x}", x=[0, 1])
     with pytest.raises(muster.TaskFailed):
@@ -64,7 +64,7 @@ def test_mistyped_words_are_refused_with_the_right_ones(federation: Federation) 
     for word in ("input", "output"):
         with pytest.raises(TypeError, match=f"{word!r}: did you mean '{word}s'"):
             federation.map("echo {x}", x=[1, 2], **{word: ["a", "b"]})
-    with pytest.raises(ValueError, match="{temprature} is no parameter; there is {temperature}"):
+    with pytest.raises(ValueError, match="{temprature} is not a parameter; did you mean {temperature}"):
         federation.map("echo {temprature}", temperature=[1])
     assert [result.stdout for result in federation.map("echo {input}", input=[1, 2]).results()] == ["1\n", "2\n"]
     assert len(federation.map("echo again", run=[1, 2, 3]).check()) == 3

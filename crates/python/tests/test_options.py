@@ -215,5 +215,5 @@ def test_jobs_holds_for_tasks_with_other_tasks_between_them() -> None:
 
 
 def test_map_warns_when_braces_make_an_option_a_parameter(federation: Federation) -> None:
-    with pytest.warns(UserWarning, match="jobs= is a parameter here"):
+    with pytest.warns(UserWarning, match="jobs= is treated as a parameter"):
         federation.map("echo {}", n=[1], jobs=1).check()

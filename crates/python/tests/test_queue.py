@@ -324,7 +324,7 @@ def test_how_things_stand(federation: Federation) -> None:
 def test_a_task_may_be_submitted_again_when_it_has_come_back(federation: Federation) -> None:
     task = Task("echo again")
     federation.submit(task)
-    with pytest.raises(ValueError, match="has not come back"):
+    with pytest.raises(ValueError, match="has not been returned yet"):
         federation.submit(task)
     first = federation.wait(20)
     federation.submit(task)
@@ -342,9 +342,9 @@ def test_a_task_may_be_submitted_again_when_it_has_come_back(federation: Federat
         (ValueError, "NUL", {"command": ["a\0b"]}),
         (ValueError, "cores cannot be -1", {"cores": -1}),
         (TypeError, "cores is a number", {"cores": True}),
-        (ValueError, "memory cannot be .much.: a size is", {"memory": "much"}),
-        (ValueError, "time_limit cannot be .long.: a time is", {"time_limit": "long"}),
-        (ValueError, "more than zero", {"time_limit": 0}),
+        (ValueError, "memory cannot be .much.: expected a size", {"memory": "much"}),
+        (ValueError, "time_limit cannot be .long.: expected a duration", {"time_limit": "long"}),
+        (ValueError, "greater than zero", {"time_limit": 0}),
         (ValueError, "retries .* from 0", {"retries": -1}),
         (TypeError, "priority is a whole number", {"priority": 0.5}),
         (ValueError, "algorithm .* one of", {"algorithm": "best"}),
@@ -370,17 +370,17 @@ def test_bad_arguments_raise_what_python_raises(
 
 def test_a_queue_is_made_of_sensible_things(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for project in ["", "a/b", ".hidden", "x" * 65, "größe"]:
-        with pytest.raises(ValueError, match="is no name of a project"):
+        with pytest.raises(ValueError, match="is not a valid project name"):
             Queue(project)
     with pytest.raises(TypeError):
         Queue(3)  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match="workers are at least"):
+    with pytest.raises(ValueError, match="each site needs a worker"):
         Federation.local(sites=3, workers=2)
     with pytest.raises(TypeError, match="Federation.local"):
         Federation()
     with pytest.raises(ConnectionError, match="no master of project nowhere"):
         muster.connect("nowhere")
-    with pytest.raises(ValueError, match="is no name of a project"):
+    with pytest.raises(ValueError, match="is not a valid project name"):
         Federation.local(project="a/b")
     with monkeypatch.context() as here:
         here.setenv("MUSTER_BIN", "/no/such/program")

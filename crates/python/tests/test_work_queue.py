@@ -189,7 +189,7 @@ def test_a_finished_task_may_be_submitted_again_and_an_unfinished_one_not(workin
     assert len(numbers) == 3
     slow = Task("sleep 60")
     working.submit(slow)
-    with pytest.raises(ValueError, match="has not come back"):
+    with pytest.raises(ValueError, match="has not been returned yet"):
         working.submit(slow)
     assert working.cancel_by_taskid(slow.id) is slow
     with pytest.raises(TypeError, match="takes a Task"):
@@ -304,7 +304,7 @@ def test_categories_bound_resources_and_numbers(working: WorkQueue) -> None:
     task.specify_category("large")
     task.specify_memory(10)
     assert ran(working, task).output == "150\n"
-    with pytest.raises(ValueError, match="is no resource"):
+    with pytest.raises(ValueError, match="unknown resource"):
         working.specify_max_resources({"colour": 1})
     working.specify_category_max_concurrent("one", 1)
     for number in range(3):
@@ -656,7 +656,7 @@ def test_eras_and_other_names(home: Path) -> None:
         assert default_cache()
     finally:
         wq.compat("current")
-    with pytest.raises(ValueError, match="is no version"):
+    with pytest.raises(ValueError, match="unknown version"):
         wq.compat("stone age")
     assert Path(wq.staging_directory).is_dir()
 

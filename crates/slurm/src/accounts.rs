@@ -43,7 +43,7 @@ pub fn sacctmgr(args: &ManagerArgs) -> Result<u8> {
     let is_list = matches!(&words[..], [verb, what, ..] if ["list", "show"].contains(&verb.as_str()) && ["user", "assoc"].iter().any(|known| what.starts_with(known)));
     ensure!(
         is_list,
-        "Muster has no `{}`, only list user",
+        "`{}` is not supported; Muster's sacctmgr supports only `list user`",
         args.words.join(" ")
     );
     let format = words

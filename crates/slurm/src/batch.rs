@@ -95,7 +95,9 @@ pub async fn run(words: &[String]) -> Result<u8> {
 
 fn start(allocation: &Allocation, restarts: u32) -> Result<Child> {
     let files = allocation.files();
-    let launch = files.launch().context("the files of the job are gone")?;
+    let launch = files
+        .launch()
+        .context("cannot read the job's script and settings")?;
     let [input, output, error] = allocation.stream_paths();
     let (output, mut error) = (
         open_output(&output, &allocation.job)?,

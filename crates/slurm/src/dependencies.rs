@@ -24,7 +24,7 @@ impl Dependencies {
     pub async fn find(client: &Client, text: &str, job: &SbatchJob) -> Result<Dependencies> {
         ensure!(
             !text.contains('?'),
-            "--dependency: Muster has no alternatives with ?"
+            "--dependency: Muster does not support alternatives with `?`"
         );
         let (mut found, mut word) = (Dependencies::default(), "afterany");
         for part in text.split(',').filter(|part| !part.is_empty()) {
@@ -44,7 +44,8 @@ impl Dependencies {
                 "afternotok" => DependencyKind::Failed,
                 "afterany" => DependencyKind::Ended,
                 _ => bail!(
-                    "--dependency: Muster has no {word}, only afterok, afternotok, afterany, aftercorr and singleton"
+                    "--dependency: Muster does not support {word}, only afterok, afternotok, \
+                     afterany, aftercorr and singleton"
                 ),
             };
             let (own, shared): (Vec<_>, Vec<_>) = named(client, ids)
@@ -74,7 +75,7 @@ impl Dependencies {
         let all: ThinVec<Dependency> = all.cloned().collect();
         ensure!(
             all.len() <= FILES_PER_TASK_MAX,
-            "a job has at most {FILES_PER_TASK_MAX} dependencies"
+            "a job can have at most {FILES_PER_TASK_MAX} dependencies"
         );
         Ok(all)
     }

@@ -100,7 +100,7 @@ impl SbatchJob {
         let description = serde_json::to_string(self)?;
         ensure!(
             description.len() <= BATCH_JOB_BYTES_MAX,
-            "the names, paths and comment of a job have at most {BATCH_JOB_BYTES_MAX} bytes"
+            "the names, paths and comment of a job must fit in {BATCH_JOB_BYTES_MAX} bytes"
         );
         Ok(Template {
             command: Command::Exec(task_command(None)?),

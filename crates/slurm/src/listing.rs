@@ -68,7 +68,8 @@ async fn records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskR
     let mut found = Vec::new();
     while first <= last {
         let page = client.list_tasks(TaskId(first), TaskId(last)).await?;
-        let page = page.context("the master is of an earlier release: restart it with this one")?;
+        let page = page
+            .context("the master runs an earlier release: restart the master with this release")?;
         let Some(end) = page.last() else { break };
         first = end.task.0 + 1;
         found.extend(

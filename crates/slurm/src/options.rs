@@ -141,7 +141,7 @@ impl JobOptions {
             .is_some_and(|each| self.ntasks > Some(each));
         ensure!(
             least_nodes.is_none_or(|least| least == "1") && !is_spread,
-            "--nodes: a job of Muster runs on one node"
+            "--nodes: Muster runs each job on one node"
         );
         let gpus = self.gpus.or(self.gres);
         let for_gpus = |each: Option<u32>| Some(each?.saturating_mul(gpus?).max(1));
@@ -185,7 +185,7 @@ impl JobOptions {
         };
         ensure!(
             job.cores() <= CORES_MAX,
-            "a job has at most {CORES_MAX} cores"
+            "a job can have at most {CORES_MAX} cores"
         );
         job.memory_mib = self.mem.unwrap_or(
             self.mem_per_cpu

@@ -18,14 +18,15 @@ pub async fn submit(
 ) -> Result<TaskRange> {
     let (name, master) = (project::name()?, client.numbering().await?.master);
     let tasks = client.submit(template, tasks).await?.pop();
-    let tasks = tasks.context("the master has named no task")?;
+    let tasks = tasks.context("the master returned no task number for the job")?;
     let record = || -> Result<(), CommandError> {
         Ok(SubmitRecorder::begin(client, &name, master)?.add(client, tasks, |_| None)?)
     };
     // Jobs submit jobs too, on hosts whose home directory may be read-only.
     if let Err(error) = record() {
         eprintln!(
-            "warning: a loss of job {} will not be noticed: {error}",
+            "warning: cannot record job {} locally, so Muster will not notice if the master loses \
+             it: {error}",
             tasks.0.0
         );
     }

@@ -180,7 +180,7 @@ fn task_bodies(
         bytes += body.weight();
         ensure!(
             bytes <= BODY_BYTES_MAX,
-            "with these dependencies an array has at most {} jobs",
+            "with these dependencies an array can have at most {} jobs",
             bodies.len()
         );
         bodies.push(body);
@@ -262,7 +262,7 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
     source.take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut script)?;
     ensure!(
         script.len() as u64 <= SCRIPT_BYTES_MAX,
-        "a script has at most {SCRIPT_BYTES_MAX} bytes"
+        "the script is larger than the limit of {SCRIPT_BYTES_MAX} bytes"
     );
     // Slurm refuses DOS line breaks by name. What else editors make of a script is read as text.
     let first_break = script.iter().position(|byte| b"\r\n".contains(byte));

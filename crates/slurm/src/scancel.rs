@@ -98,11 +98,11 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
                             .files()
                             .add_request(request)
                             .with_context(|| {
-                                format!("job {} gets no signal", job.allocation.id())
+                                format!("cannot signal job {}", job.allocation.id())
                             })?;
                     }
                     Some(_) => eprintln!(
-                        "scancel: job {} gets no signal: it does not run",
+                        "scancel: cannot signal job {}: the job is not running",
                         job.allocation.id()
                     ),
                 }

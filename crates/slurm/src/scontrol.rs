@@ -79,7 +79,7 @@ pub async fn scontrol(args: Args) -> Result<u8> {
             return with_client(async |client| requeue(client, &words[1..]).await).await;
         }
         _ => bail!(
-            "Muster has no `{}`, only show job|config|partition|hostnames and requeue",
+            "Muster does not support `{}`, only show job|config|partition|hostnames and requeue",
             args.words.join(" ")
         ),
     })

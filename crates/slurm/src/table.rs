@@ -86,7 +86,9 @@ impl<'a, R> TableFormat<'a, R> {
             let field = fields
                 .iter()
                 .find(|field| letter.is_some() && field.letter == letter)
-                .with_context(|| format!("Invalid format specification: Muster has no %{part}"))?;
+                .with_context(|| {
+                    format!("Invalid format specification: Muster does not support %{part}")
+                })?;
             Ok(Column {
                 field,
                 width,
@@ -234,7 +236,7 @@ fn find<'a, R>(name: &str, fields: &'a [Field<R>]) -> Result<&'a Field<R>> {
             .iter()
             .find(|field| field.name.to_lowercase().starts_with(&wanted))
     });
-    found.with_context(|| format!("Invalid field requested: Muster has no \"{name}\""))
+    found.with_context(|| format!("Invalid field requested: Muster does not support \"{name}\""))
 }
 
 /// Splits off a width: `.8` aligns right, `8` left.

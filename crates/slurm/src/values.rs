@@ -44,7 +44,10 @@ pub fn parse_minutes(text: &str) -> Result<u64> {
         .zip(units)
         .map(|(part, unit)| u64::from(*part) * unit)
         .sum();
-    ensure!(seconds <= u32::MAX.into(), "it is more than a century");
+    ensure!(
+        seconds <= u32::MAX.into(),
+        "the time is longer than a century"
+    );
     Ok(seconds.div_ceil(60))
 }
 
@@ -77,7 +80,7 @@ pub fn parse_array(text: &str) -> Result<ArraySpec> {
         indexes.extend((first..=last).step_by(step).take(ARRAY_MAX + 1));
         ensure!(
             indexes.len() <= ARRAY_MAX,
-            "an array has at most {ARRAY_MAX} jobs"
+            "an array can have at most {ARRAY_MAX} jobs"
         );
     }
     Ok(ArraySpec {
@@ -108,7 +111,7 @@ pub fn parse_signal(text: &str) -> Result<i32> {
     let found = known.find(|(number, known)| {
         *known == name.trim_start_matches("SIG") || number.to_string() == name
     });
-    Ok(found.context("there is no such signal")?.0)
+    Ok(found.context("unknown signal")?.0)
 }
 
 /// Reads `[TYPE:]COUNT`.
@@ -122,7 +125,7 @@ pub fn parse_gres(text: &str) -> Result<u32> {
     for part in text.split(',').filter(|part| *part != "none") {
         ensure!(
             part.split(':').next() == Some("gpu"),
-            "of generic resources Muster has only gpu"
+            "gpu is the only generic resource that Muster supports"
         );
         gpus = gpus.saturating_add(parse_gpus(part).unwrap_or(1));
     }
@@ -138,11 +141,13 @@ pub fn expand_hosts(list: &str) -> Result<Vec<String>> {
         rest = after.get(1..).unwrap_or_default();
         if after.starts_with('[') {
             let ranges;
-            (ranges, rest) = rest.split_once(']').context("a ] is missing")?;
+            (ranges, rest) = rest
+                .split_once(']')
+                .context("the host list lacks a closing ]")?;
             let numbers = expand_numbers(ranges)?;
             ensure!(
                 hosts.len() + begun.len() * numbers.len() <= HOSTS_MAX,
-                "a list has at most {HOSTS_MAX} hosts"
+                "a host list can have at most {HOSTS_MAX} hosts"
             );
             begun = begun
                 .iter()

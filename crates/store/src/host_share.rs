@@ -256,7 +256,7 @@ fn check_private(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "{} is not this user's alone",
+        "{} must be a directory that this user owns and that other users cannot access",
         dir.display()
     )))
 }

@@ -80,7 +80,8 @@ impl LockHolder {
             None => "another process".to_owned(),
             Some(LockHolder { pid, host: None }) if *pid == std::process::id() => {
                 format!(
-                    "process {pid}, which is this program: close the queue that it has opened there"
+                    "process {pid}, which is this program: close the queue that is already open \
+                     on this directory first"
                 )
             }
             Some(LockHolder { pid, host: None }) => format!("process {pid}"),

@@ -26,6 +26,8 @@ pub fn claim_private(dir: &Path) -> io::Result<()> {
     if found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() {
         Ok(())
     } else {
-        Err(io::Error::other("it is a link, or belongs to another user"))
+        Err(io::Error::other(
+            "the directory is a symbolic link, or belongs to another user",
+        ))
     }
 }

@@ -269,10 +269,10 @@ impl SmallFileFetch<'_> {
         match stored {
             StoreResult::Stored => self.set_result(at, FetchResult::Stored),
             StoreResult::WrongContents => {
-                tracing::warn!(%digest, "contents that arrived are not what their digest names")
+                tracing::warn!(%digest, "a received file does not match its digest")
             }
             StoreResult::DiskFailed => {
-                tracing::warn!(%digest, "received contents cannot be stored");
+                tracing::warn!(%digest, "cannot store a received file");
                 self.set_result(at, FetchResult::DiskFull);
             }
         }

@@ -54,7 +54,7 @@ impl ShareDir {
         let registered = HostShare::register(&dir, store, name, store_owner(peer.role));
         registered
             .inspect_err(|why| {
-                tracing::warn!(dir = %dir.display(), %why, "files are not shared with others of this host");
+                tracing::warn!(dir = %dir.display(), %why, "cannot share cached files with other Muster processes on this host");
             })
             .ok()
     }

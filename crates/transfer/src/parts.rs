@@ -114,7 +114,7 @@ async fn fetch_from(
     let incoming = match store.open_incoming(HashTree { digest, bytes }).await {
         Ok(incoming) => incoming,
         Err(error) => {
-            tracing::warn!(%peer, why = %error, "large contents cannot be received");
+            tracing::warn!(%peer, why = %error, "cannot receive a large file");
             return match error {
                 ContentError::Full(_) | ContentError::Disk(_) => FetchResult::DiskFull,
                 ContentError::WrongDigest { .. }
@@ -219,7 +219,7 @@ pub(super) async fn fetch_missing(
     match store.publish(incoming).await {
         Ok(()) => Ok(FetchResult::Stored),
         Err(ContentError::WrongDigest { wanted, .. }) => {
-            tracing::warn!(digest = %wanted, "contents changed while they were received");
+            tracing::warn!(digest = %wanted, "a file changed while it was being received");
             Err(ReceiveError::WrongContents)
         }
         Err(error) => Err(log_disk_error(&error)),
@@ -297,7 +297,7 @@ async fn fetch_share(
     }
     if bytes != shape.bytes {
         // The peer's file was truncated or overwritten. It is told, and checks the file.
-        tracing::warn!(digest = %shape.digest, bytes, "the peer reports another length of the contents");
+        tracing::warn!(digest = %shape.digest, bytes, "the peer reports a different size for the file");
         stream::refuse(&mut sending, &mut receiving, RefusalReason::WrongContents);
         return Err(ReceiveError::WrongContents);
     }
@@ -398,7 +398,7 @@ impl PartsSender {
 
 /// Logs that contents could not be stored.
 fn log_disk_error(error: &ContentError) -> ReceiveError {
-    tracing::warn!(why = %error, "large contents cannot be stored");
+    tracing::warn!(why = %error, "cannot store a large file");
     ReceiveError::Disk
 }
 
@@ -503,7 +503,7 @@ pub(super) async fn send(
 }
 
 fn log_read_error(error: &io::Error) -> RequestError {
-    tracing::warn!(why = %error, "contents could not be read");
+    tracing::warn!(why = %error, "cannot read a stored file");
     RequestError::Local(RefusalReason::Disk)
 }
 

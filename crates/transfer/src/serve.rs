@@ -118,7 +118,7 @@ impl RequestHandler {
             }
             Err(RequestError::Peer(error)) => {
                 if error == TransferError::Protocol {
-                    tracing::warn!(%role, "a peer broke the protocol of transfers");
+                    tracing::warn!(%role, "a peer violated the transfer protocol");
                 }
                 stream::refuse(&mut sending, &mut receiving, RefusalReason::Protocol);
             }

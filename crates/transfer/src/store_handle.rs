@@ -327,7 +327,7 @@ impl StoreHandle {
                 Ok(None)
             }
             Err(ContentError::WrongDigest { .. }) => {
-                tracing::warn!(%digest, "corrupt contents were removed");
+                tracing::warn!(%digest, "removed a corrupt file from the content store");
                 Ok(None)
             }
             Err(error) => Err(io::Error::other(error)),
@@ -339,7 +339,7 @@ impl StoreHandle {
         let store = Arc::clone(&self.store);
         let verified = spawn_blocking(move || store.verify(digest)).await;
         if let Ok(Ok(false)) = verified {
-            tracing::warn!(%digest, "corrupt contents were removed");
+            tracing::warn!(%digest, "removed a corrupt file from the content store");
             self.report_missing(digest);
         }
     }
@@ -530,7 +530,7 @@ impl OutgoingFile {
         if *blake3::hash(&contents).as_bytes() != digest.0
             && matches!(store.verify(digest), Ok(false))
         {
-            tracing::warn!(%digest, "corrupt contents were removed");
+            tracing::warn!(%digest, "removed a corrupt file from the content store");
             return Ok(OutgoingFile::Absent(digest));
         }
         Ok(OutgoingFile::Small(contents))
@@ -633,7 +633,7 @@ fn remove(store: &ContentStore, digest: Digest) {
         .remove(digest)
         .and_then(|_| store.remove_partial(digest));
     if let Err(why) = removed {
-        tracing::warn!(%digest, %why, "contents could not be removed");
+        tracing::warn!(%digest, %why, "cannot remove a file from the content store");
     }
 }
 

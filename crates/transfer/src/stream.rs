@@ -23,7 +23,7 @@ pub enum TransferError {
     #[error("the peer aborted the transfer: {0}")]
     Refused(RefusalReason),
     /// The peer violated the protocol of transfers.
-    #[error("the peer violated the protocol of transfers")]
+    #[error("the peer violated the transfer protocol")]
     Protocol,
 }
 
@@ -38,7 +38,7 @@ pub enum RefusalReason {
     #[error("the contents do not match their digest")]
     WrongContents = 2,
     /// The disk failed or is full.
-    #[error("its disk is full or failed")]
+    #[error("the peer's disk is full or failing")]
     Disk = 3,
 }
 

@@ -154,10 +154,12 @@ pub(super) async fn download(
     } = download;
     match stopped {
         DownloadError::Store(ContentError::NotProved { .. }) => {
-            tracing::warn!(%source_url, %digest, "a URL has other contents; fetching them from the master");
+            tracing::warn!(%source_url, %digest,
+                "the file at a URL does not match its digest; fetching the file from the master"
+            );
         }
         DownloadError::Store(why) => {
-            tracing::warn!(%why, "large contents cannot be stored");
+            tracing::warn!(%why, "cannot store a large file");
             return Some(FetchResult::DiskFull);
         }
         DownloadError::Curl(why) => {

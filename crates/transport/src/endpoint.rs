@@ -82,7 +82,7 @@ impl LinkKind {
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
     /// The address cannot be used.
-    #[error("cannot open UDP at {address}")]
+    #[error("cannot open a UDP socket at {address}")]
     Socket {
         /// The address.
         address: SocketAddr,
@@ -91,7 +91,7 @@ pub enum EndpointError {
         source: io::Error,
     },
     /// The address cannot be used for TCP.
-    #[error("cannot listen by TCP at {address}")]
+    #[error("cannot listen on TCP at {address}")]
     Tcp {
         /// The address.
         address: SocketAddr,
@@ -103,7 +103,7 @@ pub enum EndpointError {
     #[error("this process's certificate cannot be used")]
     Credentials(#[from] rustls::Error),
     /// The cryptography provider lacks the cipher of QUIC's first packets.
-    #[error("the cryptography cannot begin a QUIC connection")]
+    #[error("the TLS library lacks the cipher suite that QUIC needs")]
     Cipher(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
 }
 
@@ -111,7 +111,7 @@ pub enum EndpointError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRejection {
     /// It has no certificate, or the connection has no ALPN name of ours.
-    #[error("the handshake left no certificate or no protocol")]
+    #[error("the peer presented no certificate or no known protocol")]
     NoCertificate,
     /// Its certificate does not identify a peer of this federation.
     #[error(transparent)]

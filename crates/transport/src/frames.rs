@@ -136,16 +136,18 @@ pub enum LinkSide {
 #[derive(Debug, thiserror::Error)]
 pub enum HelloError {
     /// The peer sent no `Hello` within `HELLO_TIMEOUT`.
-    #[error("no hello in time")]
+    #[error("timed out waiting for the peer's Hello message")]
     TimedOut,
     /// The connection ended first.
     #[error(transparent)]
     Ended(#[from] CloseReason),
     /// The peer sent something else.
-    #[error("no hello: {0}")]
+    #[error("the peer's first message is not a Hello: {0}")]
     NotHello(String),
     /// There is no protocol version that both sides speak.
-    #[error("the peer speaks versions {oldest} to {newest}, this release {} to {}", VERSIONS.0, VERSIONS.1)]
+    #[error(
+        "the peer speaks wire versions {oldest} to {newest}, this release {} to {}; upgrade the \
+         older side", VERSIONS.0, VERSIONS.1)]
     Version {
         /// The peer's oldest version.
         oldest: u16,

@@ -351,7 +351,8 @@ pub enum IdentityError {
     },
     /// Others can access a directory or file that holds a key.
     #[error(
-        "{} can be reached by other users (mode {mode:04o}), so its key is not a secret; if no other user has copied it, run: chmod go-rwx {}",
+        "{} is accessible to other users (mode {mode:04o}), so its key is not a secret; if no \
+         other user has copied it, run: chmod go-rwx {}",
         path.display(), path.display()
     )]
     Exposed {
@@ -375,24 +376,27 @@ pub enum IdentityError {
         error: PemError,
     },
     /// A site or process name is not valid.
-    #[error("{name:?} is no name: 1 to 64 of A-Z a-z 0-9 . _ -, beginning with neither - nor .")]
+    #[error(
+        "{name:?} is not a valid name: use 1 to 64 characters of A-Z a-z 0-9 . _ -, and do not \
+         start with - or ."
+    )]
     BadName {
         /// The name.
         name: String,
     },
     /// An issued identity cannot be read back: the authority follows other rules.
-    #[error("the authority issued an identity that is not one: {0}")]
+    #[error("the authority issued an invalid identity: {0}")]
     Unusable(PemError),
     /// A certificate could not be created.
-    #[error("cannot make a certificate")]
+    #[error("cannot create a certificate")]
     Certificate(#[from] rcgen::Error),
     /// The system provides no random numbers.
-    #[error("the system gives no random numbers")]
+    #[error("cannot get random numbers from the operating system")]
     NoRandom,
     /// This host has joined a federation, and its certificate does not allow what was asked for.
     #[error(
-        "this host has joined as {as_whom}, which may not do that; ask the owner of the federation for another invitation, or use other \
-         keys by --keys"
+        "this host has joined as {as_whom}, and that role does not allow this command; ask the \
+         owner of the federation for another invitation, or choose other keys with --keys"
     )]
     Joined {
         /// The peer that its certificate identifies.
@@ -402,17 +406,20 @@ pub enum IdentityError {
     #[error("this authority has no directory")]
     NoDirectory,
     /// A certificate was asked for in vain.
-    #[error("no certificate: {0}")]
+    #[error("the request for a certificate was refused: {0}")]
     Refused(CertificateRefusal),
     /// No process answers that could pass a request for a certificate on.
     #[error("cannot ask for a certificate: {0}")]
     Unreachable(String),
     /// Another authority answers than the one that has invited.
-    #[error("another federation answers there than the one of the token")]
+    #[error(
+        "the host at that address belongs to another federation than the token; check the \
+         address, or ask for a new invitation"
+    )]
     OtherAuthority,
     /// The authority's key is from a backup, and a rotation has replaced it since.
     #[error(
-        "this key was replaced by `muster key rotate`: restore a backup that was made after that"
+        "this key was replaced by `muster key rotate`: restore a backup that was made after the rotation"
     )]
     Outdated,
     /// A backup cannot be made or restored.

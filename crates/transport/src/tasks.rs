@@ -57,7 +57,7 @@ struct PanicLogger {
 impl Drop for PanicLogger {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!(task = self.name, "a task panicked");
+            tracing::error!(task = self.name, "an async task panicked");
         }
     }
 }

@@ -310,7 +310,7 @@ impl fmt::Display for InvalidRound {
             }
             InvalidRound::NotFinite { rung } => write!(
                 f,
-                "the task on rung {rung} reported an energy that is no number"
+                "the task on rung {rung} reported an energy that is not a number"
             ),
         }
     }

@@ -214,7 +214,8 @@ impl muster_queue {
     fn add_workers(&self, workers: u16, cores: u16) -> Result<(), Error> {
         if !(1..=WORKERS_MAX).contains(&workers) || cores == 0 {
             return Err(CallError::invalid(format!(
-                "workers are from 1 to {WORKERS_MAX}, with at least one core"
+                "expected 1 to {WORKERS_MAX} workers with at least one core each, not {workers} \
+                 with {cores}"
             ))
             .into());
         }
@@ -262,7 +263,7 @@ impl muster_queue {
             if left.is_zero() {
                 return Err(Error(
                     MUSTER_TIMEOUT,
-                    "no task has ended within the time".to_owned(),
+                    "no task ended before the timeout".to_owned(),
                 ));
             }
         }

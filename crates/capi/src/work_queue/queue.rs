@@ -116,7 +116,7 @@ pub unsafe extern "C" fn work_queue_submit(
         let task = unsafe { pointer.as_mut() };
         if task.muster.queue.strong_count() > 0 {
             return Err(CallError::invalid(format!(
-                "task {} has been submitted and has not come back",
+                "task {} is already submitted and has not been returned yet",
                 task.taskid
             )));
         }

@@ -61,7 +61,9 @@ pub extern "C" fn work_queue_task_specify_file_piece(
 ) -> c_int {
     add("task_specify_file_piece", task, &remote, || {
         if last < first {
-            return Err(CallError::invalid("a piece ends before it begins"));
+            return Err(CallError::invalid(
+                "the last byte of a file piece is before its first byte",
+            ));
         }
         only_input(
             kind,
@@ -171,6 +173,6 @@ fn add(
 fn only_input(kind: work_queue_file_type_t, spec: FileSpec) -> Result<FileSpec, CallError> {
     match kind {
         WORK_QUEUE_INPUT => Ok(spec),
-        _ => Err(CallError::invalid("its type must be WORK_QUEUE_INPUT")),
+        _ => Err(CallError::invalid("the file type must be WORK_QUEUE_INPUT")),
     }
 }

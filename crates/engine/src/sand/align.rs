@@ -143,7 +143,7 @@ impl BlockSource for Lists<'_> {
             .trim_ascii()
             .strip_prefix(b"[")
             .and_then(|text| text.strip_suffix(b"]"));
-        let text = text.ok_or("has written no list of overlaps in brackets")?;
+        let text = text.ok_or("did not print a list of overlaps in brackets")?;
         Ok(text.trim_ascii_start().to_vec())
     }
 }
@@ -177,7 +177,8 @@ impl Lists<'_> {
             }
             if text.is_empty() {
                 return Err(wrong(
-                    "its last line is not EOF: what writes it has not finished".to_owned(),
+                    "the last line is not EOF: the filter that writes this file has not finished"
+                        .to_owned(),
                 ));
             }
             let mut fields = text.splitn(3, u8::is_ascii_whitespace);

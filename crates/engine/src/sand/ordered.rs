@@ -137,9 +137,7 @@ pub fn run_blocks(
     let mut blocks = Blocks::open(place, reporter)?;
     let (mut number, skipped, mut has_more) = (0, writer.written, true);
     if skipped > 0 {
-        reporter.message(&format!(
-            "{skipped} blocks are known; the others are computed now"
-        ));
+        reporter.message(&format!("resuming after block {skipped}"));
     }
     loop {
         while has_more && blocks.has_room() {
@@ -170,7 +168,7 @@ pub fn run_blocks(
             BlockEvent::Nothing => {}
             BlockEvent::Interrupted => {
                 reporter.message(&format!(
-                    "interrupted after {} blocks; the same command goes on",
+                    "interrupted after {} blocks; run the same command again to resume",
                     writer.written
                 ));
                 return Ok(ExitCode::Interrupted);

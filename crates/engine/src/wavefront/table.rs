@@ -194,7 +194,7 @@ impl CellFunction {
         let output = calls.call(&self.program, words, None)?;
         let value = output.trim_ascii_end();
         if value.contains(&b'\n') {
-            Err("it has printed more than one line".to_owned())
+            Err("the function printed more than one line".to_owned())
         } else {
             Ok(value.to_vec())
         }

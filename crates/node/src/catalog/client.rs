@@ -54,10 +54,10 @@ pub enum CatalogError {
     #[error("the catalog is busy")]
     Busy,
     /// Whether the command was applied is unknown.
-    #[error("unknown whether the catalog has applied the command")]
+    #[error("the catalog did not confirm the command, which may or may not have been applied")]
     OutcomeUnknown,
     /// The changes after the revision are no longer kept.
-    #[error("the changes after that revision are no longer kept; the oldest that can be given is after {}", oldest.0)]
+    #[error("the catalog has compacted its history; the oldest revision to watch from is {}", oldest.0)]
     Compacted {
         /// The first revision from which a watch can start.
         oldest: Revision,
@@ -69,7 +69,7 @@ pub enum CatalogError {
     #[error("the catalog refused: {}", refusal_reason(*.0))]
     Refused(Refusal),
     /// The response does not fit the request.
-    #[error("unexpected reply of the catalog")]
+    #[error("unexpected reply from the catalog")]
     UnexpectedResponse,
 }
 
@@ -428,18 +428,20 @@ fn refusal_reason(refusal: Refusal) -> String {
         Refusal::NotFound => "there is no such name",
         Refusal::OwnedByOther => "the name belongs to someone else",
         Refusal::VersionMismatch { version: 0 } => {
-            "there is no such name, another version was expected"
+            "the name does not exist, but the command expected a version of it"
         }
         Refusal::VersionMismatch { version } => {
-            return format!("its version is {version}, not the one expected");
+            return format!("the entry has version {version}, not the expected one");
         }
-        Refusal::NotAllowed => "this role may not do that",
+        Refusal::NotAllowed => "the role in this host's certificate does not allow the command",
         Refusal::Malformed => "a name or a value is not well-formed or too long",
         Refusal::Outdated => "a newer process of the same name has registered",
-        Refusal::NeedsUpgrade => "not all replicas are of a release that knows this command",
+        Refusal::NeedsUpgrade => {
+            "some replicas run a release without this command; upgrade all replicas"
+        }
         Refusal::Full => "there is no room for more names",
-        Refusal::UnknownSession => "the session is not known any more",
-        Refusal::AlreadySuperseded => "the session has gone on",
+        Refusal::UnknownSession => "the client's session has expired",
+        Refusal::AlreadySuperseded => "a later command of the same session was already applied",
     };
     reason.to_owned()
 }

@@ -172,7 +172,10 @@ impl ClientConnection {
             let replica = (self.last_replica + turn) % self.replicas.len();
             let addresses = resolve(std::slice::from_ref(&self.replicas[replica])).await;
             if addresses.is_empty() {
-                self.last_error = format!("{} is no address", self.replicas[replica]);
+                self.last_error = format!(
+                    "{} is not a valid address (HOST:PORT)",
+                    self.replicas[replica]
+                );
             }
             let pause = STAGGER * u32::try_from(turn - 1).unwrap_or(u32::MAX);
             dials.extend(
@@ -412,7 +415,7 @@ pub(super) async fn connect_to(
 
 /// Returns the identity at `address`, by its certificate.
 pub(super) async fn identity_at(address: &str, credentials: &Credentials) -> Result<Peer, String> {
-    let mut why = format!("{address} is no address");
+    let mut why = format!("{address} is not a valid address (HOST:PORT)");
     for address in resolve(&[address.to_owned()]).await {
         match connect_to(address, credentials).await {
             Ok((link, _)) => {

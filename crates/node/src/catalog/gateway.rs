@@ -93,7 +93,7 @@ async fn respond(
     let (status, kind, text) = if matches!(*request.method(), Method::GET | Method::HEAD) {
         read(request.uri().path(), &local_requests).await
     } else {
-        let why = "this is for reading only\n".to_owned();
+        let why = "this server is read-only\n".to_owned();
         (StatusCode::METHOD_NOT_ALLOWED, TEXT, why)
     };
     let response = HttpResponse::builder()
@@ -117,7 +117,7 @@ async fn read(
         "/query.json" | "/query.json/" => (JSON, format_json),
         _ => {
             let Some(encoded) = path.strip_prefix("/query/") else {
-                let why = "nothing is here; try /query.json\n".to_owned();
+                let why = "not found; try /query.json\n".to_owned();
                 return (StatusCode::NOT_FOUND, TEXT, why);
             };
             match decode_filter(encoded) {
@@ -140,7 +140,7 @@ async fn read(
 fn decode_filter(encoded: &str) -> Result<Expression, String> {
     let bytes = STANDARD_NO_PAD.decode(encoded.trim_end_matches('='));
     let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    let text = text.ok_or_else(|| "the filter is not text in base64".to_owned())?;
+    let text = text.ok_or_else(|| "the filter is not base64-encoded text".to_owned())?;
     Expression::parse(&text)
 }
 

@@ -132,7 +132,7 @@ impl<S: RecordedState> CompactingJournal<S> {
 
     fn postpone(&mut self, error: &JournalError) {
         self.compact_at = self.journal.live_bytes() + COMPACTED_BYTES_MIN;
-        tracing::warn!(%error, "the journal cannot be compacted; it goes on as it is");
+        tracing::warn!(%error, "cannot compact the journal; continuing with the uncompacted journal");
     }
 }
 

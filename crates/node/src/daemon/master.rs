@@ -416,7 +416,8 @@ fn report_skipped_tasks(master: &Master) {
         tracing::warn!(
             last_task,
             next_task,
-            "the state may be a copy: tasks submitted after the copy are lost, and numbers are skipped"
+            "the state may be a copy: tasks submitted after the copy are lost, and their task \
+             numbers are skipped"
         );
     }
 }

@@ -158,12 +158,14 @@ fn first_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
     match (options.start, file.role().clone()) {
         (MasterStart::TakeOver, CopyRole::Paired | CopyRole::Mirror(_)) if file.took_over() => {
             tracing::warn!(
-                "--take-over is ignored: the last start had it too, and a standby may have taken over since. To force it, start once without it"
+                "--take-over is ignored: the last start had it too, and a standby may have taken \
+                 over since. To force a take-over, start once without the option, then with it"
             );
             Ok(MasterRole::Standby)
         }
         (MasterStart::TakeOver, CopyRole::Replaced(reason)) if file.took_over() => {
-            let advice = "--take-over is ignored, because the last start had it too; to force it, start once without it";
+            let advice = "--take-over is ignored, because the last start had it too; to force a take-over, \
+                 start once without the option, then with it";
             Err(DaemonError::Replaced(format!("{reason}. {advice}")))
         }
         (MasterStart::TakeOver, _) => Ok(MasterRole::Primary(PrimaryStart::TakeOver)),

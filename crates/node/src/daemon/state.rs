@@ -47,7 +47,7 @@ pub(super) fn warn_of_noexec(dir: &Path) {
     {
         tracing::warn!(
             "the file system of the state directory {} forbids execution (noexec), so tasks cannot run programs that are their \
-             inputs; give another one by --state-dir",
+             inputs; choose another directory with --state-dir",
             dir.display()
         );
     }
@@ -74,7 +74,10 @@ pub(super) fn load_or_issue_identity(
     {
         let known = with_sources(known);
         if let Err(error) = recover(&known) {
-            tracing::warn!(%error, "peers refuse this certificate, and there is no other yet; trying again");
+            tracing::warn!(%error,
+                "peers refuse this process's certificate, and a new one could not be obtained; \
+                 trying again"
+            );
         }
         return Ok(known);
     }

@@ -89,7 +89,7 @@ pub(super) fn relocate_store(
         Ok::<_, ContentError>(symlink(&target, &new_link)?)
     };
     fill().inspect_err(|_| drop(fs::remove_dir_all(&target)))?;
-    tracing::info!("the files are in {}", target.display());
+    tracing::info!("moved the content store to {}", target.display());
     Ok(finish_relocation(dir)?)
 }
 
@@ -112,14 +112,20 @@ fn finish_relocation(dir: &Path) -> io::Result<()> {
 pub(super) fn warn_of_network(store: &ContentStore, cache_bytes_max: Option<u64>) {
     if let FileSystemKind::Network(name) = store.file_system().kind {
         let amount = match cache_bytes_max {
-            Some(bytes) => format!("up to {} there as a cache, and more for the files of its tasks", binary_bytes(bytes)),
-            None => "as much there as its open tasks and undelivered results have, and its --output-cache".to_owned(),
+            Some(bytes) => format!(
+                "up to {} there as a cache, plus the files of its tasks",
+                binary_bytes(bytes)
+            ),
+            None => "space there for the files of all open tasks and undelivered results, plus \
+                 --output-cache"
+                .to_owned(),
         };
         let free = File::open(store.root())
             .and_then(muster_store::measure_space)
             .map_or(0, |it| it.free_bytes);
         tracing::warn!(
-            "{} is on a network file system, {name}, with {} free; a quota may allow less. This process may use {amount}. MUSTER_SCRATCH names another place",
+            "{} is on a network file system, {name}, with {} free; a quota may allow less. This \
+             process may use {amount}. Set MUSTER_SCRATCH to use a local disk",
             store.root().display(),
             binary_bytes(free)
         );

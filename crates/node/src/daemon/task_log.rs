@@ -89,7 +89,7 @@ fn write_all(path: &Path, tasks: &Receiver<SiteTask>) {
         if let Err(error) = &written
             && !is_failing
         {
-            tracing::warn!(%error, "the log of tasks cannot be written; some are missing");
+            tracing::warn!(%error, "cannot write the task log; some tasks will be missing from it");
         }
         is_failing = written.is_err();
     }

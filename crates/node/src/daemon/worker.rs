@@ -219,7 +219,8 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
     let fork_server = ForkServer::start(again, config).map_err(DaemonError::System)?;
     if !muster_executor::limits_memory() {
         tracing::info!(
-            "this worker may make no cgroups, so it measures the memory of tasks instead of limiting it"
+            "this worker cannot create cgroups, so it polls the memory use of tasks instead of \
+             having the kernel limit it"
         );
     }
     Ok(fork_server)
@@ -239,8 +240,8 @@ pub fn run_worker(options: WorkerOptions) -> Result<(), DaemonError> {
             Err(DaemonError::Drive(DriverError::NameTaken)) if options.identity.is_none() => {
                 let own = state::unique_name(&known_as);
                 tracing::warn!(
-                    "another worker is connected as {known_as}; this one goes on as {own}. Workers need different names and state \
-                     directories"
+                    "another worker is connected as {known_as}; this worker continues as {own}. \
+                     Give each worker its own --name and --state-dir"
                 );
                 name = Some(own);
             }

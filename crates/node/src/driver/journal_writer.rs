@@ -346,7 +346,9 @@ fn rewrite_journal(
             // The loop may have ended meanwhile.
             done.send(last).ok();
         }
-        Err(why) => tracing::warn!(%why, "the journal cannot be compacted; continuing without"),
+        Err(why) => {
+            tracing::warn!(%why, "cannot compact the journal; continuing with the uncompacted journal")
+        }
     }
 }
 
@@ -355,7 +357,9 @@ fn report_error(state: &watch::Sender<JournalState>, why: String) {
     state.send_if_modified(|state| {
         let is_new = state.error.as_ref() != Some(&why);
         if is_new {
-            tracing::warn!(%why, "the journal cannot be written; nothing is acknowledged until it can");
+            tracing::warn!(%why,
+                "the journal cannot be written; nothing is acknowledged until a write succeeds"
+            );
             state.error = Some(why);
         }
         is_new

@@ -238,8 +238,8 @@ impl LinkContext {
         } else {
             tracing::error!(
                 %peer,
-                "refused: another master runs with a copy of the state, or has taken over. Stop one of them, or start this one with \
-                 --take-over"
+                "refused: another master runs with a copy of the state, or has taken over. Stop \
+                 one of the two masters, or start this master with --take-over"
             );
         }
     }

@@ -75,7 +75,7 @@ impl fmt::Display for SuccessorNotice {
                 f.write_str("the catalog names a later master of this project")
             }
             SuccessorNotice::Name => {
-                f.write_str("another project has taken its name in the catalog")
+                f.write_str("another project has taken this project's name in the catalog")
             }
             SuccessorNotice::Foreman(peer) => write!(
                 f,
@@ -83,7 +83,7 @@ impl fmt::Display for SuccessorNotice {
                 peer.site, peer.name
             ),
             SuccessorNotice::Lock(holder) => {
-                write!(f, "it has lost the lock of its state: {holder}")
+                write!(f, "the lock on the state directory was lost: {holder}")
             }
         }
     }

@@ -206,7 +206,7 @@ impl LinkRules {
         if is_other || !self.project_rules.borrow().allow(&peer) {
             link.close(CloseCode::Done);
             return Some(if is_other {
-                format!("{peer} answers there")
+                format!("an unexpected peer, {peer}, answers at this address")
             } else {
                 format!("the rules of this site exclude {peer}")
             });
@@ -310,7 +310,7 @@ async fn prefer_udp(by_tcp: Option<Link>, address: SocketAddr, credentials: &Cre
     tokio::select! {
         _ = link.closed() => {}
         () = reached => {
-            tracing::info!(peer = %link.peer(), "UDP gets through again: replacing the link by TCP");
+            tracing::info!(peer = %link.peer(), "UDP works again: replacing the TCP link with a UDP link");
             link.finish(CloseCode::Superseded).await;
         }
     }

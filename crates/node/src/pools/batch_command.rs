@@ -36,7 +36,7 @@ impl Ran {
         }
         let said = [self.stderr.trim(), self.stdout.trim()].join("\n");
         match (said.trim(), self.code) {
-            ("", Some(code)) => Err(format!("{} ended with code {code}", self.command)),
+            ("", Some(code)) => Err(format!("{} ended with exit code {code}", self.command)),
             ("", None) => Err(format!("{} was killed", self.command)),
             (said, _) => Err(said.to_owned()),
         }
@@ -115,7 +115,9 @@ fn try_run(
             child.kill()?;
             child.wait()?;
             let seconds = TIMEOUT.as_secs();
-            return Err(io::Error::other(format!("no answer in {seconds} s")));
+            return Err(io::Error::other(format!(
+                "the command timed out after {seconds} s"
+            )));
         }
         thread::park_timeout(STEP);
         waited += STEP;
@@ -127,7 +129,7 @@ fn text_of(file: &mut File) -> io::Result<String> {
     if file.metadata()?.len() > OUTPUT_BYTES_MAX {
         // A part of a list would make jobs count as ended.
         return Err(io::Error::other(format!(
-            "it has printed more than {} MiB",
+            "the command printed more than {} MiB",
             OUTPUT_BYTES_MAX >> 20
         )));
     }

@@ -67,7 +67,7 @@ pub(super) fn explain_starts(
         if let (JobChange::Ended { .. }, Some(job)) = (&event.change, ended.filter(has_failed)) {
             let output = job_output(dir, definition, event.job, job);
             let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
-            let silent = "the job has ended without a worker, and has written nothing";
+            let silent = "the job ended before its worker connected, and printed nothing";
             let failure = prolog_failure(&output).or(last).unwrap_or(silent);
             pool.explain_failure(
                 event.job,
@@ -82,7 +82,7 @@ pub(super) fn explain_starts(
             if !pool.warning.is_empty() {
                 tracing::warn!(
                     pool = definition.name,
-                    "{}; the worker runs all the same",
+                    "{}; the worker started anyway",
                     pool.warning
                 );
             }

@@ -107,7 +107,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
     let site_state = SharedSite::default();
     let mut keepers: BTreeMap<PathBuf, thread::JoinHandle<()>> = BTreeMap::new();
     let Ok(runtime) = runtime() else {
-        return tracing::error!("pools are not kept: the system refuses a runtime");
+        return tracing::error!("pools start no workers: cannot create an async runtime");
     };
     let mut failures = Failures::default();
     while !is_over() {
@@ -170,7 +170,9 @@ impl Failures {
         };
         self.in_a_row += 1;
         if self.in_a_row == QUICK_TRIES {
-            tracing::warn!(%error, "pools start no workers: they cannot ask for tasks; trying again");
+            tracing::warn!(%error,
+                "pools start no workers: cannot ask which tasks are waiting; trying again"
+            );
         }
         self.wait = 1 << self.in_a_row.saturating_sub(QUICK_TRIES).min(5);
     }
@@ -195,7 +197,9 @@ fn keep(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
     match try_keep(parent, dir, site_state, &mut name) {
         Ok(()) => {}
         // It is tried again.
-        Err(error) => tracing::warn!(pool = %dir.path().display(), %error, "the pool is not kept"),
+        Err(error) => {
+            tracing::warn!(pool = %dir.path().display(), %error, "cannot manage the pool; trying again")
+        }
     }
     lock(site_state).remove(&name);
 }
@@ -296,7 +300,9 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
                 return pool.refused(wall_ms(), submitter.definition, number, &refusal);
             }
             Ok(Some(Ok(())) | None) => submitter.dir.mark_tried(),
-            Err(error) => tracing::warn!(pool = name, %error, "no trial job"),
+            Err(error) => {
+                tracing::warn!(pool = name, %error, "cannot test the job's options with the batch system")
+            }
         }
     }
     let answer = submitter.submit(number, &job);

@@ -66,9 +66,9 @@ impl Submitter<'_> {
         fs::write(self.place(&prepared.files.name).join(SUBMISSION), log).ok();
         match failed {
             Some(error) => Err(error),
-            None => system.job_id(&printed).ok_or_else(|| {
-                format!("the submitting command has printed no job number: {printed}")
-            }),
+            None => system
+                .job_id(&printed)
+                .ok_or_else(|| format!("the submit command printed no job ID: {printed}")),
         }
     }
 

@@ -30,7 +30,7 @@ pub fn follow_rules(
             match read(&state_dir) {
                 Ok(rules) => known = rules,
                 Err(error) if error != last_error => {
-                    tracing::warn!(%error, "the rules of the site cannot be read; the last ones apply");
+                    tracing::warn!(%error, "cannot read the site's rules; keeping the previous rules");
                     last_error = error;
                 }
                 Err(_) => {}

@@ -163,7 +163,9 @@ impl SlotTask {
             match message {
                 FromSupervisor::Finished(finished) => {
                     let Some(assigned) = connection.remove_run(RunId(finished.run_id)) else {
-                        return Err(io::Error::other("the end of a run that was not asked for"));
+                        return Err(io::Error::other(
+                            "the slot supervisor reported the end of an unknown run",
+                        ));
                     };
                     let (end, missing_inputs) = run_end(*finished, &assigned.inputs);
                     if self.shares_signals

@@ -295,7 +295,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
             return Some(AttemptEnd::Lost(Loss::NotStaged));
         }
         ExitReason::CollectingFailed { name, reason: why } => {
-            tracing::warn!(%name, why, "an output could not be taken into the store");
+            tracing::warn!(%name, why, "an output could not be added to the content store");
             return Some(AttemptEnd::Lost(Loss::WorkerFault));
         }
     };
@@ -364,7 +364,8 @@ fn lacks_resources(errno: i32) -> bool {
     let mut host_errors = host_errors.iter();
     let lacks = host_errors.any(|error| error.raw_os_error() == errno);
     if lacks {
-        tracing::warn!(errno, "this host lacks what it takes to start a program");
+        let error = std::io::Error::from_raw_os_error(errno);
+        tracing::warn!(%error, "cannot start a task's program because of a fault of this host");
     }
     lacks
 }

@@ -124,7 +124,7 @@ pub(super) fn listed(printed: &str) -> Result<Vec<ListedJob>, String> {
     let reply: Value = serde_json::from_str(printed).unwrap_or_default();
     let reservations = reply["Reservations"]
         .as_array()
-        .ok_or("`aws ec2 describe-instances` has printed no complete list")?;
+        .ok_or("`aws ec2 describe-instances` printed an incomplete list")?;
     let instances = reservations
         .iter()
         .filter_map(|it| it["Instances"].as_array())

@@ -46,7 +46,7 @@ pub(super) fn list() -> CommandLine {
 
 pub(super) fn listed(printed: &str) -> Result<Vec<ListedJob>, String> {
     if !printed.contains("</job_info>") {
-        return Err("`qstat -xml` has printed no complete list".to_owned());
+        return Err("`qstat -xml` printed an incomplete list".to_owned());
     }
     let job = |part: &str| {
         let state = element(part, "state")?;

@@ -82,14 +82,14 @@ impl Definition {
 
     /// Returns why the pool could not keep track of jobs with these options.
     pub fn check_options(&self) -> Result<(), String> {
-        const ARRAY: &str = "it makes many jobs of one, and --max-workers would not hold";
-        const OWN: &str = "the pool sets it";
+        const ARRAY: &str = "a job array would start more workers than --max-workers allows";
+        const OWN: &str = "the pool sets this option itself";
         let refused: &[(&[&str], &str)] = match self.system {
             BatchSystem::Slurm => &[
                 (&["-a", "--array"], ARRAY),
                 (
                     &["--wrap", "-W", "--wait", "--test-only", "-Q", "--quiet"],
-                    "the pool needs the number of a job that runs its script",
+                    "the pool must submit its own script and read the job ID",
                 ),
             ],
             BatchSystem::GridEngine => &[(&["-t"], ARRAY), (&["-sync"], OWN)],
@@ -112,7 +112,7 @@ impl Definition {
                 ),
                 (
                     &["--disable-api-termination"],
-                    "the pool could not end its instances",
+                    "the pool could not terminate its instances",
                 ),
             ],
             BatchSystem::Ssh { .. } | BatchSystem::Local | BatchSystem::Command { .. } => &[],

@@ -10,22 +10,22 @@ use crate::time::Span;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidValue {
     /// It is no number of cores.
-    #[error("cores are a number such as 4 or 0.5")]
+    #[error("expected a number of cores, such as 4 or 0.5")]
     Cores,
     /// It is no size.
-    #[error("a size is a number with B, K, M, G or T, such as 512M or 4GiB")]
+    #[error("expected a size with the unit B, K, M, G or T, such as 512M or 4GiB")]
     Size,
     /// It is no time.
-    #[error("a time is such as 90s, 2m, 1h30m or 250ms")]
+    #[error("expected a duration such as 90s, 2m, 1h30m or 250ms")]
     Time,
     /// It is a time of zero.
-    #[error("a time is more than zero")]
+    #[error("the duration must be greater than zero")]
     ZeroTime,
     /// It is a size above [`BYTES_MAX`].
-    #[error("a size is at most 1024 PiB")]
+    #[error("the size must be at most 1024 PiB")]
     TooLarge,
     /// It is a time above [`SPAN_MAX`].
-    #[error("a time is at most 100 years")]
+    #[error("the duration must be at most 100 years")]
     TooLong,
 }
 

@@ -101,7 +101,7 @@ pub struct MirrorStart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CopyRefusal {
     /// The peer's role may not ask that.
-    #[error("only the owner of the project may ask for that")]
+    #[error("only the owner of the project may manage standbys and backups")]
     NotOwner,
     /// The host with this key may not be the standby.
     #[error(
@@ -109,30 +109,31 @@ pub enum CopyRefusal {
     )]
     HostNotAllowed(Digest),
     /// The standby has a copy of another master.
-    #[error("the project of this name is another one than that in the standby's state directory")]
+    #[error("the standby's state directory belongs to a different project of the same name")]
     OtherProject,
     /// Another standby is connected, or the catalog still names one.
-    #[error("it has another standby")]
+    #[error("the project already has another standby")]
     HasStandby,
     /// The catalog has no record of this primary.
     #[error(
-        "no catalog has recorded it as the primary; a standby needs a catalog whose replicas are all upgraded"
+        "no catalog has recorded the master as the primary; a standby needs a catalog whose \
+         replicas are all upgraded"
     )]
     NotRecorded,
     /// No standby is in sync.
-    #[error("it has no standby that is in sync")]
+    #[error("the project has no standby that is in sync")]
     NotInSync,
     /// The standby has not taken over.
-    #[error("the standby has not taken over in time: it may not reach the catalog")]
+    #[error("the standby has not taken over in time: check that it can reach the catalog")]
     NotTakenOver,
     /// The list of hosts is full.
-    #[error("it allows too many hosts already")]
+    #[error("the list of allowed standby hosts is full")]
     TooManyHosts,
     /// The master's disk fails.
-    #[error("its disk is full or fails")]
+    #[error("the master's disk is full or failing")]
     Disk,
     /// The owner denies the host of the primary.
-    #[error("it runs on that host; hand the project over to a standby first")]
+    #[error("the primary runs on that host; hand the project over to a standby first")]
     OwnHost,
 }
 

@@ -515,23 +515,24 @@ pub struct Submitted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum SubmitRefusal {
     /// The journal cannot be written.
-    #[error("its disk is full or fails")]
+    #[error("the master's disk is full or failing")]
     NoSpace,
     /// The master is leaving.
-    #[error("it is shutting down")]
+    #[error("the master is shutting down")]
     Leaving,
     /// A file that a task needs is not in the master's store, or a task that it waits for does not
     /// exist.
-    #[error("it lacks a file or a task that they need")]
+    #[error("an input file or a task that they depend on is missing at the master")]
     MissingFile,
     /// The master would have more than this number of open tasks.
-    #[error("they would exceed its limit of {0} open tasks (--max-open-tasks)")]
+    #[error("they would exceed the master's limit of {0} open tasks (--max-open-tasks)")]
     TooManyTasks(u64),
     /// Its open tasks would take more than this memory.
-    #[error("they would exceed its limit of {} MiB for open tasks (--max-open-memory)", .0 >> 20)]
+    #[error(
+        "they would exceed the master's limit of {} MiB for open tasks (--max-open-memory)", .0 >> 20)]
     TooManyBytes(u64),
     /// The task numbers are used up.
-    #[error("their numbers would exceed the limit of {TASK_NUMBER_MAX}: start a new project")]
+    #[error("task numbers would exceed the limit of {TASK_NUMBER_MAX}: start a new project")]
     NoNumbers,
 }
 

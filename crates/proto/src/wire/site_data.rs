@@ -35,10 +35,10 @@ pub enum DataUnavailable {
     #[error("no foreman of that site is linked to the master")]
     NoSite,
     /// The foreman offers no such directory.
-    #[error("that site offers no directory of this name; its foreman does so by --data NAME=DIR")]
+    #[error("that site offers no directory of this name; start its foreman with --data NAME=DIR")]
     NotOffered,
     /// There is no such file in the directory, or it cannot be read.
-    #[error("that site has no such file there, or cannot read it")]
+    #[error("that site's directory has no such file, or the foreman cannot read the file")]
     NoFile,
     /// The site has no room for a copy.
     #[error("that site has no room for a copy")]

@@ -14,7 +14,7 @@ Seconds = Union[int, float, str]
 def whole(value: int, name: str, least: int = 0, most: int = 2**31 - 1) -> int:
     """A whole number within bounds."""
     if isinstance(value, bool) or not isinstance(value, SupportsIndex):
-        raise TypeError(f"{name} is a whole number, not {type(value).__name__}")
+        raise TypeError(f"{name} must be an integer, not {type(value).__name__}")
     if not least <= value <= most:
-        raise ValueError(f"{name} is from {least} to {most}")
+        raise ValueError(f"{name} must be from {least} to {most}, not {value}")
     return operator.index(value)

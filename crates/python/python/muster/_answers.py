@@ -44,7 +44,7 @@ def answer(
             return value
     last = outcome.stderr.decode(errors="replace").strip().splitlines()[-1:]
     if outcome.kind in ("not_found", "not_executable") or last == [REFUSAL + "missing"]:
-        raise WorkerCrashed(f"there is no {interpreter} at the worker; name another by Executor(python=...)")
+        raise WorkerCrashed(f"{interpreter} was not found on the worker; choose another interpreter with Executor(python=...)")
     if last and last[0].startswith(REFUSAL):
         raise wrong_version(last[0][len(REFUSAL) :])
     raise WorkerCrashed(": ".join([f"the call {outcome.error or 'was not answered'}", *last]))

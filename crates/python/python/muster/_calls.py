@@ -174,7 +174,7 @@ def error_of(made: tuple[bytes | None, Any, Any, Any, str]) -> BaseException:
             error.args = args
             error.__dict__.update(state)
         if not isinstance(error, BaseException):
-            raise TypeError(f"an exception that cannot be made again: {error!r}")
+            raise TypeError(f"cannot reconstruct the exception: {error!r}")
     except BaseException:
         error = RuntimeError(text.rstrip().rpartition("\n")[2])
     error.__cause__ = RemoteError(_with_lines(text))

@@ -134,7 +134,9 @@ class Executor(concurrent.futures.Executor):
             )
         else:
             if mp_context is not None or max_tasks_per_child is not None:
-                raise ValueError("mp_context and max_tasks_per_child are for processes on this host, without limits of their own")
+                raise ValueError(
+                    "mp_context and max_tasks_per_child cannot be combined with queue, python, software, resources or scheduling options"
+                )
             from ._queue_calls import QueueCalls
 
             self._calls = QueueCalls(

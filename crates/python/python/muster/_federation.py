@@ -18,7 +18,7 @@ class Federation(Queue):
     """
 
     def __init__(self) -> None:
-        raise TypeError("a federation is made by Federation.local()")
+        raise TypeError("use Federation.local() to create a federation")
 
     @classmethod
     def local(
@@ -44,7 +44,7 @@ class Federation(Queue):
             workers = max(host if cores is None else host // cores, sites, 1)
         workers = _amounts.whole(workers, "workers", 1, 10_000)
         if workers < sites:
-            raise ValueError("workers are at least as many as sites")
+            raise ValueError(f"workers ({workers}) must be at least sites ({sites}): each site needs a worker")
         each = max(1, host // workers) if cores is None else _amounts.whole(cores, "cores", 1, 100_000)
         federation = cls.__new__(cls)
         kept = None if project is None else str(_places.master(_name(project)))

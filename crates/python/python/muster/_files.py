@@ -109,7 +109,7 @@ def present(given: Inputs | None) -> list[tuple[str | bytes, str]]:
     pairs: list[tuple[str | bytes, str]] = []
     for source, name in inputs(given):
         if isinstance(source, TaskOutput):
-            raise TypeError("a call does not wait for tasks: give it the files of their results")
+            raise TypeError("a function call cannot depend on a task's output: wait for the task, then pass the file from its result")
         pairs.append((source, name))
     return pairs
 

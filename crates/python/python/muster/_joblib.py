@@ -44,7 +44,7 @@ class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
     ) -> None:
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
         if executor is not None and (queue is not None or options):
-            raise ValueError("an executor has its queue and its options already")
+            raise ValueError("pass either executor, or queue and options, not both")
         if executor is None and queue is None and not options:
             executor = newest_executor()
         if executor is None:
@@ -118,7 +118,7 @@ class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
             return NotImplemented
         if not self._executor._calls.is_here():
             if array.flags.writeable:
-                warnings.warn(f"calls at workers get a copy of {whole.filename}: what they write to it is lost", stacklevel=1)
+                warnings.warn(f"calls at workers get a copy of {whole.filename}: their changes to the array are lost", stacklevel=1)
             return NotImplemented
         offset = whole.offset + array.ctypes.data - whole.ctypes.data
         mode = "r+" if array.flags.writeable else "r"

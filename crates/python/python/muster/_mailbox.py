@@ -100,7 +100,7 @@ class Mailbox:
         :raises MusterError: if none can come any more.
         """
         if os.getpid() != self._pid:
-            raise RuntimeError("this queue was made before a fork; a forked process makes its own")
+            raise RuntimeError("this queue was created before a fork; create a new queue in the child process")
         until = None if timeout is None else time.monotonic() + timeout
         while True:
             number = self._seek(wanted, until)

@@ -69,7 +69,8 @@ class Ensemble:
 
     def __init__(self, queue: Queue, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
         for name in _project_keywords(command, fields):
-            warnings.warn(f"{name}= is a parameter here, and the tasks run at this queue: muster.map() takes a project", stacklevel=3)
+            message = f"{name}= is treated as a parameter, and the tasks run on this queue; to choose a project, use muster.map()"
+            warnings.warn(message, stacklevel=3)
         self._plan(command, fields)
         self._submit(queue)
 
@@ -187,7 +188,7 @@ def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = N
 
     projects = {fields.pop(name) for name in _project_keywords(command, fields)} - {None}
     if len(projects) > 1 or projects and (sites != 1 or workers is not None):
-        raise ValueError("tasks run at one project, or on a federation of their own: give one of on, project, and sites or workers")
+        raise ValueError("give either one project (on= or project=) or the size of a local federation (sites=, workers=)")
     ensemble = Ensemble.__new__(Ensemble)
     ensemble._plan(command, fields)
     if projects:
@@ -273,12 +274,12 @@ def _split_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> 
         for name in names:
             is_named = any(f"{{{name}" in text for text in [*_texts([command]), *texts])
             if name in _SHARED and name not in undecided and not _is_list(fields[name]) and not is_named:
-                message = f"{name}= is a parameter here and no option, because {{}} stands for all keywords: write {{NAME}} instead"
+                message = f"{name}= is treated as a parameter, not an option, because {{}} stands for all keywords: write {{NAME}} instead"
                 warnings.warn(message, stacklevel=4)
     for name in ("input", "output"):
         # A list could mean a task for each file, or all files for each task.
         if name in undecided and _is_list(fields[name]) and not isinstance(fields[name], Mapping):
-            raise TypeError(f"map() got a list as {name!r}: did you mean '{name}s'? A parameter stands in the command as {{{name}}}")
+            raise TypeError(f"map() got a list as {name!r}: did you mean '{name}s'? To use it as a parameter, write {{{name}}}")
     options.update((name, fields[name]) for name in undecided)
     return {name: fields[name] for name in names if name not in options}, options
 
@@ -313,7 +314,7 @@ def _rows(parameters: Mapping[str, Any], cases: Any, link: bool) -> list[dict[st
     if cases is not None:
         if parameters:
             names = ", ".join(sorted(parameters))
-            raise TypeError(f"parameters are given by cases, or by name, not both: {names}")
+            raise TypeError(f"give parameters either in cases= or as keywords, not both: {names}")
         if hasattr(cases, "to_dict"):
             cases = cases.to_dict("records")
         return [dict(case) for case in cases]
@@ -322,7 +323,7 @@ def _rows(parameters: Mapping[str, Any], cases: Any, link: bool) -> list[dict[st
         lengths = {name: len(value) for name, value in values.items()}
         if len(set(lengths.values())) > 1:
             told = ", ".join(f"{name} has {length}" for name, length in lengths.items())
-            raise ValueError(f"with link=True all parameters have as many values: {told}")
+            raise ValueError(f"with link=True all parameters must have the same number of values: {told}")
         combinations: Iterable[tuple[Any, ...]] = zip(*values.values()) if values else [()]
     else:
         combinations = itertools.product(*values.values())
@@ -343,7 +344,9 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
     for name in names:
         indexed = re.search(rf"(?<!\$)\{{{re.escape(name)}\[[^][{{}}]*\]\}}", "\n".join(texts))
         if indexed:
-            raise ValueError(f"{indexed[0]} is not filled: give each part of {name} a parameter of its own, and add link=True")
+            raise ValueError(
+                f"placeholders cannot be indexed, as in {indexed[0]}: give each part of {name} a parameter of its own, and add link=True"
+            )
     has_all = any(re.search(r"\{[-+./\d]*\}", text) for text in texts)
     unnamed = [name for name in names if not _is_named(name, texts)]
     for name in () if has_all else unnamed:
@@ -352,7 +355,7 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
         field = meant(name, _RESERVED)
         if field is not None:
             raise TypeError(
-                f"map() got an unexpected keyword argument {name!r}: did you mean {field!r}? A parameter stands in the command as {{{name}}}"
+                f"map() got an unexpected keyword argument {name!r}: did you mean {field!r}? To use it as a parameter, write {{{name}}}"
             )
         field = meant(name, _SHARED)
         if field is not None:
@@ -373,7 +376,7 @@ def _text(command: str | Sequence[str]) -> str | list[str]:
     if isinstance(command, str):
         return command
     if isinstance(command, (bytes, bytearray)):
-        raise TypeError("command is a text or a list of texts, not bytes")
+        raise TypeError("command must be a string or a list of strings, not bytes")
     return [os.fspath(word) if isinstance(word, os.PathLike) else word for word in command]
 
 
@@ -419,7 +422,7 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
         output_dir = _OUTPUT_DIR if count > 1 and not holes else "."
     elif count > 1 and returned and not holes and not pattern.fills(output_dir):
         raise ValueError(
-            "every task would bring back the same files and only the last would be left; "
+            "all tasks would return the same files and overwrite each other's; "
             "put a placeholder into outputs or output_dir, such as {#}"
         )
     base = row.fill(output_dir).replace("{#}", str(row.number))

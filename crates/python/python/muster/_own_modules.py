@@ -88,7 +88,7 @@ class OwnModules:
     def explain(self, error: ModuleNotFoundError, interpreter: str) -> None:
         """Adds the cause and the remedy to the error of a worker that lacks a module."""
         name = error.name or ""
-        install = "install it there, or name an environment that has it by Executor(python=...) or Executor(software=...)"
+        install = "install it on the worker, or choose an environment that has it with Executor(python=...) or Executor(software=...)"
         reasons = [f"{unsent} was not sent, because {why}" for unsent, why in list(self._reasons.items()) if _is_in(name, unsent)]
         if reasons:
             remedy = f"{reasons[0]}: {install}"
@@ -154,7 +154,7 @@ class OwnModules:
             return "it has compiled code"
         files = [module.file or "" for module in tree]
         if not files[0].endswith(".py") or not os.access(files[0], os.R_OK):
-            return f"{files[0]} is no readable source file"
+            return f"{files[0]} is not a readable source file"
         total = self._bytes + sum(os.path.getsize(file) for file in files if os.path.isfile(file))
         if total <= bytes_max:
             return None

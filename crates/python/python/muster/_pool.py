@@ -289,7 +289,7 @@ class ProcessPool:
         with self._lock:
             for process in list(self._processes.values()):
                 if process.call is not None and process.call.until <= now and not process.is_killed:
-                    process.call.problem = "ran longer than its limit"
+                    process.call.problem = "ran longer than its time limit"
                     self._kill(process)
         return max(0.0, min(left)) if left else None
 
@@ -414,14 +414,14 @@ class ProcessPool:
         if self.broken is not None:
             return call.future._fail(self.broken._again())
         how = f"signal {-code}" if code < 0 else f"exit code {code}"
-        call.future._fail(WorkerCrashed(f"the call {call.problem or f'was ended by {how} of its process'}"))
+        call.future._fail(WorkerCrashed(f"the call {call.problem or f'failed: its process ended with {how}'}"))
 
     def _break(self, answer: bytes) -> None:
         """An initializer has failed: so would all others."""
         cause = error_of(_runner.loads(answer))
         if self.broken is not None:
             return
-        self.broken = WorkerCrashed("an initializer failed, so no process can run anything")
+        self.broken = WorkerCrashed("an initializer failed, so the executor cannot run calls")
         self.broken.__cause__ = cause
         self._fail_all(self.broken)
         while self._idle:

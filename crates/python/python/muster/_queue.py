@@ -99,9 +99,9 @@ class Queue:
         if not isinstance(task, Task):
             task = Task(task, **fields)
         elif fields:
-            raise TypeError("fields belong to the Task that is given")
+            raise TypeError("submit() takes no keyword arguments with a Task: pass them to Task() instead")
         if task.id is not None and task.result is None:
-            raise ValueError(f"{task!r} has been submitted and has not come back")
+            raise ValueError(f"{task!r} is already submitted and has not been returned yet")
         awaited = [_files.dependency(other, option) for option in ("after", "after_end", "after_failure") for other in getattr(task, option)]
         if task.in_place:
             _files.await_in_place(task.inputs, awaited)
@@ -159,8 +159,9 @@ class Queue:
             yield result
         had = [task for task in (given or {}).values() if task.result is not None]
         yield from (task.result for task in had if task.result is not None)
-        if len(had) < (len(self) if given is None else len(given)):
-            raise TimeoutError("not all tasks have come back")
+        unfinished = (len(self) if given is None else len(given)) - len(had)
+        if unfinished > 0:
+            raise TimeoutError(f"timed out with {unfinished} of the tasks unfinished")
 
     async def wait_async(self, timeout: float | None = None) -> Result | None:
         """As :meth:`wait`, for ``asyncio``: other coroutines continue meanwhile."""
@@ -257,7 +258,7 @@ class Queue:
         from ._workflows import all_pairs
 
         if symmetric and b is not None:
-            raise ValueError("a symmetric table has one set")
+            raise ValueError("symmetric=True compares one set with itself: leave out b")
         return all_pairs(self, func, a, b, symmetric)
 
     def wavefront(self, func: Callable[..., Any], x: int, y: int, border: Border) -> Any:
@@ -383,12 +384,12 @@ def newest_queue() -> Queue | None:
 
 def _name(project: str) -> str:
     if not isinstance(project, str):
-        raise TypeError(f"project is a text, not {type(project).__name__}")
+        raise TypeError(f"project must be a string, not {type(project).__name__}")
     if not project or len(project) > 64 or project[0] in ".-" or not project.replace("_", "a").replace(
         "-", "a"
     ).replace(".", "a").isalnum() or not project.isascii():
         raise ValueError(
-            f"{project!r} is no name of a project: 1 to 64 of A-Z a-z 0-9 . _ -, beginning with neither - nor ."
+            f"{project!r} is not a valid project name: use 1 to 64 characters of A-Z a-z 0-9 . _ -, and do not start with - or ."
         )
     return project
 

@@ -46,7 +46,7 @@ def _place(source: str | bytes, target: str) -> None:
 def _bring(name: str, target: str) -> None:
     if not is_pattern(name):
         if not os.path.exists(name):
-            raise FileNotFoundError(f"the call did not leave {name}")
+            raise FileNotFoundError(f"the call did not create the output {name}")
         return _move(name, target)
     for found, destination in find_matches(os.path.normpath(name), ".", target):
         _move(os.fspath(found), os.fspath(destination))

@@ -233,7 +233,7 @@ class Task(_files.Maker):
         self.after_failure = task_list(after_failure)
         self.tag = tag
         if key is not None and not isinstance(key, str):
-            raise TypeError(f"key is a text, not {type(key).__name__}")
+            raise TypeError(f"key must be a string, not {type(key).__name__}")
         self.key = key
         #: The task's number at its queue, once it is submitted.
         self.id: int | None = None
@@ -285,7 +285,10 @@ class Result:
         if outcome.warning:
             warnings.warn(f"task {outcome.number}: {outcome.warning}", stacklevel=2)
         if task is not None and outcome.seconds > 0 and task._prefers_bash() and not getattr(outcome, "ran_in_bash", True):
-            message = f"a command line ran in sh: worker {outcome.worker} has no bash, or it, its foreman or the master is of an earlier release"
+            message = (
+                f"a command line ran in sh: worker {outcome.worker} has no bash, "
+                "or the worker, its foreman or the master runs an earlier release"
+            )
             warnings.warn(message, stacklevel=2)
         #: The outputs that came back, by their names in the sandbox, with their paths.
         self.outputs: dict[str, Path] = {
@@ -474,7 +477,7 @@ def _words(command: str | Sequence[str], shell: str | None) -> list[str]:
             return command.split()
         return ["/bin/sh", "-c", command]
     if isinstance(command, (bytes, bytearray)):
-        raise TypeError("command is a text or a list of texts, not bytes")
+        raise TypeError("command must be a string or a list of strings, not bytes")
     words = [word if isinstance(word, str) else _path(word) for word in command]
     if not words:
         raise ValueError("a task needs a command")
@@ -484,7 +487,7 @@ def _words(command: str | Sequence[str], shell: str | None) -> list[str]:
 def _path(word: Any) -> str:
     path = os.fspath(word) if isinstance(word, os.PathLike) else word
     if not isinstance(path, str):
-        raise TypeError(f"a word of a command is a text, not {type(path).__name__}")
+        raise TypeError(f"each argument of a command must be a string or a path, not {type(path).__name__}")
     return path
 
 

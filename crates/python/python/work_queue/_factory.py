@@ -81,19 +81,19 @@ class Factory:
         options = self.__dict__.get("_muster_options", {})
         if name in options:
             return options[name]
-        raise AttributeError(f"{name} is no option of a factory")
+        raise AttributeError(f"Factory has no option {name!r}")
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name.startswith("_"):
             self.__dict__[name] = value
             return
         if name not in _OPTIONS:
-            raise AttributeError(f"{name} is no option of a factory")
+            raise AttributeError(f"Factory has no option {name!r}")
         is_running = self.__dict__.get("_muster_process") is not None
         if is_running and name not in _WHILE_RUNNING:
             raise AttributeError(f"{name} cannot be changed while the factory runs")
         if name not in _MEANT:
-            tell(f"Factory.{name}", "it has no meaning for workers on this host")
+            tell(f"Factory.{name}", "the option has no effect on local workers")
         self._muster_options[name] = value
         if is_running and name == "manager_name":
             # Another manager has other workers.
@@ -104,7 +104,7 @@ class Factory:
 
     def specify_environment(self, env: str) -> None:
         """Refused: workers use the host's own programs."""
-        raise refuse("specify_environment of a factory", "workers need nothing; give it to the tasks, by PythonTask.specify_environment")
+        raise refuse("specify_environment of a factory", "set the environment on each task with PythonTask.specify_environment")
 
     def specify_package(self, env: str) -> None:
         """:meth:`specify_environment`, as it was called."""

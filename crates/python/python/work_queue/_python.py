@@ -44,7 +44,7 @@ class PythonTask(Task):
 
     def specify_command(self, command: str) -> None:
         """Refused: the task is a function."""
-        raise refuse("specify_command of a PythonTask", "it is a function; use a Task")
+        raise refuse("specify_command of a PythonTask", "a PythonTask runs a function; use a Task for a command")
 
     def specify_file_command(self, cmd: str, remote_name: str, *others: Any, **more: Any) -> bool:
         """Refused: a function runs in a process that is there already; let it run the command."""
@@ -88,14 +88,14 @@ class PythonTask(Task):
 
     def _muster_cancel(self) -> None:
         super()._muster_cancel()
-        self._muster_value = PythonTaskNoResult("it was not run")
+        self._muster_value = PythonTaskNoResult("the task was not run")
         self._muster_forget()
 
     def _muster_end(self, report: TaskReport) -> None:
         super()._muster_end(report)
         try:
             if report.outcome is None:
-                raise PythonTaskNoResult(report.reason or "it was not run")
+                raise PythonTaskNoResult(report.reason or "the task was not run")
             self._muster_value = _answers.answer(report.outcome, self._muster_interpreter())
         except WrongPython as error:
             self._muster_value = error

@@ -65,7 +65,7 @@ class WorkQueue(Settings):
     ) -> None:
         for other in others:
             if other == "catalog" and others[other]:
-                tell("catalog=True", "the catalog is that of the environment's MUSTER_CATALOG")
+                tell("catalog=True", "set MUSTER_CATALOG to choose the catalog")
             elif other not in ("catalog", "exclusive"):
                 raise TypeError(f"WorkQueue() got an unexpected keyword argument {other!r}")
         if ssl and ssl is not True and any(ssl):
@@ -124,7 +124,7 @@ class WorkQueue(Settings):
         if not isinstance(task, Task):
             raise TypeError(f"submit takes a Task, not {type(task).__name__}")
         if task._muster_state == wq.WORK_QUEUE_TASK_READY:
-            raise ValueError(f"task {task.id} has been submitted and has not come back")
+            raise ValueError(f"task {task.id} is already submitted and has not been returned yet")
         fields = task._muster_fields(self)
         submitted_us = round(time.time() * 1e6)
         with self._muster_lock:
@@ -273,10 +273,10 @@ class WorkQueue(Settings):
     def tree_reduce(self, fn: Callable[[Any], Any], seq: Iterable[Any], chunksize: int = 2) -> Any:
         """Applies ``fn`` to lists of ``chunksize`` items until one is left."""
         if chunksize < 2:
-            raise ValueError("chunksize is at least 2, or there is never one left")
+            raise ValueError("chunksize must be at least 2")
         values = list(seq)
         if not values:
-            raise ValueError("there is nothing to reduce")
+            raise ValueError("cannot reduce an empty sequence")
         executor = self._muster_functions()
         while len(values) > 1:
             chunks = [values[at : at + chunksize] for at in range(0, len(values), chunksize)]
@@ -299,7 +299,7 @@ class WorkQueue(Settings):
     def remote_tree_reduce(self, fn: str, seq: Iterable[Any], coprocess: str, name: str, chunksize: int = 2) -> Any:
         """Has a coprocess apply its function to lists of ``chunksize`` items until one is left."""
         if chunksize < 2:
-            raise ValueError("chunksize is at least 2, or there is never one left")
+            raise ValueError("chunksize must be at least 2")
         values = list(seq)
         while len(values) > 1:
             values = self._muster_ask(fn, values, coprocess, name, chunksize)
@@ -406,16 +406,16 @@ def _ports(given: int | Sequence[int]) -> tuple[int, int]:
     """A first and a last port; 0 for any."""
     if isinstance(given, (tuple, list)):
         if len(given) != 2:
-            raise TypeError("a range of ports has a low and a high one")
+            raise TypeError("a port range must be a pair (low, high)")
         low, high = (int(port) for port in given)
         if low > high:
-            raise TypeError("the low port of a range is not above the high one")
+            raise TypeError(f"the low port {low} is above the high port {high}")
     else:
         if isinstance(given, bool) or not isinstance(given, int):
-            raise TypeError(f"port is a number or a pair of numbers, not {type(given).__name__}")
+            raise TypeError(f"port must be a number or a pair of numbers, not {type(given).__name__}")
         low = high = max(0, given)
     if not 0 <= low <= high <= 65535:
-        raise ValueError("a port is from 0 to 65535")
+        raise ValueError("a port must be from 0 to 65535")
     return low, high
 
 

@@ -21,7 +21,7 @@ class Settings:
     def _muster_check_name(self) -> None:
         name = self._muster_rules.name()
         if name not in (None, self._muster_rules.project()):
-            tell(f"the name {name!r}", "a name here has 1 to 64 of A-Z a-z 0-9 . _ -; others become _")
+            tell(f"the name {name!r}", "a project name has 1 to 64 characters of A-Z a-z 0-9 . _ -; other characters become _")
 
     # -- name, keys and logs
 
@@ -53,9 +53,9 @@ class Settings:
     def specify_manager_mode(self, mode: int) -> None:
         """Accepted: a queue with a name is in the catalog, if there is one."""
         if mode not in (wq.WORK_QUEUE_MANAGER_MODE_STANDALONE, wq.WORK_QUEUE_MANAGER_MODE_CATALOG):
-            raise ValueError(f"{mode!r} is none of WORK_QUEUE_MANAGER_MODE_*")
+            raise ValueError(f"{mode!r} is not one of WORK_QUEUE_MANAGER_MODE_*")
         if mode == wq.WORK_QUEUE_MANAGER_MODE_CATALOG and not _places.catalog(None):
-            tell("WORK_QUEUE_MANAGER_MODE_CATALOG", "name the catalog by MUSTER_CATALOG or specify_catalog_server")
+            tell("WORK_QUEUE_MANAGER_MODE_CATALOG", "choose a catalog with MUSTER_CATALOG or specify_catalog_server")
 
     def specify_master_mode(self, mode: int) -> None:
         """:meth:`specify_manager_mode`, as it was called."""
@@ -64,7 +64,7 @@ class Settings:
     def specify_manager_preferred_connection(self, mode: str) -> None:
         """Accepted with a warning: workers connect to the address that they are given."""
         if mode not in ("by_ip", "by_hostname", "by_apparent_ip"):
-            raise ValueError("mode is by_ip, by_hostname or by_apparent_ip")
+            raise ValueError("mode must be by_ip, by_hostname or by_apparent_ip")
         tell("specify_manager_preferred_connection")
 
     def specify_master_preferred_connection(self, mode: str) -> None:
@@ -123,7 +123,7 @@ class Settings:
         """How much tasks of the category get: what they ask for (``FIXED``), or what others of it have used."""
         self._muster_rules.set_mode(str(category), mode)
         if mode > wq.WORK_QUEUE_ALLOCATION_MODE_MAX_THROUGHPUT:
-            tell("specify_category_mode with a bucketing mode", "it is taken for MAX_THROUGHPUT")
+            tell("specify_category_mode with a bucketing mode", "MAX_THROUGHPUT is used instead")
         return 1
 
     def specify_category_autolabel_resource(self, category: str, resource: str, autolabel: bool) -> int:
@@ -203,7 +203,7 @@ class Settings:
         tell("specify_keepalive_timeout")
 
     def tune(self, name: str, value: float) -> int:
-        """Changes a parameter; -1 if there is none of this name."""
+        """Changes a parameter; -1 if there is not one of this name."""
         if not self._muster_rules.tune(name, float(value)):
             return -1
         if limitation(name):

@@ -45,7 +45,7 @@ class Resources:
 
     def __getattr__(self, name: str) -> float:
         # The names above, for type checkers.
-        raise AttributeError(f"{name!r} is no resource")
+        raise AttributeError(f"unknown resource {name!r}")
 
     @classmethod
     def list_resources(cls) -> list[str]:
@@ -76,7 +76,7 @@ def compat(era: str | int) -> None:
     flag decides nothing else.
     """
     if str(era) not in ("talk", "3", "4", "7", "current"):
-        raise ValueError(f"{era!r} is no version: 3, 4, 7 or current")
+        raise ValueError(f"unknown version {era!r}: use 3, 4, 7 or current")
     _era["cache"] = str(era) in ("talk", "3", "4")
 
 
@@ -87,7 +87,7 @@ class Task:
         if isinstance(command, bytes):
             command = command.decode()
         if not isinstance(command, str):
-            raise TypeError(f"the command of a task is a text, not {type(command).__name__}")
+            raise TypeError(f"the command of a task must be a string, not {type(command).__name__}")
         self._muster_command = command
         #: The kind of each file, its name in the sandbox, and what the kind needs.
         self._muster_files: list[tuple[str, str, Any]] = []
@@ -136,7 +136,7 @@ class Task:
     def specify_algorithm(self, algorithm: int) -> None:
         """Chooses the scheduling algorithm: one of ``WORK_QUEUE_SCHEDULE_*``."""
         if algorithm not in range(wq.WORK_QUEUE_SCHEDULE_PREFERRED_HOSTS + 1):
-            raise ValueError(f"{algorithm!r} is none of WORK_QUEUE_SCHEDULE_*")
+            raise ValueError(f"{algorithm!r} is not one of WORK_QUEUE_SCHEDULE_*")
         self._muster_algorithm = algorithm
 
     def specify_tag(self, tag: str | None) -> None:
@@ -154,7 +154,7 @@ class Task:
     def specify_feature(self, name: str) -> None:
         """Runs the task only on workers that have this feature: those started with ``--feature NAME``."""
         if not str(name) or str(name).split() != [str(name)]:
-            raise ValueError(f"a feature's name is one word, not {str(name)!r}")
+            raise ValueError(f"a feature's name must be one word, not {str(name)!r}")
         self._muster_features.append(str(name))
 
     def specify_coprocess(self, name: str) -> None:
@@ -283,7 +283,7 @@ class Task:
         remote = _remote(local_name, remote_name)
         _flags(flags, cache, failure_only)
         if start_byte < 0 or (end_byte and end_byte < start_byte):
-            raise ValueError("a piece begins at a byte of the file, and ends after it")
+            raise ValueError(f"invalid byte range {start_byte} to {end_byte}: start_byte must be from 0 to end_byte")
         self._muster_files.append(("piece", remote, (os.fspath(local_name), start_byte, end_byte or None)))
         return os.access(local_name, os.R_OK)
 
@@ -348,7 +348,7 @@ class Task:
     def specify_environment_variable(self, name: str, value: str | None = None) -> None:
         """Sets an environment variable of the command; without a value, removes it."""
         if not name or "=" in name or "\0" in name:
-            raise ValueError(f"{name!r} is no name of a variable")
+            raise ValueError(f"{name!r} is not a valid variable name")
         self._muster_env[name] = None if value is None else str(value)
 
     # -- properties and result
@@ -599,7 +599,7 @@ class RemoteTask(Task):
     def specify_exec_method(self, remote_task_exec_method: str) -> None:
         """How the coprocess calls the function: in a ``fork``, in a ``thread``, or ``direct``."""
         if remote_task_exec_method not in ("fork", "direct", "thread"):
-            raise ValueError("the method is fork, direct or thread")
+            raise ValueError("the method must be fork, direct or thread")
         self._muster_event["remote_task_exec_method"] = remote_task_exec_method
 
     def _muster_fields(self, queue: Any) -> dict[str, Any]:
@@ -618,7 +618,7 @@ def _remote(local: Any, remote: str | None) -> str:
 
 def _is_output(type: int | None) -> bool:
     if type not in (None, wq.WORK_QUEUE_INPUT, wq.WORK_QUEUE_OUTPUT):
-        raise ValueError("type is WORK_QUEUE_INPUT or WORK_QUEUE_OUTPUT")
+        raise ValueError("type must be WORK_QUEUE_INPUT or WORK_QUEUE_OUTPUT")
     return type == wq.WORK_QUEUE_OUTPUT
 
 
@@ -628,7 +628,7 @@ def _flags(flags: int | None, cache: bool | None, failure_only: bool | None) -> 
         if wish is not None:
             given = given | flag if wish else given & ~flag
     if given & (wq.WORK_QUEUE_SYMLINK | wq.WORK_QUEUE_PREEXIST | wq.WORK_QUEUE_THIRDGET):
-        tell("WORK_QUEUE_SYMLINK, _PREEXIST, _THIRDGET", "files are named by what is in them and linked if they can be")
+        tell("WORK_QUEUE_SYMLINK, _PREEXIST, _THIRDGET", "the flags have no effect: files are cached by content and linked where possible")
     return given
 
 
@@ -637,7 +637,7 @@ def amounts(given: Mapping[str, float]) -> dict[str, float]:
     known = {}
     for name, value in given.items():
         if name not in Resources._names:
-            raise ValueError(f"{name!r} is no resource: {', '.join(Resources._names)}")
+            raise ValueError(f"unknown resource {name!r}; known resources: {', '.join(Resources._names)}")
         if name in ("cores", "memory", "disk", "gpus", "wall_time") and _amount(value, name) >= 0:
             # Times there are in microseconds.
             known[name] = float(value) / 1e6 if name == "wall_time" else float(value)
@@ -647,6 +647,6 @@ def amounts(given: Mapping[str, float]) -> dict[str, float]:
 def _amount(value: float, name: str) -> float:
     value = float(value)
     if value != value or value > sys.maxsize:
-        raise ValueError(f"{name} is a number")
+        raise ValueError(f"{name} must be a finite number, not {value}")
     # A negative value counts as none.
     return value if value >= 0 else -1

@@ -370,8 +370,8 @@ fn describe_alert(alert: u64) -> String {
 }
 
 /// Says that both ends have keys of different authorities.
-pub(super) const OTHER_FEDERATION: &str = "one of the two hosts has keys of another federation, or of before `muster key rotate`: \
-     `muster join` gets new ones";
+pub(super) const OTHER_FEDERATION: &str = "one of the two hosts has keys of another federation, \
+    or keys from before `muster key rotate`; run `muster join` on that host to get new keys";
 /// QUIC's codes for the TLS alerts `unknown_ca` and `decrypt_error`. All keys of a federation have
 /// one name, so a certificate of an earlier one seems to have a wrong signature.
 const FOREIGN_CODES: [u64; 2] = [ALERT_CODES + 48, ALERT_CODES + 51];

@@ -102,7 +102,7 @@ pub fn listen(
             accept_task.spawn("TCP listener", accept_tunnels.run());
         }
         Err(error) => {
-            tracing::info!(%address, %error, "cannot listen by TCP: this process is reached by UDP only");
+            tracing::info!(%address, %error, "cannot listen on TCP: this process is reachable over UDP only");
         }
     }
     Ok(Listener {

@@ -45,7 +45,7 @@ impl Authority {
             .is_ok_and(|text| !text.is_empty() && serde_json::from_slice::<Backup>(&text).is_err())
         {
             return Err(IdentityError::Backup(format!(
-                "{} exists, and is no backup of keys: choose another name",
+                "{} exists and is not a key backup: choose another file name",
                 path.display()
             )));
         }
@@ -111,14 +111,19 @@ impl Backup {
         let refused = |why: &str| IdentityError::Backup(why.to_owned());
         let backup: Backup =
             serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|_| {
-                refused("this is no backup of `muster key backup`, or only a part of one")
+                refused(
+                    "the file is not a backup written by `muster key backup`, or it is truncated",
+                )
             })?;
         let are_keys = backup
             .members
             .keys()
             .all(|key| key.parse::<Digest>().is_ok());
         if backup.schema != SCHEMA {
-            Err(refused("this backup is of a later release of Muster"))
+            Err(refused(
+                "this backup was written by a later release of Muster; install that release to \
+                 restore it",
+            ))
         } else if backup.check != backup.hash() || !are_keys {
             Err(refused("this backup is damaged"))
         } else {

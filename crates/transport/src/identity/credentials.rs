@@ -371,16 +371,16 @@ impl fmt::Debug for Credentials {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
     /// It is not PEM.
-    #[error("it is not in PEM form")]
+    #[error("the file is not in PEM format")]
     NotPem,
     /// A certificate or the key is missing.
-    #[error("it does not hold the certificates and the key it should")]
+    #[error("a certificate or the private key is missing from the file")]
     MissingPart,
     /// A certificate cannot be parsed.
-    #[error("a certificate in it cannot be read")]
+    #[error("a certificate in the file cannot be read")]
     NotACertificate,
     /// The key in it cannot be used.
-    #[error("the private key in it cannot be used")]
+    #[error("the private key in the file cannot be used")]
     Key,
     /// Certificate and key do not belong together.
     #[error("certificate and key do not belong together")]
@@ -389,7 +389,7 @@ pub enum PemError {
     #[error("the private key is gone, but its certificate is still there")]
     KeyGone,
     /// The authority's certificate names no federation.
-    #[error("its authority is not one of Muster's")]
+    #[error("the certificate was not issued by a Muster authority")]
     NoFederation,
     /// The certificate does not identify a peer.
     #[error("{0}")]

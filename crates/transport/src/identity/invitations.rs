@@ -45,13 +45,15 @@ impl std::fmt::Debug for Token {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     /// It is no token at all, or a part is missing.
-    #[error("this is no token: `muster key invite` prints one, which begins with `muster1`")]
+    #[error(
+        "this is not an invitation token: `muster key invite` prints one, which begins with `muster1`"
+    )]
     NoToken,
     /// A character has changed.
-    #[error("this token is damaged: copy it again, whole")]
+    #[error("this token is damaged: copy the whole token again")]
     Damaged,
     /// It is of a later release.
-    #[error("this token is of a later release of Muster: install that one here")]
+    #[error("this token was made by a later release of Muster: upgrade Muster on this host")]
     Later,
 }
 

@@ -17,28 +17,30 @@ pub(super) const WORKER_NAME: &str = "muster-worker:";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// It cannot be parsed, has trailing bytes, or has malformed alternative names.
-    #[error("its certificate cannot be read")]
+    #[error("the peer's certificate cannot be read")]
     Unreadable,
     /// It has no URI.
-    #[error("its certificate carries no muster:// URI")]
+    #[error("the peer's certificate carries no muster:// URI")]
     NoUri,
     /// It has more than one URI, so that two readers might take different ones.
-    #[error("its certificate carries {found} URIs where one is allowed")]
+    #[error("the peer's certificate carries {found} URIs where one is allowed")]
     ManyUris {
         /// Number of URIs.
         found: usize,
     },
     /// The URI is not `muster://<federation>/<site>/<role>/<name>`.
-    #[error("the URI in its certificate is not of the form muster://federation/site/role/name")]
+    #[error(
+        "the URI in the peer's certificate is not of the form muster://federation/site/role/name"
+    )]
     BadUri,
     /// It belongs to another federation.
-    #[error("its certificate is of another federation")]
+    #[error("the peer's certificate is of another federation")]
     OtherFederation,
     /// The role is unknown.
-    #[error("the role in its certificate is not one of Muster's")]
+    #[error("the peer's certificate has an unknown role")]
     UnknownRole,
     /// The site or the name is not a valid name.
-    #[error("the site or the name in its certificate is not a name")]
+    #[error("the peer's certificate has an invalid site or name")]
     BadName,
 }
 

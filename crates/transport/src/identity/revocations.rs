@@ -40,7 +40,8 @@ impl Authority {
         }));
         if list.revoked.len() > REVOCATIONS_MAX {
             let text = format!(
-                "a federation remembers {REVOCATIONS_MAX} revoked keys: muster key rotate makes a new authority and forgets them"
+                "the list of revoked keys is full (the limit is {REVOCATIONS_MAX}): run `muster \
+                 key rotate` to create a new authority with an empty list"
             );
             return Err(IdentityError::NothingToRevoke(text));
         }

@@ -138,7 +138,10 @@ impl TrustedKeys {
         tracing::debug!(number, "took over a newer list of trusted and revoked keys");
         for dir in &*self.dirs.lock().unwrap_or_else(PoisonError::into_inner) {
             if let Err(error) = save_if_newer(dir, signed) {
-                tracing::warn!(%error, "cannot keep the list of revoked keys: after a restart, it must be learnt again");
+                tracing::warn!(%error,
+                    "cannot save the list of revoked keys; after a restart, this process must \
+                     fetch the list again"
+                );
             }
         }
         self.changes.send_replace(number);

@@ -278,7 +278,9 @@ async fn the_authority_is_replaced_while_links_go_on() {
         .await
         .expect_err("it needs an invitation");
     assert!(
-        renewal.to_string().contains("not of this federation"),
+        renewal
+            .to_string()
+            .contains("belongs to another federation"),
         "{renewal}"
     );
 }

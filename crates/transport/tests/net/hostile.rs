@@ -137,13 +137,13 @@ fn bad_names(world: &World) -> Vec<Case> {
             "an unknown role",
             named(&["cern/chief/w1"]),
             &alien,
-            "role in its certificate",
+            "has an unknown role",
         ),
         (
             "a name that climbs",
             named(&["../worker/w1"]),
             &alien,
-            "not a name",
+            "invalid site or name",
         ),
     ]
     .map(|(what, uris, reason, line)| {

@@ -148,7 +148,8 @@ impl<'a> Part<'a> {
 
     fn unknown(self, at: usize, name: &str) -> SyntaxError {
         let message = format!(
-            "there is no variable {name}; for a variable or command of the shell, write \\$ in the place of $"
+            "there is no variable {name}; for a shell variable or command substitution, write \\$ \
+             instead of $"
         );
         self.error(at, message)
     }

@@ -31,7 +31,7 @@ pub enum GraphError {
         second: String,
     },
     /// Rules need each other's files.
-    #[error("these rules wait for each other: {0}")]
+    #[error("these rules form a dependency cycle: {0}")]
     Cycle(String),
     /// The text cannot be read.
     #[error(transparent)]

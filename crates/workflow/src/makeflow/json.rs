@@ -116,7 +116,7 @@ fn rule(
     let text = |name: &str| match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text.clone())),
-        Some(_) => Err(invalid(&format!("{place}.{name}"), "must be a text")),
+        Some(_) => Err(invalid(&format!("{place}.{name}"), "must be a string")),
     };
     let action = match (text("command")?, text("workflow")?) {
         (Some(command), None) => Action::Command(command),
@@ -125,10 +125,15 @@ fn rule(
             directory: None,
             arguments: Some(fields.get("args").unwrap_or(&Value::Null).to_string()),
         },
-        _ => return Err(invalid(place, "a rule has either a command or a workflow")),
+        _ => {
+            return Err(invalid(
+                place,
+                "a rule must have exactly one of \"command\" and \"workflow\"",
+            ));
+        }
     };
     let category = text("category")
-        .inspect_err(|_| makeflow.warn("a category that is no text has no effect".to_owned()));
+        .inspect_err(|_| makeflow.warn("ignoring a category that is not a string".to_owned()));
     let category: Arc<str> = category
         .unwrap_or_default()
         .map_or_else(|| Arc::clone(usual), Into::into);
@@ -158,7 +163,7 @@ fn object<'a>(
     let fields = fields.ok_or_else(|| invalid(place, "must be an object in braces"))?;
     for name in fields.keys().filter(|name| !known.contains(&name.as_str())) {
         makeflow.warn(format!(
-            "the key {name:?} has no effect; there are {}",
+            "ignoring the unknown key {name:?}; known keys: {}",
             known.join(", ")
         ));
     }
@@ -227,7 +232,10 @@ fn resources(place: &str, value: Option<&Value>) -> Result<RuleResources, Invali
         let resource = resources.get_mut(&upper);
         let resource = resource.ok_or_else(|| {
             let known = "cores, memory, disk, gpus, wall-time, mpi-processes";
-            invalid(&place, format!("there is no resource {name:?}: {known}"))
+            invalid(
+                &place,
+                format!("unknown resource {name:?}; known resources: {known}"),
+            )
         })?;
         let number = value
             .as_f64()

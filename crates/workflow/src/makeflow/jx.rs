@@ -236,7 +236,7 @@ impl Evaluator<'_> {
         };
         let before = self.usage.held_bytes;
         let Value::Array(turns) = self.value(&first.list)? else {
-            return Err(self.error(first.at, "what follows `in` is no list"));
+            return Err(self.error(first.at, "expected a list after `in`"));
         };
         self.usage.recursion += 1;
         let hidden = self.bind(&first.name, None);

@@ -149,7 +149,7 @@ impl<'a> Parser<'a> {
                     Some(colon) => self.read_rule(line, colon),
                     None => Err(self.error(
                         line.start,
-                        "this is no rule (outputs: inputs), no variable (NAME=value) and no directive",
+                        "expected a rule (outputs: inputs), a variable (NAME=value) or a directive",
                     )),
                 }
             }
@@ -173,7 +173,7 @@ impl<'a> Parser<'a> {
         }
         let is_name = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
         if !name.chars().all(is_name) {
-            return Err(self.error(line.start, format!("{name:?} is no name of a variable")));
+            return Err(self.error(line.start, format!("{name:?} is not a valid variable name")));
         }
         let value = trimmed(Part {
             start: equals + 1,
@@ -229,8 +229,9 @@ impl<'a> Parser<'a> {
             .map(|(number, factor)| (number * factor).ceil() as u64);
         if amount.is_none() {
             let shown: String = value.chars().take(40).collect();
-            self.makeflow
-                .warn(format!("{name}={shown} is no amount, and has no effect"));
+            self.makeflow.warn(format!(
+                "ignoring {name}={shown}: the value is not a number"
+            ));
         }
         amount
     }
@@ -275,7 +276,7 @@ impl<'a> Parser<'a> {
         let mut words = text.split_whitespace();
         let (name, value) = (words.next().unwrap_or_default(), words.next());
         let Some(value) = value else {
-            return Err(self.error(part.start, "the directive has no value"));
+            return Err(self.error(part.start, format!("the directive {name} needs a value")));
         };
         match name {
             "CATEGORY" => {
@@ -285,7 +286,7 @@ impl<'a> Parser<'a> {
             }
             "MODE" => {
                 if !["FIXED", "MAX_THROUGHPUT", "MIN_WASTE"].contains(&value) {
-                    let message = "MODE is FIXED, MAX_THROUGHPUT or MIN_WASTE";
+                    let message = "MODE must be FIXED, MAX_THROUGHPUT or MIN_WASTE";
                     return Err(self.error(part.start, message));
                 }
             }
@@ -300,8 +301,9 @@ impl<'a> Parser<'a> {
                 }
                 if !self.set_resource(name, value) {
                     let known = RuleResources::NAMES.join(", ");
-                    let message =
-                        format!("{name} is no directive: there are CATEGORY, MODE, SIZE, {known}");
+                    let message = format!(
+                        "unknown directive {name}; known directives: CATEGORY, MODE, SIZE, {known}"
+                    );
                     return Err(self.error(part.start, message));
                 }
             }
@@ -313,7 +315,7 @@ impl<'a> Parser<'a> {
         let words = part.words(self.scope(None))?;
         match &words[..] {
             [Word::Name(file), Word::Name(size)] => self.set_size(part, file, size),
-            _ => Err(self.error(part.start, "write .SIZE FILE BYTES")),
+            _ => Err(self.error(part.start, "expected .SIZE FILE BYTES")),
         }
     }
 
@@ -409,7 +411,7 @@ impl<'a> Parser<'a> {
                     (Some(file), Some(Word::Name(name))) if file.name_there.is_none() => {
                         file.name_there = Some(name.into());
                     }
-                    _ => return Err(self.error(part.start, "write FILE->NAME_THERE")),
+                    _ => return Err(self.error(part.start, "expected FILE->REMOTE_NAME")),
                 },
             }
         }
@@ -492,4 +494,4 @@ fn unquoted(value: &str) -> &str {
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }
 
-const NO_NUMBER: &str = "the value is no whole number";
+const NO_NUMBER: &str = "the value must be an integer";

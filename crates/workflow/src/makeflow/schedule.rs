@@ -51,7 +51,9 @@ enum State {
 
 /// A workflow needs more storage than it may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the files of this workflow need {needed} bytes at a time, and {limit} are allowed")]
+#[error(
+    "the files of this workflow need {needed} bytes at a time; --storage-limit is {limit} bytes"
+)]
 pub struct StorageError {
     /// The bytes that it needs if its rules run one after the other.
     pub needed: u64,

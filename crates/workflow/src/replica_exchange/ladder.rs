@@ -58,12 +58,16 @@ impl fmt::Display for InvalidLadder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             InvalidLadder::Rungs { rungs } => {
-                write!(f, "a ladder has 2 to {RUNGS_MAX} temperatures, not {rungs}")
+                write!(
+                    f,
+                    "a ladder needs 2 to {RUNGS_MAX} temperatures, not {rungs}"
+                )
             }
             InvalidLadder::Ends { coldest, hottest } => {
                 write!(
                     f,
-                    "a ladder rises between two temperatures above zero, not from {coldest} to {hottest}"
+                    "the temperatures of a ladder must be positive and increasing, not from \
+                     {coldest} to {hottest}"
                 )
             }
         }

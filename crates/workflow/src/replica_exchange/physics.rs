@@ -7,7 +7,7 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> 
     let mut faults = Vec::new();
     if energies.iter().any(|energy| energy.count() < COUNT_MIN) {
         faults.push(format!(
-            "fewer than {COUNT_MIN} rounds were counted, which proves nothing"
+            "fewer than {COUNT_MIN} rounds were counted: too few for a check"
         ));
         return faults;
     }

@@ -165,7 +165,7 @@ fn energies_that_are_no_round_change_nothing() {
     let hollow = exchange.finish_round(&[1.0, f64::NAN]).unwrap_err();
     assert_eq!(
         hollow.to_string(),
-        "the task on rung 1 reported an energy that is no number"
+        "the task on rung 1 reported an energy that is not a number"
     );
     assert_eq!(exchange, before);
 }
@@ -183,9 +183,9 @@ fn a_geometric_ladder_climbs_by_equal_ratios_and_meets_its_ends() {
     };
     assert_eq!(
         refused(1.0, 2.0, 1),
-        "a ladder has 2 to 10000 temperatures, not 1"
+        "a ladder needs 2 to 10000 temperatures, not 1"
     );
-    let rises = "a ladder rises between two temperatures above zero";
+    let rises = "the temperatures of a ladder must be positive and increasing";
     assert_eq!(refused(2.0, 1.0, 3), format!("{rises}, not from 2 to 1"));
     assert_eq!(refused(0.0, 1.0, 3), format!("{rises}, not from 0 to 1"));
     assert_eq!(
@@ -261,7 +261,7 @@ fn rungs_too_far_apart_or_too_near_are_found_out() {
     short.finish_round(&[1.0, 2.0]).unwrap();
     assert_eq!(
         short.check_physics().unwrap_err(),
-        ["fewer than 10 rounds were counted, which proves nothing"]
+        ["fewer than 10 rounds were counted: too few for a check"]
     );
 }
 

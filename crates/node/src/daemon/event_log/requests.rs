@@ -81,7 +81,7 @@ fn run(
             }
         };
         if let Some(error) = error.as_ref().filter(|_| !is_failing) {
-            tracing::warn!(%error, "the event log cannot be used; lists of tasks are incomplete");
+            tracing::warn!(%error, "the event log cannot be used; task lists will be incomplete");
         }
         is_failing = error.is_some();
     }

@@ -70,7 +70,8 @@ pub enum BackupError {
         source: io::Error,
     },
     /// The file is something else.
-    #[error("{} is not a backup of a master by this release or an earlier one, and is left as it is", .0.display())]
+    #[error(
+        "{} is not a master's backup, or a later release wrote it; the file was not changed", .0.display())]
     NotABackup(PathBuf),
     /// The file is truncated or changed.
     #[error("the backup {} is damaged: {why}", path.display())]
@@ -149,7 +150,7 @@ pub async fn write(
 pub fn inspect(path: &Path) -> Result<BackupContents, BackupError> {
     read_coverage(&mut open(path)?).map_err(|error| {
         let why = if error.kind() == io::ErrorKind::UnexpectedEof {
-            "it is incomplete".to_owned()
+            "the file is incomplete".to_owned()
         } else {
             error.to_string()
         };
@@ -235,7 +236,9 @@ fn read_coverage(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
         }
     }
     if !is_name(&coverage.project) || items.input.read(&mut [0])? > 0 {
-        return Err(malformed("it has no project, or bytes after its end"));
+        return Err(malformed(
+            "the project name is invalid, or data follows the end marker",
+        ));
     }
     // Only now is it known that the records are those of a master.
     for record in records {

@@ -91,7 +91,10 @@ impl Follower {
             };
             let why = error.to_string();
             if why != said || matches!(error, MirrorError::Ended) {
-                tracing::warn!(%why, "following no primary; this master becomes the primary if the catalog has recorded it as that or as in sync, and otherwise needs --take-over");
+                tracing::warn!(%why,
+                    "not connected to a primary; this master takes over if the catalog lists it \
+                     as the primary or as an in-sync standby, and otherwise needs --take-over"
+                );
                 said = why;
             }
             sleep(if matches!(error, MirrorError::Local(_)) {

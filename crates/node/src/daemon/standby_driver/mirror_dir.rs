@@ -87,7 +87,8 @@ impl MirrorDir {
         if let Some((master, epoch)) = self.held {
             if master != start.master || epoch > start.epoch {
                 return Err(io::Error::other(
-                    "this state directory is later than the primary's, and is left as it is",
+                    "the standby's state directory is newer than the primary's, so it is not \
+                     overwritten",
                 ));
             }
             let is_mirror = matches!(self.role.role(), CopyRole::Mirror(_));
@@ -202,7 +203,10 @@ impl MirrorDir {
                 moved => moved?,
             }
         }
-        tracing::warn!(kept = %aside.display(), "the primary has started on a copy, and may lack tasks of this state; the state is kept until you delete it");
+        tracing::warn!(kept = %aside.display(),
+            "the primary started from a copy and may lack tasks that this standby has; the \
+             standby's old state is kept until you delete it"
+        );
         let store = fs::read_link(aside.join(crate::daemon::STORE_DIR)).unwrap_or_default();
         if let Some(scratch) = store
             .parent()

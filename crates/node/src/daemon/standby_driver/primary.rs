@@ -454,7 +454,10 @@ impl PrimaryDriver {
             StandbyState::CatchingUp => tracing::info!(%host, "a standby is catching up"),
             StandbyState::InSync => tracing::info!(%host, "the standby is in sync"),
             StandbyState::Blocking => {
-                tracing::warn!(%host, "the standby does not answer; acknowledgements wait for it or for the catalog")
+                tracing::warn!(%host,
+                    "the standby does not answer; nothing is acknowledged until the standby or \
+                     the catalog answers"
+                )
             }
             StandbyState::Lost => {
                 tracing::warn!(%host, "the standby is lost; the primary goes on alone")

@@ -63,7 +63,7 @@ impl Evaluator<'_> {
         each: &Expression,
     ) -> Result<Value, SyntaxError> {
         let Value::Array(items) = self.value(list)? else {
-            return Err(self.error(at, "the first argument is no list"));
+            return Err(self.error(at, "the first argument must be a list"));
         };
         let mut kept = Vec::new();
         for item in items.iter() {
@@ -139,7 +139,7 @@ impl Evaluator<'_> {
                 continue;
             }
             let Some((name, after)) = after.split_once('}').filter(|_| brace == "{") else {
-                return Err("a brace has no other one".to_owned());
+                return Err("unmatched brace in the template".to_owned());
             };
             let name = name.trim();
             let own = more.and_then(|more| more.as_object()?.field(name));
@@ -158,7 +158,10 @@ fn mismatch(name: &str, values: &[Value]) -> String {
     if FUNCTIONS.contains(&name) {
         format!("{name} cannot take {}", kinds.join(", "))
     } else {
-        format!("there is no function {name}: {}", FUNCTIONS.join(", "))
+        format!(
+            "unknown function {name}; known functions: {}",
+            FUNCTIONS.join(", ")
+        )
     }
 }
 
@@ -292,9 +295,9 @@ pub(super) fn range_numbers(
     let (start, stop, step) = match numbers.as_deref() {
         Some([stop]) => (0, *stop, 1),
         Some([start, stop]) => (*start, *stop, 1),
-        Some([_, _, 0]) => return Err("the step of a range is not 0".to_owned()),
+        Some([_, _, 0]) => return Err("the step of a range must not be 0".to_owned()),
         Some([start, stop, step]) => (*start, *stop, *step),
-        _ => return Err("range takes one to three whole numbers".to_owned()),
+        _ => return Err("range takes one to three integers".to_owned()),
     };
     let (start, step) = (i128::from(start), i128::from(step));
     let count = ((i128::from(stop) - start + step - step.signum()) / step).max(0);
@@ -315,16 +318,18 @@ fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, 
             continue;
         }
         let length = after.find(|c: char| c.is_ascii_alphabetic());
-        let length = length.ok_or_else(|| "a % has no letter behind it".to_owned())?;
+        let length = length.ok_or_else(|| {
+            "the format has a % without a conversion letter; write %% for a percent sign".to_owned()
+        })?;
         let (options, letter) = (&after[..length], &after[length..=length]);
         let value = values
             .next()
-            .ok_or_else(|| "a value is missing".to_owned())?;
+            .ok_or_else(|| "the format has more conversions than arguments".to_owned())?;
         append_text(&mut text, &one(options, letter, value, decimals)?)?;
         rest = &after[length + 1..];
     }
     match values.next() {
-        Some(_) => Err("there are more values than places for them".to_owned()),
+        Some(_) => Err("the format has fewer conversions than arguments".to_owned()),
         None => Ok((text + rest).into()),
     }
 }
@@ -335,7 +340,7 @@ fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result
         "" => Ok(0),
         text => text
             .parse::<usize>()
-            .map_err(|_| format!("%{options}{letter} is unknown")),
+            .map_err(|_| format!("unknown conversion %{options}{letter}")),
     };
     let is_left = width.starts_with('-');
     let (is_padded, width) = (
@@ -348,7 +353,7 @@ fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result
         Some(number(precision)?)
     };
     if width.max(precision.unwrap_or(0)) > WIDTH_MAX {
-        return Err(format!("a value has at most {WIDTH_MAX} places"));
+        return Err(format!("width and precision must be at most {WIDTH_MAX}"));
     }
     let float = || {
         value
@@ -366,7 +371,7 @@ fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result
         "g" | "G" if decimals == Decimals::AsJson => float()?.to_string(),
         "g" => general(float()?, precision.unwrap_or(6)),
         "G" => general(float()?, precision.unwrap_or(6)).to_uppercase(),
-        _ => return Err(format!("%{letter} is unknown")),
+        _ => return Err(format!("unknown conversion %{letter}")),
     };
     let missing = width.saturating_sub(text.chars().count());
     Ok(match (is_left, is_padded) {

@@ -26,7 +26,7 @@ pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, String> {
             None => number(-n.as_f64().unwrap_or_default()),
         },
         ("+", Value::Number(_) | Value::String(_)) => Ok(operand.clone()),
-        _ => Err(format!("{operator} takes no {}", kind_of(operand))),
+        _ => Err(format!("{operator} cannot take {}", kind_of(operand))),
     }
 }
 
@@ -79,7 +79,7 @@ fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, St
             "+" => left.checked_add(right),
             "-" => left.checked_sub(right),
             "*" => left.checked_mul(right),
-            _ if right == 0 => return Err("this divides by zero".to_owned()),
+            _ if right == 0 => return Err("division by zero".to_owned()),
             "/" => left.checked_div(right),
             _ => left.checked_rem(right),
         };
@@ -94,7 +94,7 @@ fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, St
         "+" => left + right,
         "-" => left - right,
         "*" => left * right,
-        _ if right == 0.0 => return Err("this divides by zero".to_owned()),
+        _ if right == 0.0 => return Err("division by zero".to_owned()),
         "/" => left / right,
         _ => left % right,
     })
@@ -134,23 +134,28 @@ pub(super) fn index(whole: &Value, index: &Value) -> Result<Value, String> {
         (Value::Object(fields), Value::String(name)) => fields.field(name),
         _ => {
             let (whole, index) = (kind_of(whole), kind_of(index));
-            return Err(format!("{whole} has no place that {index} names"));
+            return Err(format!("cannot index {whole} with {index}"));
         }
     };
     found
         .cloned()
-        .ok_or_else(|| format!("there is nothing at {}", index.to_json()))
+        .ok_or_else(|| format!("no element has the index or key {}", index.to_json()))
 }
 
 pub(super) fn slice(whole: &Value, bounds: &[Option<Value>; 2]) -> Result<Value, String> {
     let Value::Array(list) = whole else {
-        return Err(format!("{} has no parts", kind_of(whole)));
+        return Err(format!("cannot slice {}", kind_of(whole)));
     };
     let mut ends = [0, list.len()];
     for (end, bound) in ends.iter_mut().zip(bounds) {
         if let Some(bound) = bound {
             let place = place(bound, list.len());
-            let place = place.ok_or_else(|| format!("{} is no place", kind_of(bound)))?;
+            let place = place.ok_or_else(|| {
+                format!(
+                    "the bound of a slice must be an integer, not {}",
+                    kind_of(bound)
+                )
+            })?;
             *end = usize::try_from(place.max(0))
                 .unwrap_or(usize::MAX)
                 .min(list.len());

@@ -77,7 +77,7 @@ pub(super) fn parse(text: &str) -> Result<Expression, SyntaxError> {
     if parser.at == text.len() {
         Ok(expression)
     } else {
-        Err(parser.error("nothing more is expected here"))
+        Err(parser.error("unexpected text after the expression"))
     }
 }
 
@@ -380,12 +380,12 @@ impl Parser<'_> {
             end += if bytes[end] == b'\\' { 2 } else { 1 };
         }
         if end >= bytes.len() {
-            return Err(self.error("this text is not closed"));
+            return Err(self.error("this string is not closed"));
         }
         let quoted = &self.rest()[..=end];
         let value = serde_json::from_str::<String>(&as_json(quoted));
         let value =
-            value.map_err(|_| self.error("this text has an unknown escape or character"))?;
+            value.map_err(|_| self.error("this string has an invalid escape or character"))?;
         self.at += end + 1;
         Ok(Expression::Value(value.into()))
     }
@@ -405,7 +405,7 @@ impl Parser<'_> {
         let text = &rest[..length];
         let whole = text.parse::<i64>().ok().map(Number::from);
         let number = whole.or_else(|| Number::from_f64(text.parse().ok()?));
-        let number = number.ok_or_else(|| self.error("this is no number"))?;
+        let number = number.ok_or_else(|| self.error("invalid number"))?;
         self.at += length;
         Ok(Expression::Value(Value::Number(number)))
     }
