@@ -195,7 +195,7 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
         Ok(Some(status)) => Some(describe(status)),
         Ok(None) => {
             let limit = started.job.wall_max.unwrap_or(wall);
-            Some(format!("exceeded its time limit of {limit}"))
+            Some(format!("ran longer than its time limit of {limit}"))
         }
         Err(error) => Some(error.to_string()),
     };

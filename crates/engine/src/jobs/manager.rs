@@ -476,7 +476,7 @@ fn end_of(ended: EndedTask) -> JobEnd {
         Some(Failure::OutputMissing(name) | Failure::OutputUnchanged(name)) => {
             Some(format!("did not make {name}"))
         }
-        Some(Failure::TimeLimit) => Some("exceeded its time limit".to_owned()),
+        Some(Failure::TimeLimit) => Some("ran longer than its time limit".to_owned()),
         _ => ended.error.as_ref().map(ToString::to_string),
     };
     // What cannot be read any more is lost with the job's directory.
