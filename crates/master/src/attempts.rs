@@ -1,28 +1,51 @@
 //! The attempts at a task: from its lease to its one outcome.
 //!
-//! It owns the stage of each live task and the links to children, and drives the scheduler. None of
-//! that is durable: after a restart, `recovery` learns it from the inventories of `children`.
+//! It has two parts. [`Leases`] knows where each task is, and owns the scheduler and the links to
+//! children. [`Queues`] decides in which queue a task waits, and from when. None of that is
+//! durable: after a restart, `recovery` learns it from the inventories of `children`.
+//!
+//! It records checkpoints, failed attempts and lessees. An outcome is returned to the router,
+//! because users, chains and files must hear of it too. It only reads the state of `chains`.
 //!
 //! `leases` numbers an attempt and assigns it to the child that the scheduler has chosen. `recall`
-//! and `stragglers` may move it. `results` takes its report, asks `verdict` whether that counts,
-//! fetches the files and records the outcome. A task goes back to its queue instead after a loss,
-//! after an interruption (`checkpoints`), or to get more resources (`second_tries`, `too_large`).
+//! and `stragglers` may move it. `results` takes its report, asks `verdict` whether that counts, and
+//! keeps it in `arrivals` until its files are here. A task goes back to its queue instead after one
+//! of the `losses`, after an interruption (`checkpoints`), or to get more resources (`second_tries`,
+//! `too_large`). An attempt that was leased ahead waits in `ahead_table`, and `successor_attempts`
+//! gives it a slot or withdraws it.
 
+pub(crate) mod ahead_table;
 pub(crate) mod allocation;
+pub(crate) mod arrivals;
 pub(crate) mod checkpoints;
 pub(crate) mod children;
 pub(crate) mod leases;
+pub(crate) mod live_tasks;
+pub(crate) mod losses;
 pub(crate) mod project_resources;
+pub(crate) mod queues;
 pub(crate) mod recall;
 pub(crate) mod recovery;
 pub(crate) mod results;
 pub(crate) mod returned_runs;
 pub(crate) mod second_tries;
 pub(crate) mod starts;
+pub(crate) mod stopping;
 pub(crate) mod stragglers;
+pub(crate) mod successor_attempts;
 pub(crate) mod suspects;
 pub(crate) mod template_classes;
 pub(crate) mod template_numbers;
 pub(crate) mod too_large;
 pub(crate) mod variants;
-mod verdict;
+pub(crate) mod verdict;
+
+use crate::attempts::leases::Leases;
+use crate::attempts::queues::Queues;
+
+/// Both parts. Its methods move a task between a lease and a queue.
+#[derive(Debug)]
+pub(crate) struct Attempts {
+    pub leases: Leases,
+    pub queues: Queues,
+}

@@ -1,16 +1,25 @@
 //! Tasks that wait for other tasks, or for their outputs.
 //!
-//! It owns the lists of waiting tasks and the leases ahead. It reads outcomes and the lineage from
-//! the durable state, and hands tasks that are ready to `attempts`.
+//! It owns the lists of waiting tasks. It reads outcomes and the lineage from the durable state,
+//! records the inputs that tasks receive, and asks `attempts` for leases ahead.
 //!
 //! A task waits in `dependents` until its predecessors have ended, and `made_inputs` finds its
 //! files among their outputs. If one site holds the open predecessors, `leases_ahead` sends the
-//! task there early, and `successor_attempts` follows it. A task whose input is at another site
-//! waits in `awaited_outputs`. If that input is lost, `recompute` runs its maker again.
+//! task there early. A task whose input is at another site waits in `awaited_outputs`. If that
+//! input is lost, `recompute` runs its maker again.
 
 pub(crate) mod awaited_outputs;
 pub(crate) mod dependents;
 pub(crate) mod leases_ahead;
 pub(crate) mod made_inputs;
 pub(crate) mod recompute;
-pub(crate) mod successor_attempts;
+
+use crate::chains::awaited_outputs::AwaitedOutputs;
+use crate::chains::dependents::Dependents;
+
+/// The live state of this folder.
+#[derive(Debug)]
+pub(crate) struct Chains {
+    pub dependents: Dependents,
+    pub awaited_outputs: AwaitedOutputs,
+}

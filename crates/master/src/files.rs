@@ -1,8 +1,9 @@
 //! The lifetime of files, in the master's store and at sites.
 //!
 //! It owns the uses of files that the journal does not know, and what is known of the disk. It
-//! reads the reference counts of the durable state, and asks the driver and foremen to fetch or
-//! delete.
+//! reads the reference counts of the durable state, records where site outputs are, and asks the
+//! driver and foremen to fetch or delete. Of `attempts` it gets only [`Sites`], so it changes no
+//! task's stage.
 //!
 //! `file_collector` protects an upload until its submit refers to it. An output comes to the store,
 //! or stays at its site (`site_outputs`). After delivery, `output_cache` and `intermediate_outputs`
@@ -18,3 +19,92 @@ pub(crate) mod intermediate_outputs;
 pub(crate) mod output_cache;
 pub(crate) mod site_data;
 pub(crate) mod site_outputs;
+
+use muster_proto::Time;
+use muster_proto::machine::Deadline;
+use muster_proto::task::FileRef;
+use muster_sched::{ChildRegistry, Outbox, Scheduler};
+
+use crate::attempts::arrivals::Arrivals;
+use crate::files::file_collector::FileCollector;
+use crate::files::full_disk::OwnDisk;
+use crate::files::full_sites::FullSites;
+use crate::files::intermediate_outputs::IntermediateOutputs;
+use crate::files::output_cache::CacheEviction;
+use crate::files::site_data::DataRequests;
+use crate::files::site_outputs::UnrecordedOutputs;
+use crate::journal::Journal;
+use crate::{DurableState, Effect};
+
+/// The live state of this folder.
+#[derive(Debug)]
+pub(crate) struct Files {
+    pub collector: FileCollector,
+    pub disk: OwnDisk,
+    pub eviction: CacheEviction,
+    pub intermediate_outputs: IntermediateOutputs,
+    pub full_sites: FullSites,
+    pub unrecorded: UnrecordedOutputs,
+    pub data_requests: DataRequests,
+}
+
+/// What it takes to keep files at sites, and to fetch them from there.
+pub(crate) struct Sites<'a> {
+    pub children: &'a ChildRegistry,
+    /// It is told which child has which files.
+    pub sched: &'a mut Scheduler,
+    pub outbox: &'a mut Outbox,
+    pub arrivals: &'a mut Arrivals,
+}
+
+impl Files {
+    /// Creates the state of a start, for a store that has the files `stored`.
+    pub fn new(now: Time, state: &DurableState, stored: &[FileRef]) -> Files {
+        Files {
+            collector: FileCollector::new(stored.iter().map(|file| file.digest).collect()),
+            disk: OwnDisk::default(),
+            eviction: CacheEviction::of(now, state, stored),
+            intermediate_outputs: IntermediateOutputs::default(),
+            full_sites: FullSites::default(),
+            unrecorded: UnrecordedOutputs::default(),
+            data_requests: DataRequests::default(),
+        }
+    }
+
+    /// Drops delivered outputs beyond the limits of the cache and of the disk.
+    pub fn evict_outputs(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        arrivals: &Arrivals,
+        out: &mut Vec<Effect>,
+    ) {
+        self.eviction.evict(now, journal, &self.disk, arrivals, out);
+    }
+
+    /// Fetches a part of the outputs of each full site. The site says when that was enough. Returns
+    /// whether a site is to be told something in the next turn.
+    pub fn bring_outputs_home(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        sites: &mut Sites<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        if self.disk.is_full(now, sites.arrivals) || !self.full_sites.take_stale() {
+            return false;
+        }
+        let mut has_freed = false;
+        for site in self.intermediate_outputs.full_sites() {
+            has_freed |= self
+                .full_sites
+                .relieve(state, sites, site, self.disk.space(), out);
+        }
+        has_freed
+    }
+
+    pub fn deadline(&self) -> Option<Deadline> {
+        let deadlines = [self.collector.deadline(), self.eviction.deadline()];
+        deadlines.into_iter().flatten().min()
+    }
+}

@@ -1,7 +1,7 @@
 //! The requests of users: submit, cancel, retry and take results.
 //!
 //! It owns the watchers, the pending cancellations and the timers of keys and failed tasks. It
-//! records events and puts tasks into the scheduler's queues, but chooses no child.
+//! records events, and asks `attempts` to queue or stop tasks, but chooses no child.
 //!
 //! `ownership` limits a request to the person's own tasks. `accept_submit` checks new tasks, looks
 //! up their `keys`, and records them with their row in the `submit_table`. When a task has its
@@ -19,3 +19,42 @@ pub(crate) mod packed_streams;
 pub(crate) mod project;
 pub(crate) mod retry;
 pub(crate) mod submit_table;
+
+use muster_proto::Time;
+use muster_proto::machine::Deadline;
+use muster_proto::task::FileRef;
+
+use crate::DurableState;
+use crate::users::cancellation::Cancellations;
+use crate::users::delivery::Watchers;
+use crate::users::keys::LiveKeys;
+use crate::users::packed_streams::UnsentStreams;
+use crate::users::retry::FailedTaskTimers;
+
+/// The live state of this folder.
+#[derive(Debug)]
+pub(crate) struct Users {
+    pub watchers: Watchers,
+    pub streams: UnsentStreams,
+    pub cancellations: Cancellations,
+    pub failed_timers: FailedTaskTimers,
+    pub keys: LiveKeys,
+}
+
+impl Users {
+    /// Creates the state of a start, for a store that has the files `stored`.
+    pub fn new(now: Time, state: &DurableState, stored: &[FileRef]) -> Users {
+        Users {
+            watchers: Watchers::default(),
+            streams: UnsentStreams::of(state),
+            cancellations: Cancellations::default(),
+            failed_timers: FailedTaskTimers::of(now, state, stored),
+            keys: LiveKeys::of(now, state),
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Deadline> {
+        let deadlines = [self.failed_timers.deadline(), self.keys.deadline()];
+        deadlines.into_iter().flatten().min()
+    }
+}

@@ -1,11 +1,12 @@
 //! Answers to questions: status, lists of tasks, explanations and the demand for workers.
 //!
-//! It owns the recent history of tasks and the samples of the load. It may read all state, but
-//! records no event and changes no task's stage.
+//! It owns the pending questions, the reports of children and pools, and the samples of the load.
+//! It gets the other parts by shared reference, so it records no event and changes no task's stage.
 //!
-//! Each step of a task adds to its `history`, which `explain` shows. Its submit and its end go to
-//! the `event_log`. `task_list` joins that log with the open tasks. `task_states` answers from the
-//! durable state alone, because exit codes depend on it. `status` also relays live output.
+//! Each step of a task adds to its `history`, which `attempts` keeps and `explain` shows. Its submit
+//! and its end go to the `event_log`. `task_list` joins that log with the open tasks. `task_states`
+//! answers from the durable state alone, because exit codes depend on it. `status` also finds the
+//! child that has a task's live output.
 
 pub(crate) mod demand;
 pub(crate) mod event_log;
@@ -17,3 +18,38 @@ pub(crate) mod phases;
 pub(crate) mod status;
 pub(crate) mod task_list;
 pub(crate) mod task_states;
+
+use muster_proto::Time;
+use muster_proto::machine::Deadline;
+use muster_sched::{ActivityTable, PoolTracker, UserQueries};
+
+use crate::views::event_log::LoggedSlots;
+use crate::views::load_samples::ProjectActivity;
+
+/// The live state of this folder.
+#[derive(Debug, Default)]
+pub(crate) struct Views {
+    pub queries: UserQueries,
+    pub pools: PoolTracker,
+    pub logged_slots: LoggedSlots,
+    /// `None` where no view reads it, as in simulations.
+    pub activity: Option<Box<ProjectActivity>>,
+}
+
+impl Views {
+    /// Changes the table of what children do, if there is one.
+    pub fn note_activity(&mut self, now: Time, change: impl FnOnce(&mut ActivityTable)) {
+        if let Some(activity) = &mut self.activity {
+            activity.change_table(now, change);
+        }
+    }
+
+    pub fn activity_table(&self) -> Option<&ActivityTable> {
+        self.activity.as_ref().map(|it| it.table())
+    }
+
+    pub fn deadline(&self) -> Option<Deadline> {
+        let sample = self.activity.as_ref().and_then(|it| it.deadline());
+        self.queries.deadline().into_iter().chain(sample).min()
+    }
+}

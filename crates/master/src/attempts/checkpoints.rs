@@ -1,8 +1,9 @@
 //! Continues interrupted tasks from their checkpoints (M13).
 //!
-//! A program ends with [`EXIT_CODE_RESTART`] to be started again, or is stopped: by its worker, its site, a fast
-//! abort or its interval. Its worker reports a snapshot, which replaces the task's previous one. The
-//! task keeps its slot while the files arrive, and runs again without being charged.
+//! A program ends with [`EXIT_CODE_RESTART`] to be started again, or is stopped: by its worker, its
+//! site, a fast abort or its interval. Its worker reports a snapshot, which replaces the task's
+//! previous one. The task keeps its slot while the files arrive, and runs again without being
+//! charged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,26 +15,30 @@ use muster_proto::task::{
     Checkpoint, EXIT_CODE_RESTART, InputFile, InputKind, OutputFile, OutputLocation, ReturnWhen,
     Template,
 };
-use muster_proto::{AttemptId, AttemptNo, RelPath, Span, TaskId, Time};
+use muster_proto::{AttemptNo, RelPath, Span, TaskId, Time};
 
-use crate::attempts::leases::TaskStage;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::queues::Queues;
+use crate::attempts::results::ReportedRun;
+use crate::journal::Journal;
 use crate::views::history::TaskEvent;
-use crate::views::task_list::LogEvent;
-use crate::{DurableState, Effect, Master, MasterEvent, OpenTask};
+use crate::{DurableState, Effect, LogEvent, MasterEvent, OpenTask};
 
-/// The live state of interrupted tasks.
+/// Tasks that have asked to be continued without progress, by the end of their back-off.
 #[derive(Debug, Default)]
-pub(crate) struct Continuations {
-    /// Tasks that keep their slot while their snapshot arrives.
-    pub holding: BTreeSet<TaskId>,
-    /// Tasks that have asked to be continued without progress, by the end of their back-off.
-    delayed: BTreeSet<(Time, TaskId)>,
-}
+pub(crate) struct BackOffs(BTreeSet<(Time, TaskId)>);
 
-impl Continuations {
+impl BackOffs {
+    /// Takes the next task whose back-off is over.
+    pub(super) fn pop_due(&mut self, now: Time) -> Option<TaskId> {
+        self.0.first().filter(|(at, _)| *at <= now)?;
+        self.0.pop_first().map(|(_, task)| task)
+    }
+
     /// Returns the end of the first back-off.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.delayed.first().map(|(at, _)| Deadline {
+        self.0.first().map(|(at, _)| Deadline {
             at: *at,
             why: "a task without a new checkpoint runs again",
         })
@@ -41,164 +46,148 @@ impl Continuations {
 
     /// Whether a task waits for the end of its back-off.
     pub fn is_delayed(&self, task: TaskId) -> bool {
-        self.delayed.iter().any(|(_, delayed)| *delayed == task)
+        self.0.iter().any(|(_, delayed)| *delayed == task)
     }
 }
 
-impl Master {
-    /// Whether the result of an attempt only interrupts its task.
-    pub(crate) fn is_interruption(&self, task: TaskId, ran: &RunResult) -> bool {
-        ran.is_interrupted()
-            && self
-                .state
-                .described(task)
-                .is_some_and(|(template, _)| template.checkpoint)
-    }
+/// Whether the result of an attempt only interrupts its task.
+pub(crate) fn is_interruption(state: &DurableState, task: TaskId, ran: &RunResult) -> bool {
+    ran.is_interrupted() && state.described(task).is_some_and(|(it, _)| it.checkpoint)
+}
 
-    /// Records what an interrupted attempt has saved, and lets its task run again.
-    ///
-    /// # Errors
-    /// The task cannot be continued.
-    pub(crate) fn continue_task(
-        &mut self,
-        now: Time,
-        attempt: AttemptId,
-        ran: &RunResult,
-        out: &mut Vec<Effect>,
-    ) -> Result<(), Failure> {
-        let task = attempt.key.task;
-        let Some((template, open)) = self.state.described(task) else {
-            return Ok(());
-        };
-        let named = named_files(template, open)
-            .next()
-            .map(|file| file.name.clone());
-        let (next, has_saved) = next_checkpoint(template, open, ran);
-        self.record_checkpoint(task, next, out)?;
-        let live = self.live_tasks.or_default(task);
-        live.stage = TaskStage::Ready;
-        let mut delay = None;
-        if has_saved {
-            // A task that runs for months may lose any number of workers.
-            (live.stalls, live.losses, live.worker_ends) = Default::default();
-        } else if let (Some(named), Err(Failure::Exit(EXIT_CODE_RESTART))) = (named, &ran.result) {
-            if live.stalls >= STALLS_MAX {
-                return Err(Failure::NoCheckpoint(named));
-            }
-            delay = Some(Span(FIRST_BACK_OFF.0 << live.stalls));
-            live.stalls += 1;
-        }
-        let event = if has_saved {
-            TaskEvent::Interrupted
-        } else {
-            TaskEvent::SavedNothing
-        };
-        self.history.add(now, task, event(attempt.attempt_no));
-        let cause = "interrupted";
-        self.log(LogEvent::Repeated { task, cause }, out);
-        match delay {
-            Some(delay) => drop(self.continuations.delayed.insert((now + delay, task))),
-            None => self.requeue(task, None),
-        }
-        Ok(())
+/// Frees the slot of an interrupted attempt, records what it has saved, and lets its task run again.
+///
+/// # Errors
+/// The task cannot be continued, or is being cancelled.
+pub(crate) fn continue_task(
+    now: Time,
+    journal: &mut Journal,
+    leases: &mut Leases,
+    queues: &mut Queues,
+    run: &ReportedRun,
+    out: &mut Vec<Effect>,
+) -> Result<(), Failure> {
+    let (attempt, task, ran) = (run.attempt, run.task(), &*run.ran);
+    if leases.sched.is_aborted(attempt.key) {
+        leases.counts.add_loss(Loss::FastAbort);
     }
-
-    /// Records the checkpoint of an attempt that has failed, for the next attempt or a retry.
-    pub(crate) fn keep_for_retry(&mut self, task: TaskId, ran: &RunResult, out: &mut Vec<Effect>) {
-        let Some((_, open)) = self.state.described(task) else {
-            return;
-        };
-        // The next attempt has the whole time limit.
-        let next = newer_checkpoint(open, ran).or(open.body.checkpoint());
-        if let Some(next) = next.map(|it| Checkpoint {
-            charged_time: Span::ZERO,
-            ..it.clone()
-        }) {
-            // If it is too large, the previous one stays.
-            self.record_checkpoint(task, next, out).ok();
-        }
+    leases.sched.interrupt(attempt.key, ran.measured.wall);
+    // A user who cancels the task gets what it has saved.
+    if leases.stopping.contains(task) {
+        return Err(Failure::Cancelled);
     }
-
-    /// Marks the snapshot of a task that ends without success, so that it is kept for
-    /// `retry --continue`. Returns whether the task has one.
-    pub(crate) fn finalize_checkpoint(&mut self, task: TaskId, out: &mut Vec<Effect>) -> bool {
-        let described = self.state.described(task);
-        let saved = described.filter(|(template, _)| template.batch_job.is_none());
-        let saved = saved.and_then(|(_, open)| open.body.checkpoint());
-        let Some(saved) = saved.filter(|it| it.layout.is_some()) else {
-            return false;
-        };
-        let saved = Checkpoint {
-            is_final: true,
-            ..saved.clone()
-        };
-        self.record(MasterEvent::Checkpointed(task, Box::new(saved)), out);
-        true
-    }
-
-    /// Returns the outcome of a task that is cancelled between two attempts, if it has a snapshot.
-    pub(crate) fn saved_work(&self, task: TaskId, attempts: u32) -> Option<OutcomeKind> {
-        let saved = self.state.open.get(&task)?.body.checkpoint()?;
-        let ran = saved.layout.is_some().then(|| cancelled_run(saved))?;
-        let attempt_no = AttemptNo {
-            epoch: self.state.epoch,
-            n: attempts,
-        };
-        Some(OutcomeKind::Ran {
-            attempt_no,
-            ran: Arc::new(ran),
-        })
-    }
-
-    /// Frees the slot that an interrupted attempt has kept.
-    pub(crate) fn release_slot(&mut self, attempt: AttemptId, ran: &RunResult) {
-        if self.sched.is_aborted(attempt.key) {
-            self.attempts.add_loss(Loss::FastAbort);
+    let Some((template, open)) = journal.state().described(task) else {
+        return Ok(());
+    };
+    let named = named_files(template, open)
+        .next()
+        .map(|file| file.name.clone());
+    let (next, has_saved) = next_checkpoint(template, open, ran);
+    record_checkpoint(journal, task, next, out)?;
+    let live = leases.tasks.or_default(task);
+    live.stage = TaskStage::Ready;
+    let mut delay = None;
+    if has_saved {
+        // A task that runs for months may lose any number of workers.
+        (live.stalls, live.losses, live.worker_ends) = Default::default();
+    } else if let (Some(named), Err(Failure::Exit(EXIT_CODE_RESTART))) = (named, &ran.result) {
+        // An interruption is not charged, so a program that never saves would run for ever.
+        if live.stalls >= STALLS_MAX {
+            return Err(Failure::NoCheckpoint(named));
         }
-        self.sched.interrupt(attempt.key, ran.measured.wall);
+        delay = Some(Span(FIRST_BACK_OFF.0 << live.stalls));
+        live.stalls += 1;
     }
-
-    /// Puts the tasks whose back-off is over into their queues.
-    pub(crate) fn release_delayed(&mut self, now: Time) {
-        while let Some(&(_, task)) = self
-            .continuations
-            .delayed
-            .first()
-            .filter(|(at, _)| *at <= now)
-        {
-            self.continuations.delayed.pop_first();
-            self.requeue(task, None);
-        }
+    let event = if has_saved {
+        TaskEvent::Interrupted
+    } else {
+        TaskEvent::SavedNothing
+    };
+    leases.history.add(now, task, event(attempt.attempt_no));
+    let cause = "interrupted";
+    journal.log(LogEvent::Repeated { task, cause }, out);
+    match delay {
+        Some(delay) => drop(queues.back_offs.0.insert((now + delay, task))),
+        None => queues.requeue(journal.state(), leases, task, None),
     }
+    Ok(())
+}
 
-    fn record_checkpoint(
-        &mut self,
-        task: TaskId,
-        next: Checkpoint,
-        out: &mut Vec<Effect>,
-    ) -> Result<(), Failure> {
-        let Some((template, open)) = self.state.described(task) else {
-            return Ok(());
-        };
-        let previous = open.body.checkpoint();
-        let others =
-            template.weight() + open.body.weight() - previous.map_or(0, Checkpoint::weight);
-        if others + next.weight() > BODY_BYTES_MAX - PROGRESS_BYTES {
-            return Err(Failure::TooMuchOutput);
-        }
-        if next != previous.cloned().unwrap_or_default() {
-            self.record_before_assignments(MasterEvent::Checkpointed(task, Box::new(next)), out);
-        }
-        Ok(())
+/// Records the checkpoint of an attempt that has failed, for the next attempt or a retry.
+pub(crate) fn keep_for_retry(
+    journal: &mut Journal,
+    task: TaskId,
+    ran: &RunResult,
+    out: &mut Vec<Effect>,
+) {
+    let Some((_, open)) = journal.state().described(task) else {
+        return;
+    };
+    // The next attempt has the whole time limit.
+    let next = newer_checkpoint(open, ran).or(open.body.checkpoint());
+    if let Some(next) = next.map(|it| Checkpoint {
+        charged_time: Span::ZERO,
+        ..it.clone()
+    }) {
+        // If it is too large, the previous one stays.
+        record_checkpoint(journal, task, next, out).ok();
     }
 }
 
-impl DurableState {
-    /// Returns an open task with its template.
-    pub(crate) fn described(&self, task: TaskId) -> Option<(&Template, &OpenTask)> {
-        let open = self.open.get(&task)?;
-        Some((&self.templates.get(&open.template)?.template, open))
+/// Marks the snapshot of a task that ends without success, so that it is kept for
+/// `retry --continue`. Returns whether the task has one.
+pub(crate) fn finalize_checkpoint(
+    journal: &mut Journal,
+    task: TaskId,
+    out: &mut Vec<Effect>,
+) -> bool {
+    let described = journal.state().described(task);
+    let saved = described.filter(|(template, _)| template.batch_job.is_none());
+    let saved = saved.and_then(|(_, open)| open.body.checkpoint());
+    let Some(saved) = saved.filter(|it| it.layout.is_some()) else {
+        return false;
+    };
+    let saved = Checkpoint {
+        is_final: true,
+        ..saved.clone()
+    };
+    journal.record(MasterEvent::Checkpointed(task, Box::new(saved)), out);
+    true
+}
+
+/// Returns the outcome of a task that is cancelled between two attempts, if it has a snapshot.
+pub(crate) fn saved_work(state: &DurableState, task: TaskId, attempts: u32) -> Option<OutcomeKind> {
+    let saved = state.open.get(&task)?.body.checkpoint()?;
+    let ran = saved.layout.is_some().then(|| cancelled_run(saved))?;
+    let attempt_no = AttemptNo {
+        epoch: state.epoch,
+        n: attempts,
+    };
+    Some(OutcomeKind::Ran {
+        attempt_no,
+        ran: Arc::new(ran),
+    })
+}
+
+fn record_checkpoint(
+    journal: &mut Journal,
+    task: TaskId,
+    next: Checkpoint,
+    out: &mut Vec<Effect>,
+) -> Result<(), Failure> {
+    let Some((template, open)) = journal.state().described(task) else {
+        return Ok(());
+    };
+    let previous = open.body.checkpoint();
+    let others = template.weight() + open.body.weight() - previous.map_or(0, Checkpoint::weight);
+    // The checkpoint travels in the body of each later assignment.
+    if others + next.weight() > BODY_BYTES_MAX - PROGRESS_BYTES {
+        return Err(Failure::TooMuchOutput);
     }
+    if next != previous.cloned().unwrap_or_default() {
+        journal.record_before_assignments(MasterEvent::Checkpointed(task, Box::new(next)), out);
+    }
+    Ok(())
 }
 
 /// Returns the result that the attempt which made a snapshot would have had if it was cancelled.
@@ -306,7 +295,8 @@ fn named_files<'a>(
 
 /// Stands for the worker in a result that is made from a snapshot.
 const SAVED_BY: &str = "checkpoint";
-/// The pause after the first exit with [`EXIT_CODE_RESTART`] that saved nothing. It doubles with each.
+/// The pause after the first exit with [`EXIT_CODE_RESTART`] that saved nothing. It doubles with
+/// each.
 const FIRST_BACK_OFF: Span = Span::millis(160);
 /// The number of these pauses: 4.96 s in all.
 const STALLS_MAX: u8 = 5;

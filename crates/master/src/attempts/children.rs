@@ -1,245 +1,213 @@
 //! Links to children: reconciles their inventories, and gives up the leases of those that do not come back.
 
-use muster_proto::outcome::Loss;
-use muster_proto::wire::{HeldAttempt, Inventory, Offer, Pools};
-use muster_proto::{LinkId, Role, Span, TaskKey, Time};
-use muster_sched::ChildId;
+use muster_proto::wire::HeldAttempt;
+use muster_proto::{AttemptId, LinkId, Peer, Span, TaskKey, Time};
+use muster_sched::{ChildId, RunClock};
 
-use crate::attempts::leases::{LiveTask, TaskStage};
-use crate::{Effect, Master, MasterEvent};
+use crate::attempts::Attempts;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::recovery::Recovery;
+use crate::attempts::returned_runs::has_come_further;
+use crate::journal::Journal;
+use crate::views::history::TaskEvent;
+use crate::{DurableState, Effect, MasterEvent, OpenTask};
 
-impl Master {
-    /// Notes the time after which a worker ends by itself.
-    pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
-        self.children
-            .set_time_left(now, link, left, &mut self.sched);
-        self.note_activity(now, |table| table.set_end(link, now + left));
-    }
-
-    /// Notes what a peer reports about its pools.
-    pub(crate) fn accept_pools(&mut self, now: Time, link: LinkId, frame: Pools) {
-        self.note_activity(now, |table| table.set_paused(link, &frame));
-        self.pools.set_reported(link, frame, &self.children);
-    }
-
-    /// Takes over what a child offers.
-    pub(crate) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
-        self.note_activity(now, |table| table.set_offer(link, offer));
-        self.children.set_offer(link, offer, &mut self.sched);
-        self.second_tries.is_stale = true;
-        if let Some(peer) = self
-            .children
-            .child_at(link)
-            .and_then(|child| self.children.peer_of(child))
-        {
-            self.intermediate_outputs
-                .set_disk_full(peer, offer.is_disk_full);
-            self.full_sites.is_stale |= offer.is_disk_full;
-        }
-        self.event_log
-            .mark_slots_changed(self.children.child_at(link));
-        self.pools.set_offer(link, offer, &self.children);
-        self.pools
-            .add_sample(link, offer, &self.children, &self.sched);
-    }
-
-    /// Handles a lost link, of a child or a user.
-    pub(crate) fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
-        let at_stake = |key: TaskKey| {
-            let saved = self
-                .state
-                .open
-                .get(&key.task)
-                .map_or(0, |open| open.body.saved_time().0);
-            let live = self.live_tasks.get(&key.task);
-            Span(live.map_or(0, |live| live.clock.read(now).0.saturating_sub(saved)))
-        };
-        let child = self
-            .children
-            .disconnect(now, link, &mut self.sched, at_stake);
-        if let Some(peer) = child.and_then(|child| self.foreman_peer(child)).cloned() {
-            self.awaited_outputs.absent_since(peer, now);
-        }
-        self.event_log.mark_slots_changed(child);
-        self.note_activity(now, |table| table.disconnect(link));
-        self.fetches.disconnect(link);
-        self.full_sites.moving.retain(|_, source| *source != link);
-        // Tasks that waited for a file from this site wait for the site now.
-        for digest in self.awaited_outputs.digests() {
-            self.await_site(now, digest);
-        }
-        if let Some(session) = self
-            .watchers
-            .remove(&link)
-            .and_then(|watcher| watcher.session)
-            && self
-                .watchers
-                .values()
-                .all(|other| other.session != Some(session))
-        {
-            self.end_sessions(vec![session], out);
-        }
-        self.queries.disconnect(link);
-        self.pools.disconnect(link);
-        self.outbox.disconnect(link);
-    }
-
-    /// Reconciles the attempts that a child lists with those that it should hold.
-    pub(crate) fn reconcile_inventory(
+impl Attempts {
+    /// Decides about an attempt that the child at `link` lists: it goes on, is adopted, or is
+    /// cancelled.
+    pub fn reconcile_attempt(
         &mut self,
         now: Time,
-        link: LinkId,
-        inventory: &Inventory,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(child) = self.children.child_at(link) else {
-            return;
-        };
-        for held in &inventory.held {
-            if held.attempt.key.master == self.state.master {
-                self.reconcile_attempt(now, link, child, held, out);
-            }
-        }
-        self.free_unknown_outputs(link, &inventory.retained);
-        if !inventory.last {
-            return;
-        }
-        let missing = self
-            .children
-            .finish_inventory(child, inventory.settled, &mut self.sched);
-        if self.foreman_peer(child).is_none() {
-            self.note_worker_end(missing.iter().map(|key| key.task));
-        }
-        for key in missing {
-            self.lose_attempt(now, key.task, Loss::Forgotten, out);
-        }
-        self.restore_site_outputs(child);
-        for digest in self.awaited_outputs.digests() {
-            self.read_data_elsewhere(digest, out);
-        }
-        if inventory.settled
-            && let (Some(recovery), Some(peer)) =
-                (self.recovery.as_mut(), self.children.peer_of(child))
-        {
-            recovery.awaited.remove(peer);
-        }
-    }
-
-    /// Decides about an attempt that a child lists: it goes on, is adopted, or is cancelled.
-    fn reconcile_attempt(
-        &mut self,
-        now: Time,
+        journal: &mut Journal,
         link: LinkId,
         child: ChildId,
         held: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) {
+        let (state, leases) = (journal.state(), &mut self.leases);
         let (attempt, task) = (held.attempt, held.attempt.key.task);
-        let is_current = self.is_leased(attempt, child) || self.is_leased_ahead(attempt, child);
-        if !is_current && self.is_refused(link, attempt) {
+        let is_leased = leases.tasks.is_leased(attempt, child);
+        let is_current = is_leased || leases.tasks.is_leased_ahead(attempt, child);
+        if !is_current && leases.refused.contains(link, attempt) {
             // A foreman may have taken it back from a worker since.
-            return self.refuse(link, attempt);
+            return leases.refuse(state, link, attempt);
         }
-        if !self
-            .state
-            .accepts_basis(task, attempt.attempt_no, held.basis)
-        {
+        if !state.accepts_basis(task, attempt.attempt_no, held.basis) {
             if is_current {
-                return self.discard_attempt(now, attempt, out);
+                return self.discard_attempt(now, journal, attempt, out);
             }
-            return self.refuse(link, attempt);
+            return leases.refuse(state, link, attempt);
         }
-        if self.state.is_dependent(task) {
+        let may_exist = leases.tasks.may_exist(state, attempt);
+        if state.is_dependent(task) {
             if is_current {
-                self.children.mark_held(child, attempt.key);
-            } else if !self.may_exist(attempt) || !self.adopt_ahead(now, child, held, out) {
-                self.refuse(link, attempt);
+                leases.children.mark_held(child, attempt.key);
+            } else if !may_exist || !self.adopt_ahead(now, journal, child, held, out) {
+                self.leases.refuse(journal.state(), link, attempt);
             }
             return;
         }
-        let open = self.state.open.get(&task);
-        let is_behind = |open: &crate::OpenTask| {
-            held.run_time > Span::ZERO && held.run_time < open.body.saved_time()
+        // A new attempt from the checkpoint would be further than this one.
+        let is_behind =
+            |open: &OpenTask| held.run_time > Span::ZERO && held.run_time < open.body.saved_time();
+        let is_unwanted = state.open.get(&task).is_none_or(is_behind) && !is_leased;
+        if is_unwanted || !may_exist {
+            return leases.refuse(state, link, attempt);
+        }
+        let Some(live) = leases.tasks.get_mut(task) else {
+            return self.adopt(now, journal, child, held, out);
         };
-        let is_unwanted = open.is_none_or(is_behind) && !self.is_leased(attempt, child);
-        if is_unwanted || !self.may_exist(attempt) {
-            return self.refuse(link, attempt);
+        if live.closed == Some(attempt.attempt_no) {
+            return leases.refuse(state, link, attempt);
         }
-        match self.live_tasks.get(&task) {
-            None => self.adopt(now, child, held, out),
-            Some(LiveTask {
-                closed: Some(closed),
-                ..
-            }) if *closed == attempt.attempt_no => self.refuse(link, attempt),
-            Some(LiveTask {
-                stage: TaskStage::Ready,
-                ..
-            }) => {
-                self.sched.forget(attempt.key);
-                self.note_worker_return(task);
-                self.adopt(now, child, held, out);
+        match live.stage {
+            TaskStage::Ready => {
+                live.worker_ends.note_return();
+                leases.sched.forget(attempt.key);
+                self.adopt(now, journal, child, held, out);
             }
-            Some(LiveTask {
-                stage: TaskStage::Leased { .. },
-                ..
-            }) => {
-                if self.is_leased(attempt, child) {
-                    // Only the current lease is marked: the report of another attempt says nothing about it.
-                    self.children.mark_held(child, attempt.key);
-                    if held.run_time > Span::ZERO {
-                        self.sched.mark_started(now, attempt.key);
-                    }
-                    return;
+            TaskStage::Leased { .. } if is_leased => {
+                // Only the current lease is marked: the report of another attempt says nothing about it.
+                leases.children.mark_held(child, attempt.key);
+                if held.run_time > Span::ZERO {
+                    leases.sched.mark_started(now, attempt.key);
                 }
-                self.note_worker_return(task);
-                if self.has_come_further(now, held) {
-                    self.switch_attempt(now, child, held, out);
+            }
+            TaskStage::Leased { .. } => {
+                live.worker_ends.note_return();
+                if has_come_further(now, state, leases, held) {
+                    self.switch_attempt(now, journal, child, held, out);
                 } else {
-                    self.refuse(link, attempt);
+                    leases.refuse(state, link, attempt);
                 }
             }
-            Some(LiveTask {
-                stage: TaskStage::Ahead { .. } | TaskStage::Arriving { .. },
-                ..
-            }) => self.refuse(link, attempt),
-        }
-    }
-
-    /// Gives up the leases of children whose grace is over.
-    pub(crate) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
-        for expired in self.children.expire(now, &mut self.sched) {
-            self.second_tries.is_stale = true;
-            if expired.peer.role == Role::Worker {
-                self.note_worker_end(expired.held.iter().map(|key| key.task));
-            }
-            for key in expired.held {
-                self.lose_attempt(now, key.task, Loss::LinkLost, out);
-            }
-            // It may have lost its link before it listed what it holds of earlier epochs.
-            let is_awaited = self
-                .recovery
-                .as_ref()
-                .is_some_and(|it| it.awaited.contains(&expired.peer));
-            if expired.is_removed && !is_awaited && self.state.lessees.contains(&expired.peer) {
-                self.record(MasterEvent::Cleared(expired.peer), out);
+            TaskStage::Ahead { .. } | TaskStage::Arriving { .. } => {
+                leases.refuse(state, link, attempt)
             }
         }
     }
 
-    /// Tells children which templates no more tasks refer to.
-    pub(crate) fn retire_templates(&mut self) {
-        let mut unused = self.state.take_unused_templates();
-        let variants = unused
-            .iter()
-            .flat_map(|template| self.variants.remove_of(*template));
-        let variants: Vec<_> = variants.collect();
-        unused.extend(variants);
-        for template in unused {
-            self.classes.release(template, &mut self.sched);
-            let master = self.state.master;
-            for link in self.children.retire_template(master, template) {
-                self.outbox.retire_template(link, master, template);
-            }
+    /// Notes that a child has listed all that it holds, so that the recovery need not wait for it.
+    pub fn note_settled(&mut self, child: ChildId) {
+        let peer = self.leases.children.peer_of(child);
+        if let (Some(recovery), Some(peer)) = (self.queues.recovery.as_mut(), peer) {
+            recovery.awaited.remove(peer);
         }
+    }
+
+    /// Leases an attempt to the child that holds it already.
+    fn adopt(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        child: ChildId,
+        held: &HeldAttempt,
+        out: &mut Vec<Effect>,
+    ) {
+        let AttemptId { key, attempt_no } = held.attempt;
+        let leases = &mut self.leases;
+        let Some(class) = self.queues.class_for(journal.state(), leases, key.task) else {
+            return;
+        };
+        // The child may have been away for so long that it is no recorded lessee any more.
+        leases.record_lessee(journal, child, out);
+        leases.children.mark_held(child, key);
+        leases.sched.adopt(key, class, child);
+        if held.run_time > Span::ZERO {
+            leases.sched.mark_started(now, key);
+        }
+        let live = leases.tasks.or_default(key.task);
+        live.stage = TaskStage::Leased { attempt_no, child };
+        live.clock = RunClock::start(now, held.run_time);
+        leases
+            .history
+            .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
+        leases.note_predecessor_at(journal.state(), key.task, child);
+        leases.ahead.add_leader(key.task);
+    }
+
+    /// Cancels the leased attempt of a task, and leases the held one to `child`.
+    fn switch_attempt(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        child: ChildId,
+        held: &HeldAttempt,
+        out: &mut Vec<Effect>,
+    ) {
+        let (key, leases) = (held.attempt.key, &mut self.leases);
+        leases.end_speculative_run(key);
+        if let Some(holder) = leases.sched.forget(key) {
+            leases.cancel_at(holder, key);
+        }
+        let event = TaskEvent::Overtaken(held.attempt.attempt_no);
+        leases.history.add(now, key.task, event);
+        self.adopt(now, journal, child, held, out);
+    }
+
+    /// Leases an attempt at a dependent task to the child that lists it, if that holds the open
+    /// predecessors too. Returns whether it has.
+    fn adopt_ahead(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        child: ChildId,
+        held: &HeldAttempt,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let AttemptId { key, attempt_no } = held.attempt;
+        let leases = &mut self.leases;
+        let mut awaited = journal.state().awaited_by(key.task).iter();
+        let live = leases.tasks.get(key.task);
+        if live.is_some_and(|it| it.closed == Some(attempt_no))
+            || leases.tasks.holder_of(key.task).is_some()
+            || !awaited.all(|it| leases.tasks.holder_of(*it) == Some(child))
+        {
+            return false;
+        }
+        leases.record_lessee(journal, child, out);
+        leases.children.mark_held(child, key);
+        leases.hold_ahead(journal.state(), key.task, attempt_no, child);
+        leases
+            .history
+            .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
+        if held.run_time > Span::ZERO {
+            self.give_slot(now, journal, key.task, out);
+            self.leases.tasks.or_default(key.task).clock = RunClock::start(now, held.run_time);
+        }
+        true
+    }
+}
+
+/// Starts the grace of the child at a lost link, and returns it. The grace follows the run time
+/// that no checkpoint has saved.
+pub(crate) fn disconnect_child(
+    now: Time,
+    state: &DurableState,
+    leases: &mut Leases,
+    link: LinkId,
+) -> Option<ChildId> {
+    let at_stake = |key: TaskKey| {
+        let saved = state.saved_time(key.task).0;
+        let live = leases.tasks.get(key.task);
+        Span(live.map_or(0, |live| live.clock.read(now).0.saturating_sub(saved)))
+    };
+    leases
+        .children
+        .disconnect(now, link, &mut leases.sched, at_stake)
+}
+
+/// Records that a child which was removed holds no leases, so that no recovery waits for it.
+pub(crate) fn clear_lessee(
+    journal: &mut Journal,
+    recovery: Option<&Recovery>,
+    peer: Peer,
+    out: &mut Vec<Effect>,
+) {
+    // It may have lost its link before it listed what it holds of earlier epochs.
+    let is_awaited = recovery.is_some_and(|it| it.awaited.contains(&peer));
+    if !is_awaited && journal.state().lessees.contains(&peer) {
+        journal.record(MasterEvent::Cleared(peer), out);
     }
 }

@@ -6,36 +6,30 @@ use std::sync::Arc;
 use muster_proto::TaskId;
 use muster_proto::counted::Counted;
 use muster_proto::task::Template;
+use muster_sched::Scheduler;
 
-use crate::Master;
+use crate::DurableState;
 
-impl Master {
-    /// Sets the counted resources that all tasks of the project share, such as licences.
-    #[must_use]
-    pub fn with_resources(mut self, total: Counted) -> Self {
-        self.sched.set_project_resources(total);
-        self
-    }
+/// Returns what a task needs of the project, and what of its worker.
+pub(crate) fn counted_needs(
+    state: &DurableState,
+    sched: &Scheduler,
+    task: TaskId,
+) -> (Counted, Counted) {
+    let split =
+        |(template, _): (&Template, _)| template.counted.split_by(sched.project_resources());
+    state.described(task).map(split).unwrap_or_default()
+}
 
-    /// Returns what a task needs of the project, and what of its worker.
-    pub(crate) fn counted_needs(&self, task: TaskId) -> (Counted, Counted) {
-        let split = |(template, _): (&Template, _)| {
-            template.counted.split_by(self.sched.project_resources())
-        };
-        self.state.described(task).map(split).unwrap_or_default()
-    }
-
-    /// Says how much of the project's resources is in use, if it has any.
-    pub(crate) fn project_resources_note(&self) -> Option<String> {
-        let used = self.sched.used_project_resources();
-        let amounts = self
-            .sched
-            .project_resources()
-            .iter()
-            .map(|(name, total)| format!("{name} {} of {total}", used.get(name)));
-        let amounts = Vec::from_iter(amounts);
-        (!amounts.is_empty()).then(|| format!("resources in use: {}", amounts.join(", ")))
-    }
+/// Says how much of the project's resources is in use, if it has any.
+pub(crate) fn project_resources_note(sched: &Scheduler) -> Option<String> {
+    let used = sched.used_project_resources();
+    let amounts = sched
+        .project_resources()
+        .iter()
+        .map(|(name, total)| format!("{name} {} of {total}", used.get(name)));
+    let amounts = Vec::from_iter(amounts);
+    (!amounts.is_empty()).then(|| format!("resources in use: {}", amounts.join(", ")))
 }
 
 /// Returns a template without the counted resources that the project has.

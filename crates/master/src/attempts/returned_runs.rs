@@ -3,85 +3,70 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::outcome::RunResult;
+use muster_proto::task::Checkpoint;
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, AttemptNo, LinkId, Span, TaskId, Time};
-use muster_sched::ChildId;
 
-use crate::attempts::leases::TaskStage;
-use crate::views::history::TaskEvent;
-use crate::{Effect, Master};
+use crate::DurableState;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::{LiveTasks, TaskStage};
+use crate::attempts::results::ReportedRun;
 
 /// The attempts at each open task that were cancelled on a link. A foreman may list one again before
 /// it has read that, and never reports it.
-pub(crate) type RefusedAttempts = BTreeMap<TaskId, BTreeSet<(LinkId, AttemptNo)>>;
+#[derive(Debug, Default)]
+pub(crate) struct RefusedAttempts(BTreeMap<TaskId, BTreeSet<(LinkId, AttemptNo)>>);
 
-impl Master {
-    /// Cancels an attempt, so that no later inventory on this link brings it back.
-    pub(crate) fn refuse(&mut self, link: LinkId, attempt: AttemptId) {
-        if self.state.open.contains_key(&attempt.key.task) {
-            let refused = self.refused.entry(attempt.key.task).or_default();
-            refused.insert((link, attempt.attempt_no));
-        }
-        self.outbox.cancel(link, attempt);
+impl RefusedAttempts {
+    pub fn add(&mut self, link: LinkId, attempt: AttemptId) {
+        let refused = self.0.entry(attempt.key.task).or_default();
+        refused.insert((link, attempt.attempt_no));
     }
 
-    /// Whether an attempt was [refused](Master::refuse) on this link.
-    pub(crate) fn is_refused(&self, link: LinkId, attempt: AttemptId) -> bool {
-        let refused = self.refused.get(&attempt.key.task);
+    pub fn contains(&self, link: LinkId, attempt: AttemptId) -> bool {
+        let refused = self.0.get(&attempt.key.task);
         refused.is_some_and(|it| it.contains(&(link, attempt.attempt_no)))
     }
 
-    /// Whether an attempt that has no lease is to take the place of the leased one.
-    pub(crate) fn has_come_further(&self, now: Time, held: &HeldAttempt) -> bool {
-        let task = held.attempt.key.task;
-        let Some(TaskStage::Leased { attempt_no, child }) =
-            self.live_tasks.get(&task).map(|live| &live.stage)
-        else {
-            return false;
-        };
-        // Its worker has moved from a lost foreman to another.
-        let has_moved =
-            *attempt_no == held.attempt.attempt_no && self.children.link_of(*child).is_none();
-        let has_come_further = has_moved || held.run_time > self.run_time(now, task);
-        has_come_further && held.run_time > Span::ZERO && !self.cancellations.is_stopping(task)
+    /// Forgets a task that has its outcome.
+    pub fn remove(&mut self, task: TaskId) {
+        self.0.remove(&task);
     }
+}
 
-    /// Whether the snapshot of an attempt without a lease is ahead of what its task has otherwise.
-    pub(crate) fn has_later_checkpoint(&self, now: Time, task: TaskId, ran: &RunResult) -> bool {
-        ran.is_interrupted()
-            && ran
-                .checkpoint()
-                .is_some_and(|it| it.run_time > self.run_time(now, task))
-    }
+/// Whether an attempt that has no lease is to take the place of the leased one.
+pub(crate) fn has_come_further(
+    now: Time,
+    state: &DurableState,
+    leases: &Leases,
+    held: &HeldAttempt,
+) -> bool {
+    let task = held.attempt.key.task;
+    let Some((attempt_no, child)) = leases.tasks.lease_of(task) else {
+        return false;
+    };
+    // Its worker has moved from a lost foreman to another.
+    let has_moved =
+        attempt_no == held.attempt.attempt_no && leases.children.link_of(child).is_none();
+    let is_ahead = has_moved || held.run_time > run_time(now, state, &leases.tasks, task);
+    is_ahead && held.run_time > Span::ZERO && !leases.stopping.contains(task)
+}
 
-    /// Cancels the leased attempt of a task, and leases the held one to `child`.
-    pub(crate) fn switch_attempt(
-        &mut self,
-        now: Time,
-        child: ChildId,
-        held: &HeldAttempt,
-        out: &mut Vec<Effect>,
-    ) {
-        let key = held.attempt.key;
-        self.end_speculative_run(key.task);
-        if let Some(holder) = self.sched.forget(key) {
-            self.cancel_at(holder, key.task);
-        }
-        self.history
-            .add(now, key.task, TaskEvent::Overtaken(held.attempt.attempt_no));
-        self.adopt(now, child, held, out);
-    }
+/// Whether the snapshot of an attempt without a lease is ahead of what its task has otherwise.
+pub(crate) fn has_later_checkpoint(
+    now: Time,
+    state: &DurableState,
+    tasks: &LiveTasks,
+    run: &ReportedRun,
+) -> bool {
+    let is_later = |saved: &Checkpoint| saved.run_time > run_time(now, state, tasks, run.task());
+    run.ran.is_interrupted() && run.ran.checkpoint().is_some_and(is_later)
+}
 
-    /// Returns the most run time that a task can have: that of its checkpoint, and of its lease.
-    fn run_time(&self, now: Time, task: TaskId) -> Span {
-        match self.live_tasks.get(&task) {
-            Some(live) if matches!(live.stage, TaskStage::Leased { .. }) => live.clock.read(now),
-            Some(_) | None => self
-                .state
-                .open
-                .get(&task)
-                .map_or(Span::ZERO, |open| open.body.saved_time()),
-        }
+/// Returns the most run time that a task can have: that of its checkpoint, and of its lease.
+fn run_time(now: Time, state: &DurableState, tasks: &LiveTasks, task: TaskId) -> Span {
+    match tasks.get(task) {
+        Some(live) if matches!(live.stage, TaskStage::Leased { .. }) => live.clock.read(now),
+        Some(_) | None => state.saved_time(task),
     }
 }

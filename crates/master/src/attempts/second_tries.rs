@@ -5,183 +5,205 @@
 //! change. So a second try never waits for a worker that is not there.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use muster_proto::outcome::{Failure, Resource, RunResult};
+use muster_proto::outcome::{Failure, Resource};
 use muster_proto::task::Template;
-use muster_proto::{AttemptNo, Resources, TaskId};
+use muster_proto::{AttemptId, Resources, TaskId, TemplateId};
 
-use crate::Master;
-use crate::attempts::variants::Difference;
+use crate::DurableState;
+use crate::attempts::live_tasks::LiveTasks;
+use crate::attempts::results::ReportedRun;
+use crate::attempts::variants::{Difference, Variants, Workers};
 use crate::views::history::TaskEvent;
 
 /// The open tasks that need more memory or disk.
 #[derive(Debug, Default)]
 pub(crate) struct SecondTries {
-    pub tasks: BTreeMap<TaskId, SecondTry>,
+    tasks: BTreeMap<TaskId, SecondTry>,
     /// Whether the workers have changed since the amounts were fitted.
-    pub is_stale: bool,
+    is_stale: bool,
 }
 
 /// What a task has lacked.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SecondTry {
+struct SecondTry {
     resource: Resource,
     had: u64,
     wanted: u64,
 }
 
-impl Master {
-    /// Lets a task that has lacked something run again where it has more of that. Returns the event
-    /// of the attempt; none if no worker has more, or if more does not help.
-    pub(crate) fn give_more(
+impl SecondTries {
+    /// Notes that the workers have changed.
+    pub fn mark_stale(&mut self) {
+        self.is_stale = true;
+    }
+
+    /// Returns the tasks if the workers have changed since the last call.
+    pub fn take_stale(&mut self) -> Vec<TaskId> {
+        if !std::mem::take(&mut self.is_stale) {
+            return Vec::new();
+        }
+        self.tasks.keys().copied().collect()
+    }
+
+    /// Forgets a task that has its outcome.
+    pub fn remove(&mut self, task: TaskId) {
+        self.tasks.remove(&task);
+    }
+
+    /// Plans a second try after a run that has lacked something. Returns the event of the attempt;
+    /// none if no worker has more, or if more does not help.
+    pub fn plan(
         &mut self,
-        attempt_no: AttemptNo,
-        task: TaskId,
-        ran: &RunResult,
+        state: &DurableState,
+        workers: Workers<'_>,
+        variants: &mut Variants,
+        tasks: &mut LiveTasks,
+        run: &ReportedRun,
     ) -> Option<TaskEvent> {
-        let failure = ran.result.as_ref().err()?;
+        let (task, attempt_no) = (run.task(), run.attempt.attempt_no);
+        let failure = run.ran.result.as_ref().err()?;
         if let Failure::Exhausted {
             resource, limit, ..
-        } = failure
+        } = *failure
         {
-            let had = self
-                .granted(attempt_no, task, *resource)
-                .unwrap_or(0)
-                .max(*limit);
-            self.give_more_room(task, *resource, had)?;
-            Some(TaskEvent::NeedsMore(attempt_no, *resource))
+            let granted = granted(state, variants, tasks, run.attempt, resource);
+            let had = granted.unwrap_or(0).max(limit);
+            let (origin, submitted) = submitted_template(state, task)?;
+            let wanted = wanted_amount(variants, submitted, resource, had)?;
+            let present = variants.difference_of(tasks.variant_of(task), origin, submitted);
+            let most = most_at_workers(workers, submitted, present, resource);
+            // After a restart, or while the task has no worker at all, a larger one may still come.
+            let may_grow = most == 0 || workers.may_return;
+            let earlier = self.tasks.get(&task);
+            let is_repeated = earlier.is_some_and(|it| (it.resource, it.had) == (resource, had));
+            if most <= had && (!may_grow || is_repeated) {
+                return None;
+            }
+            self.tasks.insert(
+                task,
+                SecondTry {
+                    resource,
+                    had,
+                    wanted,
+                },
+            );
+            Some(TaskEvent::NeedsMore(attempt_no, resource))
         } else if let Failure::Signal(SIGILL) | Failure::Exit(SIGILL_OF_SHELL) = failure {
-            let level = ran.measured.processor_level;
-            self.give_later_processor(task, level)?;
+            let level = run.ran.measured.processor_level;
+            give_later_processor(state, workers, variants, tasks, task, level)?;
             Some(TaskEvent::NeedsProcessor(attempt_no, level))
         } else {
             None
         }
     }
 
-    /// Fits the waiting second tries to the workers, if these have changed.
-    pub(crate) fn refit_second_tries(&mut self) {
-        if !std::mem::take(&mut self.second_tries.is_stale) {
-            return;
-        }
-        for task in Vec::from_iter(self.second_tries.tasks.keys().copied()) {
-            let key = self.key(task);
-            let Some(queued) = self
-                .sched
-                .template_of(key)
-                .filter(|_| self.sched.child_of(key).is_none())
-            else {
-                continue;
-            };
-            if self.variant_for(task) != Some(queued) {
-                self.sched.remove(key);
-                self.requeue(task, None);
-            }
-        }
-    }
-
     /// Sets the amount of a task's second try, if it has one. Without a larger worker it is the
     /// amount that it had, so that it runs and ends.
-    pub(crate) fn fit_second_try(&mut self, task: TaskId) -> Option<()> {
+    pub fn fit(
+        &self,
+        state: &DurableState,
+        workers: Workers<'_>,
+        variants: &mut Variants,
+        tasks: &mut LiveTasks,
+        task: TaskId,
+    ) -> Option<()> {
         let SecondTry {
             resource,
             had,
             wanted,
-        } = *self.second_tries.tasks.get(&task)?;
-        let origin = self.state.open.get(&task)?.template;
-        let submitted = Arc::clone(&self.state.templates.get(&origin)?.template);
-        let mut difference = self.difference_of(task, origin, &submitted);
-        let most = self.most_at_workers(&submitted, difference, resource);
+        } = *self.tasks.get(&task)?;
+        let (origin, submitted) = submitted_template(state, task)?;
+        let mut difference = variants.difference_of(tasks.variant_of(task), origin, submitted);
+        let most = most_at_workers(workers, submitted, difference, resource);
         *extensible(&mut difference.resources, resource)? = wanted.min(most).max(had);
-        let variant = self.variant_of(origin, &submitted, difference);
-        self.live_tasks.or_default(task).variant = Some(variant);
+        let variant = variants.variant_of(state, origin, submitted, difference);
+        tasks.or_default(task).variant = Some(variant);
         Some(())
     }
+}
 
-    /// Returns the amount of a second try that has run. A worker that enforces less than that does
-    /// not make it repeat without end.
-    fn granted(&self, attempt_no: AttemptNo, task: TaskId, resource: Resource) -> Option<u64> {
-        let live = self.live_tasks.get(&task)?;
-        let is_last = (attempt_no.epoch, attempt_no.n) == (self.state.epoch, live.attempts);
-        let mut resources = self
-            .variants
-            .get(live.variant.filter(|_| is_last)?)?
-            .resources;
-        extensible(&mut resources, resource).copied()
-    }
+/// Returns the amount of a second try that has run. A worker that enforces less than that does not
+/// make it repeat without end.
+fn granted(
+    state: &DurableState,
+    variants: &Variants,
+    tasks: &LiveTasks,
+    attempt: AttemptId,
+    resource: Resource,
+) -> Option<u64> {
+    let AttemptId { key, attempt_no } = attempt;
+    let live = tasks.get(key.task)?;
+    let is_last = (attempt_no.epoch, attempt_no.n) == (state.epoch, live.attempts);
+    let mut resources = variants.get(live.variant.filter(|_| is_last)?)?.resources;
+    extensible(&mut resources, resource).copied()
+}
 
-    /// Plans twice the amount that a task had. It may exceed what its submit asks for once.
-    fn give_more_room(&mut self, task: TaskId, resource: Resource, had: u64) -> Option<()> {
-        let origin = self.state.open.get(&task)?.template;
-        let submitted = Arc::clone(&self.state.templates.get(&origin)?.template);
-        let asked = *extensible(&mut { submitted.resources }, resource)?;
-        if asked > 0 && had > asked {
-            return None;
-        }
-        let usage = self.variants.usage.get(&submitted.category);
-        let mut wanted = had
-            .saturating_mul(2)
-            .max(usage.map_or(0, |usage| usage.greatest(resource)));
-        if had < asked {
-            wanted = wanted.min(asked);
-        }
-        let present = self.difference_of(task, origin, &submitted);
-        let most = self.most_at_workers(&submitted, present, resource);
-        // After a restart, or while the task has no worker at all, a larger one may still come.
-        let may_grow = most == 0 || self.recovery.is_some();
-        let is_repeated = self
-            .second_tries
-            .tasks
-            .get(&task)
-            .is_some_and(|it| (it.resource, it.had) == (resource, had));
-        if most <= had && (!may_grow || is_repeated) {
-            return None;
-        }
-        self.second_tries.tasks.insert(
-            task,
-            SecondTry {
-                resource,
-                had,
-                wanted,
-            },
-        );
-        Some(())
+/// Returns twice the amount that a task had. It may exceed what its submit asks for once.
+fn wanted_amount(
+    variants: &Variants,
+    submitted: &Template,
+    resource: Resource,
+    had: u64,
+) -> Option<u64> {
+    let asked = *extensible(&mut { submitted.resources }, resource)?;
+    if asked > 0 && had > asked {
+        return None;
     }
+    let usage = variants.usage_of(&submitted.category);
+    let greatest = usage.map_or(0, |usage| usage.greatest(resource));
+    let wanted = had.saturating_mul(2).max(greatest);
+    Some(if had < asked {
+        wanted.min(asked)
+    } else {
+        wanted
+    })
+}
 
-    fn give_later_processor(&mut self, task: TaskId, level: u8) -> Option<()> {
-        let origin = self.state.open.get(&task)?.template;
-        let submitted = Arc::clone(&self.state.templates.get(&origin)?.template);
-        let mut difference = self.difference_of(task, origin, &submitted);
-        if level == 0
-            || level < difference.processor_level
-            || self.children.processor_level() <= level
-        {
-            return None;
-        }
-        difference.processor_level = level + 1;
-        self.shapes_for(&difference.apply_to(&submitted)).next()?;
-        let variant = self.variant_of(origin, &submitted, difference);
-        self.live_tasks.or_default(task).variant = Some(variant);
-        Some(())
+/// Gives a task a variant for processors above `level`, if a worker can run that.
+fn give_later_processor(
+    state: &DurableState,
+    workers: Workers<'_>,
+    variants: &mut Variants,
+    tasks: &mut LiveTasks,
+    task: TaskId,
+    level: u8,
+) -> Option<()> {
+    let (origin, submitted) = submitted_template(state, task)?;
+    let mut difference = variants.difference_of(tasks.variant_of(task), origin, submitted);
+    if level == 0
+        || level < difference.processor_level
+        || workers.children.processor_level() <= level
+    {
+        return None;
     }
+    difference.processor_level = level + 1;
+    workers.shapes_for(&difference.apply_to(submitted)).next()?;
+    let variant = variants.variant_of(state, origin, submitted, difference);
+    tasks.or_default(task).variant = Some(variant);
+    Some(())
+}
 
-    /// Returns the most of a resource that a worker has which has all else that a variant needs.
-    fn most_at_workers(
-        &self,
-        submitted: &Template,
-        mut difference: Difference,
-        resource: Resource,
-    ) -> u64 {
-        if let Some(amount) = extensible(&mut difference.resources, resource) {
-            *amount = 0;
-        }
-        let needed = difference.apply_to(submitted);
-        let amounts = self
-            .shapes_for(&needed)
-            .filter_map(|shape| extensible(&mut { *shape }, resource).copied());
-        amounts.max().unwrap_or(0)
+/// Returns the most of a resource that a worker has which has all else that a variant needs.
+fn most_at_workers(
+    workers: Workers<'_>,
+    submitted: &Template,
+    mut difference: Difference,
+    resource: Resource,
+) -> u64 {
+    if let Some(amount) = extensible(&mut difference.resources, resource) {
+        *amount = 0;
     }
+    let needed = difference.apply_to(submitted);
+    let amounts = workers
+        .shapes_for(&needed)
+        .filter_map(|shape| extensible(&mut { *shape }, resource).copied());
+    amounts.max().unwrap_or(0)
+}
+
+fn submitted_template(state: &DurableState, task: TaskId) -> Option<(TemplateId, &Template)> {
+    let (template, open) = state.described(task)?;
+    Some((open.template, template))
 }
 
 /// The amount of a resource of which a task can have more than it had.

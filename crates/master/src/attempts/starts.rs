@@ -6,12 +6,12 @@ use muster_proto::limits::{TAKE_OVER_EPOCHS, TASK_NUMBER_MAX};
 use muster_proto::machine::Output;
 use muster_proto::rng::Rng;
 use muster_proto::wire::{CloseCode, CopyStarted, MasterProcess, RaiseEpoch};
-use muster_proto::{Epoch, Incarnation, LinkId, MasterId, Role, Time};
-use muster_sched::send_after;
+use muster_proto::{Epoch, Incarnation, LinkId, Role, Time};
+use muster_sched::{ChildRegistry, send_after};
 
 use crate::attempts::template_numbers::TemplateNumbers;
-use crate::durable::identity::NewIncarnation;
-use crate::{DurableState, Effect, Master, MasterConfig, MasterEvent, Opened};
+use crate::journal::Journal;
+use crate::{DurableState, Effect, MasterConfig, MasterEvent, NewIncarnation, Opened};
 
 /// The start of this process.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +19,7 @@ pub(crate) struct Start {
     pub opened: Opened,
     pub incarnation: NewIncarnation,
     /// Whether the two records above were given to the journal.
-    pub is_recorded: bool,
+    is_recorded: bool,
     /// A number that this process has drawn.
     process: u64,
     /// The time of the start, if it is a take-over.
@@ -68,54 +68,41 @@ impl Start {
             took_over_at: config.take_over.map(|_| now),
         }
     }
-}
 
-impl Master {
-    /// Returns the id, also before the start is recorded.
-    pub fn id(&self) -> MasterId {
-        self.start.opened.master
-    }
-
-    /// Returns the epoch of the last start on a copy, which may be this one.
-    pub fn copy_epoch(&self) -> Epoch {
-        if self.skipped_tasks() > 0 {
-            self.start.opened.epoch
-        } else {
-            self.state.starts.copy_epoch
+    /// Records the start, unless that is done. Returns whether it was not.
+    pub fn record_once(&mut self, journal: &mut Journal, out: &mut Vec<Effect>) -> bool {
+        if std::mem::replace(&mut self.is_recorded, true) {
+            return false;
         }
-    }
-
-    /// Returns the epoch, also before the start is recorded.
-    pub fn epoch(&self) -> Epoch {
-        self.state.epoch.max(self.start.opened.epoch)
-    }
-
-    /// Returns how many task numbers this start skips, because the state may be a copy.
-    pub fn skipped_tasks(&self) -> u64 {
-        self.start.incarnation.skipped_tasks
+        journal.record(MasterEvent::Opened(self.opened), out);
+        // A crash that lost the epoch would let the next start number its attempts the same.
+        journal.record_before_assignments(MasterEvent::NewIncarnation(self.incarnation), out);
+        true
     }
 
     /// Tells a new child which process of the master this is.
-    pub(crate) fn announce_process(
+    pub fn announce(
         &self,
         now: Time,
+        journal: &Journal,
         link: LinkId,
         role: Role,
         out: &mut Vec<Effect>,
     ) {
-        let (master, epoch, process) = (self.state.master, self.state.epoch, self.start.process);
-        if self.skipped_tasks() > 0 {
-            let take_over_age = self.start.took_over_at.map(|at| now.since(at));
+        let (master, epoch, process) =
+            (journal.state().master, journal.state().epoch, self.process);
+        if self.incarnation.skipped_tasks > 0 {
+            let take_over_age = self.took_over_at.map(|at| now.since(at));
             let copy = CopyStarted {
                 master,
                 epoch,
                 take_over_age,
             };
-            out.push(send_after(self.journal.last(), link, copy));
+            out.push(send_after(journal.last(), link, copy));
         }
         if role == Role::Foreman {
             out.push(send_after(
-                self.journal.last(),
+                journal.last(),
                 link,
                 MasterProcess {
                     master,
@@ -128,16 +115,23 @@ impl Master {
 
     /// Takes the epoch that outranks an earlier take-over. The children connect again, so that they
     /// learn it and the leases that they have ignored are reconciled.
-    pub(crate) fn raise_epoch(&mut self, link: LinkId, raise: RaiseEpoch, out: &mut Vec<Effect>) {
+    pub fn raise_epoch(
+        &self,
+        journal: &mut Journal,
+        children: &ChildRegistry,
+        link: LinkId,
+        raise: RaiseEpoch,
+        out: &mut Vec<Effect>,
+    ) {
         let epoch = raise.epoch;
-        if self.start.took_over_at.is_none() || epoch > EPOCH_MAX {
+        if self.took_over_at.is_none() || epoch > EPOCH_MAX {
             let code = CloseCode::Protocol;
             return out.push(Output::Close { link, code });
         }
         let mut links = vec![link];
-        if epoch > self.state.epoch {
-            self.record_before_assignments(MasterEvent::EpochRaised(epoch), out);
-            links = self.children.connected().map(|(_, link, _)| link).collect();
+        if epoch > journal.state().epoch {
+            journal.record_before_assignments(MasterEvent::EpochRaised(epoch), out);
+            links = children.connected().map(|(_, link, _)| link).collect();
         }
         let code = CloseCode::Done;
         out.extend(links.into_iter().map(|link| Output::Close { link, code }));

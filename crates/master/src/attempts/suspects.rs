@@ -11,7 +11,8 @@ use std::collections::VecDeque;
 use muster_proto::TaskId;
 use muster_sched::ChildId;
 
-use crate::Master;
+use crate::DurableState;
+use crate::attempts::live_tasks::LiveTasks;
 
 /// The suspects, of which one may run.
 #[derive(Debug, Default)]
@@ -40,6 +41,12 @@ impl WorkerEnds {
         self.alone >= ALONE_MAX
     }
 
+    /// Notes that a worker that was taken for ended is back with the task.
+    pub fn note_return(&mut self) {
+        self.count = self.count.saturating_sub(1);
+        self.alone = self.alone.saturating_sub(1);
+    }
+
     /// Whether the task may be to blame, when so many workers have ended.
     fn raise_suspicion(self, ended: u32) -> bool {
         let since = ended.saturating_sub(self.before);
@@ -47,13 +54,17 @@ impl WorkerEnds {
     }
 }
 
-impl Master {
+impl Suspects {
     /// Notes that a worker has ended abruptly while it had these tasks.
-    pub(crate) fn note_worker_end(&mut self, tasks: impl IntoIterator<Item = TaskId>) {
-        let (current, before) = (self.suspects.current, self.suspects.ended);
+    pub(super) fn note_worker_end(
+        &mut self,
+        live_tasks: &mut LiveTasks,
+        tasks: impl IntoIterator<Item = TaskId>,
+    ) {
+        let (current, before) = (self.current, self.ended);
         for task in tasks {
-            self.suspects.ended = before + 1;
-            let Some(live) = self.live_tasks.get_mut(&task) else {
+            self.ended = before + 1;
+            let Some(live) = live_tasks.get_mut(task) else {
                 continue;
             };
             let is_alone = current == Some(task);
@@ -66,56 +77,51 @@ impl Master {
         }
     }
 
-    /// Notes that a worker that was taken for ended is back with the task.
-    pub(crate) fn note_worker_return(&mut self, task: TaskId) {
-        if let Some(live) = self.live_tasks.get_mut(&task) {
-            let ends = &mut live.worker_ends;
-            ends.count = ends.count.saturating_sub(1);
-            ends.alone = ends.alone.saturating_sub(1);
-        }
-    }
-
     /// Whether a task has to wait because another suspect may run. It is remembered then.
-    pub(crate) fn holds_back(&mut self, task: TaskId, avoid: Option<ChildId>) -> bool {
-        let ends = self.live_tasks.get(&task).map(|live| live.worker_ends);
-        if !ends.is_some_and(|ends| ends.raise_suspicion(self.suspects.ended)) {
+    pub(super) fn hold_back(
+        &mut self,
+        live_tasks: &LiveTasks,
+        task: TaskId,
+        avoid: Option<ChildId>,
+    ) -> bool {
+        let ends = live_tasks.get(task).map(|live| live.worker_ends);
+        if !ends.is_some_and(|ends| ends.raise_suspicion(self.ended)) {
             return false;
         }
         // So many at once are no neighbours of one task.
-        if self.suspects.waiting.len() >= SUSPECTS_MAX {
+        if self.waiting.len() >= SUSPECTS_MAX {
             return false;
         }
-        match self.suspects.current {
+        match self.current {
             Some(current) if current != task => {
-                self.suspects.waiting.push_back((task, avoid));
+                self.waiting.push_back((task, avoid));
                 true
             }
             Some(_) | None => {
-                self.suspects.current = Some(task);
+                self.current = Some(task);
                 false
             }
         }
     }
 
-    /// Lets the next suspect run when the last one has its outcome.
-    pub(crate) fn release_suspect(&mut self) {
-        let is_open = |task: &TaskId| self.state.open.contains_key(task);
-        if self.suspects.current.as_ref().is_none_or(is_open) {
-            return;
+    /// Removes the suspect that may run, if it has its outcome. Returns whether it has.
+    pub(super) fn remove_ended(&mut self, state: &DurableState) -> bool {
+        self.current
+            .take_if(|task| !state.open.contains_key(task))
+            .is_some()
+    }
+
+    /// Takes the next suspect, unless one may run already.
+    pub(super) fn pop_unless_running(&mut self) -> Option<(TaskId, Option<ChildId>)> {
+        if self.current.is_some() {
+            return None;
         }
-        self.suspects.current = None;
-        while self.suspects.current.is_none()
-            && let Some((task, avoid)) = self.suspects.waiting.pop_front()
-        {
-            if self.state.open.contains_key(&task) {
-                self.requeue(task, avoid);
-            }
-        }
+        self.waiting.pop_front()
     }
 
     /// Whether a task waits for its turn among the suspects.
-    pub(crate) fn is_held_back(&self, task: TaskId) -> bool {
-        let mut waiting = self.suspects.waiting.iter();
+    pub fn is_held_back(&self, task: TaskId) -> bool {
+        let mut waiting = self.waiting.iter();
         waiting.any(|(suspect, _)| *suspect == task)
     }
 }

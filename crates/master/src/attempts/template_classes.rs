@@ -7,8 +7,9 @@ use muster_proto::allocation::AllocationMode;
 use muster_proto::task::Algorithm;
 use muster_sched::{ClassId, ClassSpec, LimitGroup, Scheduler};
 
-use crate::Master;
+use crate::DurableState;
 use crate::attempts::project_resources::for_children;
+use crate::attempts::variants::Variants;
 
 /// The classes that the master holds in its scheduler.
 #[derive(Debug, Default)]
@@ -24,37 +25,27 @@ impl TemplateClasses {
         self.by_template.get(&template).copied()
     }
 
-    /// Makes a template's future classes prefer the sites that have their inputs.
-    pub fn place_near_outputs(&mut self, template: TemplateId) {
-        self.near_outputs.insert(template);
-    }
-
-    /// Releases the class of a template that has no more tasks.
-    pub fn release(&mut self, template: TemplateId, sched: &mut Scheduler) {
-        self.near_outputs.remove(&template);
-        if let Some(class) = self.by_template.remove(&template) {
-            sched.release_class(class);
-        }
-    }
-}
-
-impl Master {
-    /// The scheduler's class of first attempts at a submitted template's tasks, or of those of a variant.
-    pub(crate) fn class_of(&mut self, template: TemplateId) -> Option<ClassId> {
-        let template = self.variants.first(template);
-        if let Some(class) = self.classes.get(template) {
+    /// Returns the class of first attempts at a submitted template's tasks, or that of a variant.
+    /// It is made if there is none.
+    pub fn acquire(
+        &mut self,
+        state: &DurableState,
+        variants: &Variants,
+        sched: &mut Scheduler,
+        template: TemplateId,
+    ) -> Option<ClassId> {
+        let template = variants.first(template);
+        if let Some(class) = self.get(template) {
             return Some(class);
         }
-        let shared = self.state.templates.get(&template);
+        let shared = state.templates.get(&template);
         let contents = shared.map(|shared| &shared.template);
-        let contents = contents.or_else(|| self.variants.get(template))?;
-        let of_project = self.sched.project_resources();
-        let mut spec = ClassSpec::of(self.state.master, &for_children(contents, of_project));
+        let contents = contents.or_else(|| variants.get(template))?;
+        let of_project = sched.project_resources();
+        let mut spec = ClassSpec::of(state.master, &for_children(contents, of_project));
         (spec.of_project, _) = contents.counted.split_by(of_project);
-        let origin = self.variants.origin(template);
-        if self.classes.near_outputs.contains(&origin)
-            && spec.policy.algorithm == Algorithm::FirstCome
-        {
+        let origin = variants.origin(template);
+        if self.near_outputs.contains(&origin) && spec.policy.algorithm == Algorithm::FirstCome {
             spec.policy.algorithm = Algorithm::CachedFiles;
         }
         if std::mem::take(&mut spec.needs_permits) {
@@ -70,8 +61,21 @@ impl Master {
             // A new allocation moves all waiting tasks of the class to a variant of this template.
             spec.template = Some(template);
         }
-        let class = self.sched.acquire_class(spec);
-        self.classes.by_template.insert(template, class);
+        let class = sched.acquire_class(spec);
+        self.by_template.insert(template, class);
         Some(class)
+    }
+
+    /// Makes a template's future classes prefer the sites that have their inputs.
+    pub fn place_near_outputs(&mut self, template: TemplateId) {
+        self.near_outputs.insert(template);
+    }
+
+    /// Releases the class of a template that has no more tasks.
+    pub fn release(&mut self, template: TemplateId, sched: &mut Scheduler) {
+        self.near_outputs.remove(&template);
+        if let Some(class) = self.by_template.remove(&template) {
+            sched.release_class(class);
+        }
     }
 }

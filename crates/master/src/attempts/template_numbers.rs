@@ -5,8 +5,6 @@
 
 use muster_proto::TemplateId;
 
-use crate::{Effect, Master, MasterEvent};
-
 /// The last template number that was used or skipped.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TemplateNumbers(pub u32);
@@ -16,27 +14,15 @@ impl TemplateNumbers {
     pub fn skip(&mut self, count: u64) {
         self.0 = ((u64::from(self.0) + count) % NUMBERS) as u32;
     }
-}
 
-impl Master {
-    /// Returns the number of a new template or variant.
-    pub(crate) fn number_template(&mut self) -> TemplateId {
+    /// Returns the next number that is not in use.
+    pub fn next_free(&mut self, is_used: impl Fn(TemplateId) -> bool) -> TemplateId {
         loop {
-            self.template_numbers.skip(1);
-            let number = TemplateId(self.template_numbers.0);
-            let is_used =
-                self.state.templates.contains_key(&number) || self.variants.get(number).is_some();
-            if number != NO_TEMPLATE && !is_used {
+            self.skip(1);
+            let number = TemplateId(self.0);
+            if number != NO_TEMPLATE && !is_used(number) {
                 return number;
             }
-        }
-    }
-
-    /// Records the numbers of new variants. No assignment leaves before that is durable.
-    pub(crate) fn record_template_numbers(&mut self, out: &mut Vec<Effect>) {
-        let count = self.template_numbers.0;
-        if count != self.state.template_count {
-            self.record_before_assignments(MasterEvent::TemplatesNumbered(count), out);
         }
     }
 }

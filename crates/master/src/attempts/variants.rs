@@ -10,19 +10,24 @@ use muster_proto::features::{PROCESSOR, suffice};
 use muster_proto::outcome::RunResult;
 use muster_proto::task::Template;
 use muster_proto::{Capabilities, Resources, TaskId, TemplateId};
+use muster_sched::{ChildRegistry, Scheduler};
 
-use crate::Master;
 use crate::attempts::allocation::CategoryUsage;
+use crate::attempts::live_tasks::LiveTasks;
+use crate::attempts::template_numbers::TemplateNumbers;
+use crate::journal::Journal;
+use crate::{DurableState, Effect, MasterEvent};
 
-/// The variants of all templates.
-#[derive(Debug, Default)]
+/// The variants of all templates, and the counter that numbers templates and variants.
+#[derive(Debug)]
 pub(crate) struct Variants {
+    counter: TemplateNumbers,
     variants: BTreeMap<TemplateId, Variant>,
     numbers: BTreeMap<(TemplateId, Difference), TemplateId>,
     /// The variants of first attempts, by submitted template.
     first: BTreeMap<TemplateId, TemplateId>,
     /// What the tasks of each category have used, if their allocation follows that.
-    pub usage: BTreeMap<String, CategoryUsage>,
+    usage: BTreeMap<String, CategoryUsage>,
 }
 
 #[derive(Debug)]
@@ -44,7 +49,41 @@ pub(crate) struct Difference {
     is_first: bool,
 }
 
+/// The workers to which the resources of a variant are fitted.
+#[derive(Clone, Copy)]
+pub(crate) struct Workers<'a> {
+    pub sched: &'a Scheduler,
+    pub children: &'a ChildRegistry,
+    /// Whether workers from before a restart may still connect.
+    pub may_return: bool,
+}
+
 impl Variants {
+    pub fn new(counter: TemplateNumbers) -> Variants {
+        Variants {
+            counter,
+            variants: BTreeMap::new(),
+            numbers: BTreeMap::new(),
+            first: BTreeMap::new(),
+            usage: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the number of a new template or variant.
+    pub fn number_template(&mut self, state: &DurableState) -> TemplateId {
+        let is_used =
+            |number| state.templates.contains_key(&number) || self.variants.contains_key(&number);
+        self.counter.next_free(is_used)
+    }
+
+    /// Records the numbers of new variants. No assignment leaves before that is durable.
+    pub fn record_numbers(&self, journal: &mut Journal, out: &mut Vec<Effect>) {
+        let count = self.counter.0;
+        if count != journal.state().template_count {
+            journal.record_before_assignments(MasterEvent::TemplatesNumbered(count), out);
+        }
+    }
+
     pub fn is_empty(&self) -> bool {
         self.variants.is_empty()
     }
@@ -67,17 +106,133 @@ impl Variants {
         self.first.get(&template).copied().unwrap_or(template)
     }
 
-    /// Adds the variant `number` of a submitted template.
-    fn add(
+    /// Returns the template by which the next attempt at an open task runs.
+    pub(super) fn for_task(
         &mut self,
-        number: TemplateId,
+        state: &DurableState,
+        tasks: &LiveTasks,
+        task: TaskId,
+    ) -> Option<TemplateId> {
+        let open = state.open.get(&task)?;
+        let (origin, own) = (open.template, tasks.variant_of(task));
+        let has_pack = open.body.made_inputs().iter().any(|it| it.pack.is_some());
+        if !has_pack {
+            return Some(own.unwrap_or(origin));
+        }
+        let submitted = &state.templates.get(&origin)?.template;
+        let difference = Difference {
+            has_pack,
+            ..self.difference_of(own, origin, submitted)
+        };
+        Some(self.variant_of(state, origin, submitted, difference))
+    }
+
+    /// Returns what the attempts at a task have at present. It may have a variant of its `own`.
+    pub(super) fn difference_of(
+        &self,
+        own: Option<TemplateId>,
+        origin: TemplateId,
+        submitted: &Template,
+    ) -> Difference {
+        let present = own.unwrap_or_else(|| self.first(origin));
+        let contents = self.get(present).map_or(submitted, Arc::as_ref);
+        Difference {
+            resources: contents.resources,
+            processor_level: needed_level(contents),
+            ..Difference::LEAST
+        }
+    }
+
+    /// Returns the variant of a submitted template that differs in this, made if there is none.
+    pub(super) fn variant_of(
+        &mut self,
+        state: &DurableState,
         origin: TemplateId,
         template: &Template,
         difference: Difference,
-    ) {
+    ) -> TemplateId {
+        if let Some(number) = self.numbers.get(&(origin, difference)) {
+            return *number;
+        }
+        let number = self.number_template(state);
         let template = Arc::new(difference.apply_to(template));
         self.variants.insert(number, Variant { origin, template });
         self.numbers.insert((origin, difference), number);
+        number
+    }
+
+    /// Returns what the tasks of a category have used, if their allocation follows that.
+    pub(super) fn usage_of(&self, category: &str) -> Option<&CategoryUsage> {
+        self.usage.get(category)
+    }
+
+    /// Notes what a task has used, if those of its category get resources by that. Returns the
+    /// category if its allocations are to be chosen anew.
+    pub(super) fn note_usage(
+        &mut self,
+        state: &DurableState,
+        template: TemplateId,
+        ran: &RunResult,
+    ) -> Option<String> {
+        let template = &state.templates.get(&template)?.template;
+        if template.allocation == AllocationMode::Fixed || ran.result.is_err() {
+            return None;
+        }
+        let category = &template.category;
+        if self.usage.len() >= CATEGORIES_MAX && !self.usage.contains_key(category) {
+            self.usage.pop_first();
+        }
+        let usage = self.usage.entry(category.clone()).or_default();
+        usage.add(&ran.measured).then(|| category.clone())
+    }
+
+    /// Returns the submitted templates of a category, each with what its first attempts are to get.
+    pub(super) fn choose_allocations(
+        &self,
+        state: &DurableState,
+        workers: Workers<'_>,
+        category: &str,
+    ) -> Vec<(TemplateId, Resources)> {
+        let choose = |template: &Template| {
+            let mode = template.allocation;
+            if template.category != category || mode == AllocationMode::Fixed {
+                return None;
+            }
+            let mut resources = self
+                .usage_of(category)?
+                .allocation(mode, &template.resources);
+            // One worker must have both.
+            let largest = workers.shapes_for(template).max_by_key(|shape| {
+                (
+                    shape.memory_bytes.min(resources.memory_bytes),
+                    shape.cores_milli,
+                )
+            })?;
+            resources.cores_milli = resources.cores_milli.min(largest.cores_milli);
+            resources.memory_bytes = resources.memory_bytes.min(largest.memory_bytes);
+            (largest.memory_bytes > 0).then_some(resources)
+        };
+        let templates = state.templates.iter();
+        let chosen = templates.filter_map(|(origin, it)| Some((*origin, choose(&it.template)?)));
+        chosen.collect()
+    }
+
+    /// Sets the resources of first attempts at the tasks of a submitted template. Returns their
+    /// variant, if that is another than before.
+    pub(super) fn begin_with(
+        &mut self,
+        state: &DurableState,
+        origin: TemplateId,
+        resources: Resources,
+    ) -> Option<TemplateId> {
+        let difference = Difference {
+            resources,
+            is_first: true,
+            ..Difference::LEAST
+        };
+        let template = &state.templates.get(&origin)?.template;
+        let first = self.variant_of(state, origin, template, difference);
+        (self.first.insert(origin, first) != Some(first)).then_some(first)
     }
 
     /// Removes the variants of a submitted template; returns them.
@@ -100,50 +255,10 @@ impl Variants {
     }
 }
 
-impl Master {
-    /// Returns the template by which the next attempt at an open task runs.
-    pub(crate) fn variant_for(&mut self, task: TaskId) -> Option<TemplateId> {
-        self.fit_second_try(task);
-        let open = self.state.open.get(&task)?;
-        let (origin, has_pack) = (
-            open.template,
-            open.body.made_inputs().iter().any(|it| it.pack.is_some()),
-        );
-        let own = self.live_tasks.get(&task).and_then(|live| live.variant);
-        if !has_pack {
-            return Some(own.unwrap_or(origin));
-        }
-        let submitted = Arc::clone(&self.state.templates.get(&origin)?.template);
-        let difference = Difference {
-            has_pack,
-            ..self.difference_of(task, origin, &submitted)
-        };
-        Some(self.variant_of(origin, &submitted, difference))
-    }
-
-    /// Returns what the attempts at a task have at present.
-    pub(crate) fn difference_of(
-        &self,
-        task: TaskId,
-        origin: TemplateId,
-        submitted: &Arc<Template>,
-    ) -> Difference {
-        let own = self.live_tasks.get(&task).and_then(|live| live.variant);
-        let present = own.unwrap_or_else(|| self.variants.first(origin));
-        let contents = self.variants.get(present).unwrap_or(submitted);
-        Difference {
-            resources: contents.resources,
-            processor_level: needed_level(contents),
-            ..Difference::LEAST
-        }
-    }
-
+impl<'a> Workers<'a> {
     /// Returns the shapes of the workers that can run the tasks of a template. Earlier releases do
     /// not say their features, and are assumed to have all.
-    pub(crate) fn shapes_for<'a>(
-        &'a self,
-        template: &'a Template,
-    ) -> impl Iterator<Item = &'a Resources> {
+    pub fn shapes_for(self, template: &'a Template) -> impl Iterator<Item = &'a Resources> {
         let is_known = |has: Capabilities| {
             !template.features.is_empty() && has.contains(Capabilities::SNAPSHOTS)
         };
@@ -170,99 +285,6 @@ impl Master {
             .filter(has_counted)
             .chain(featured.map(|it| &it.shape))
             .filter(|shape| template.resources.times_in(shape) > 0)
-    }
-
-    /// Returns the variant of a submitted template that differs in this, made if there is none.
-    pub(crate) fn variant_of(
-        &mut self,
-        origin: TemplateId,
-        template: &Template,
-        difference: Difference,
-    ) -> TemplateId {
-        if let Some(number) = self.variants.numbers.get(&(origin, difference)) {
-            return *number;
-        }
-        let number = self.number_template();
-        self.variants.add(number, origin, template, difference);
-        number
-    }
-
-    /// Notes what a task has used, if those of its category get resources by that.
-    pub(crate) fn note_usage(&mut self, template: TemplateId, ran: &RunResult) {
-        let Some(shared) = self.state.templates.get(&template) else {
-            return;
-        };
-        if shared.template.allocation == AllocationMode::Fixed || ran.result.is_err() {
-            return;
-        }
-        let category = shared.template.category.clone();
-        if self.variants.usage.len() >= CATEGORIES_MAX
-            && !self.variants.usage.contains_key(&category)
-        {
-            self.variants.usage.pop_first();
-        }
-        let usage = self.variants.usage.entry(category.clone()).or_default();
-        if usage.add(&ran.measured) {
-            self.choose_allocations(&category);
-        }
-    }
-
-    /// Gives the waiting tasks of a category what others have used.
-    fn choose_allocations(&mut self, category: &str) {
-        let templates = self.state.templates.iter();
-        let alike = templates.filter(|(_, shared)| shared.template.category == category);
-        let alike: Vec<(TemplateId, Arc<Template>)> = alike
-            .map(|(number, shared)| (*number, Arc::clone(&shared.template)))
-            .collect();
-        for (origin, template) in alike {
-            let mode = template.allocation;
-            let Some(usage) = self.variants.usage.get(category) else {
-                return;
-            };
-            if mode == AllocationMode::Fixed {
-                continue;
-            }
-            let mut resources = usage.allocation(mode, &template.resources);
-            // One worker must have both.
-            let largest = self.shapes_for(&template).max_by_key(|shape| {
-                (
-                    shape.memory_bytes.min(resources.memory_bytes),
-                    shape.cores_milli,
-                )
-            });
-            let Some(&Resources {
-                cores_milli,
-                memory_bytes: most,
-                ..
-            }) = largest
-            else {
-                continue;
-            };
-            resources.cores_milli = resources.cores_milli.min(cores_milli);
-            resources.memory_bytes = resources.memory_bytes.min(most);
-            if most > 0 {
-                self.begin_with(origin, &template, resources);
-            }
-        }
-    }
-
-    /// Sets the resources of first attempts at the tasks of a submitted template, those that wait included.
-    fn begin_with(&mut self, origin: TemplateId, template: &Template, resources: Resources) {
-        let difference = Difference {
-            resources,
-            is_first: true,
-            ..Difference::LEAST
-        };
-        let before = self.variants.first(origin);
-        let first = self.variant_of(origin, template, difference);
-        if first == before {
-            return;
-        }
-        let waiting = self.classes.get(before);
-        self.variants.first.insert(origin, first);
-        if let (Some(from), Some(to)) = (waiting, self.class_of(first)) {
-            self.sched.move_waiting(from, to);
-        }
     }
 }
 

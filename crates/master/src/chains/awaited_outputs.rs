@@ -2,10 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::limits::FOREMAN_GRACE;
 use muster_proto::machine::Deadline;
+use muster_proto::task::InputFile;
 use muster_proto::{Digest, Peer, TaskId, Time};
+use muster_sched::ChildRegistry;
 
+use crate::DurableState;
+use crate::attempts::Attempts;
 use crate::files::file_timers::FileTimers;
+use crate::files::site_outputs::is_site_disconnected;
 
 /// The outputs for which tasks wait, until their site is connected or they are computed again.
 #[derive(Debug, Default)]
@@ -23,13 +29,46 @@ impl AwaitedOutputs {
         self.tasks.entry(digest).or_default().insert(task);
     }
 
-    /// Ends the wait for an output, and returns the tasks that have waited.
-    pub fn take_tasks(&mut self, digest: Digest) -> BTreeSet<TaskId> {
-        self.tasks.remove(&digest).unwrap_or_default()
+    /// Puts the tasks that wait for an output back into their queues: it is available again, or
+    /// lost for good.
+    pub fn requeue(&mut self, state: &DurableState, attempts: &mut Attempts, digest: Digest) {
+        for task in self.tasks.remove(&digest).unwrap_or_default() {
+            if state.open.contains_key(&task) {
+                attempts
+                    .queues
+                    .requeue(state, &mut attempts.leases, task, None);
+            }
+        }
+    }
+
+    /// Returns the input that a task waits for, if it waits for a site output.
+    pub fn input_of<'a>(&self, state: &'a DurableState, task: TaskId) -> Option<&'a InputFile> {
+        state
+            .inputs(task)
+            .find(|input| self.is_waiting(input.file.digest, task))
+    }
+
+    /// Starts the timeout after which an output is recomputed, if its site is disconnected.
+    pub fn await_site(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        children: &ChildRegistry,
+        digest: Digest,
+    ) {
+        if let Some((_, maker)) = state.lineage.maker(digest)
+            && is_site_disconnected(state, children, digest)
+            && let Some(output) = state.site_outputs.get(&digest)
+        {
+            // The outputs of a lost chain are missed one after the other, and share one wait.
+            let since = self.absent_since(output.holder.clone(), now);
+            let due = since + maker.wall.max(FOREMAN_GRACE);
+            self.start_timeout(due.max(now), digest);
+        }
     }
 
     /// Returns whether a task waits for an output.
-    pub fn is_waiting(&self, digest: Digest, task: TaskId) -> bool {
+    fn is_waiting(&self, digest: Digest, task: TaskId) -> bool {
         self.tasks
             .get(&digest)
             .is_some_and(|tasks| tasks.contains(&task))

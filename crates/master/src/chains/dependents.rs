@@ -6,19 +6,24 @@
 //! Tasks that were submitted again count in the place of those that failed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX, PREDECESSORS_AHEAD_MAX};
+use muster_proto::TaskId;
+use muster_proto::limits::{BODY_BYTES_MAX, PREDECESSORS_AHEAD_MAX};
 use muster_proto::numbering::IssuedRange;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Dependency, DependencyKind, MadeInput, TaskBody};
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::KnownState;
-use muster_proto::{TaskId, Time};
 use muster_sched::QueueEnd;
 
+use crate::attempts::Attempts;
 use crate::attempts::checkpoints::PROGRESS_BYTES;
-use crate::{DurableState, Effect, Master, MasterEvent};
+use crate::attempts::leases::Leases;
+use crate::attempts::losses::outcome_without_site;
+use crate::attempts::template_classes::TemplateClasses;
+use crate::files::intermediate_outputs::IntermediateOutputs;
+use crate::journal::Journal;
+use crate::{DurableState, Effect, MasterEvent};
 
 /// Tasks that wait for others.
 #[derive(Debug, Default)]
@@ -31,6 +36,17 @@ pub(crate) struct Dependents {
     unmet: BTreeMap<TaskId, usize>,
     /// Dependencies to look at in this turn.
     due: BTreeSet<Dependency>,
+}
+
+/// What the ends of tasks mean for those that wait.
+#[derive(Debug, Default)]
+pub(crate) struct Released {
+    /// Tasks that wait for nothing any more.
+    pub ready: Vec<TaskId>,
+    /// Tasks that would wait for ever.
+    pub failed: BTreeMap<TaskId, Failure>,
+    /// The met dependencies on outputs, by the task that gets these.
+    pub made: BTreeMap<TaskId, Vec<Dependency>>,
 }
 
 /// Whether something has happened for which tasks wait.
@@ -95,6 +111,95 @@ impl Dependents {
             .extend(self.watched.remove(&task).unwrap_or_default());
         self.unmet.remove(&task);
     }
+
+    /// Notes that a task is recorded as ready.
+    pub fn note_ready(&mut self, task: TaskId) {
+        self.unmet.remove(&task);
+    }
+
+    /// Whether there are dependencies to look at.
+    pub fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// Returns what a task still waits for, as dependencies on single open tasks. There are none
+    /// unless a site can meet them by itself.
+    pub fn open_dependencies(&self, state: &DurableState, task: TaskId) -> Option<Vec<Dependency>> {
+        if *self.unmet.get(&task)? > PREDECESSORS_AHEAD_MAX {
+            return None;
+        }
+        let (mut single, mut names) = (BTreeSet::new(), BTreeSet::new());
+        for dependency in BTreeSet::from_iter(state.dependencies(task)) {
+            let is_met = !self.waiting.contains_key(dependency);
+            let is_possible = match dependency.input_name() {
+                Some(name) => names.insert(name) && dependency.first == dependency.last,
+                None => dependency.kind == DependencyKind::Succeeded,
+            };
+            // A dependency that is due may be met or impossible already.
+            if !is_possible || self.due.contains(dependency) {
+                return None;
+            }
+            if is_met {
+                continue;
+            }
+            let open = state.open_in(dependency).take(PREDECESSORS_AHEAD_MAX + 1);
+            single.extend(open.map(|task| Dependency {
+                first: task,
+                last: task,
+                kind: dependency.kind.clone(),
+            }));
+            if single.len() > PREDECESSORS_AHEAD_MAX || state.preventing(dependency).is_some() {
+                return None;
+            }
+        }
+        Some(single.into_iter().collect())
+    }
+
+    /// Looks at the dependencies that are due, and notes the tasks that may be leased ahead now.
+    pub fn take_released(&mut self, state: &DurableState, leases: &mut Leases) -> Released {
+        let mut released = Released::default();
+        let mut leaders = BTreeSet::new();
+        for dependency in std::mem::take(&mut self.due) {
+            let preventing = match state.progress(&dependency) {
+                // One open task of a range is enough to watch: the range is not met before its end.
+                Progress::Waiting(task) => {
+                    self.watched.entry(task).or_default().push(dependency);
+                    leaders.insert(task);
+                    continue;
+                }
+                Progress::Met => None,
+                Progress::Impossible(task) => Some(task),
+            };
+            for task in self.waiting.remove(&dependency).unwrap_or_default() {
+                // A task that has ended meanwhile stays in the lists of `waiting`.
+                let Some(unmet) = self.unmet.get_mut(&task) else {
+                    continue;
+                };
+                *unmet -= 1;
+                if let Some(preventing) = preventing {
+                    released
+                        .failed
+                        .insert(task, Failure::Dependency(preventing));
+                    continue;
+                }
+                if *unmet == 0 {
+                    released.ready.push(task);
+                } else if *unmet <= PREDECESSORS_AHEAD_MAX {
+                    leases.ahead.add_candidate(task);
+                }
+                if dependency.output().is_some() {
+                    let made = released.made.entry(task).or_default();
+                    made.push(dependency.clone());
+                }
+            }
+        }
+        for leader in leaders {
+            if leases.tasks().holder_of(leader).is_some() {
+                leases.ahead.add_leader(leader);
+            }
+        }
+        released
+    }
 }
 
 impl DurableState {
@@ -108,6 +213,31 @@ impl DurableState {
         self.open
             .get(&task)
             .map_or(&[], |open| &open.body.dependencies)
+    }
+
+    /// The task for which another waits, if it does.
+    pub(crate) fn awaited_task(&self, task: TaskId) -> Option<TaskId> {
+        let dependencies = self.dependencies(task).iter();
+        let mut awaited = dependencies.filter_map(|it| match self.progress(it) {
+            Progress::Waiting(task) => Some(task),
+            Progress::Met | Progress::Impossible(_) => None,
+        });
+        awaited.next()
+    }
+
+    /// The failed tasks that waited for these, and those that waited for them.
+    pub(crate) fn failed_followers(&self, of: impl Iterator<Item = TaskId>) -> Vec<TaskId> {
+        let mut known: BTreeSet<TaskId> = of.collect();
+        let mut followers = Vec::new();
+        // Their numbers are greater than those for which they waited.
+        for (task, failed) in self.failed.iter() {
+            let mut dependencies = failed.body.dependencies.iter();
+            let follows = dependencies.any(|it| known.range(it.first..=it.last).next().is_some());
+            if follows && known.insert(task) {
+                followers.push(task);
+            }
+        }
+        followers
     }
 
     /// The last number under which a task was submitted.
@@ -165,6 +295,7 @@ impl DurableState {
             | DependencyKind::RenamedOutput { .. } => {
                 let parts = issued.flat_map(|range| self.unsuccessful.parts_of(range));
                 let own = parts.flat_map(|(range, _)| tasks_of(range));
+                // A task that was retried is judged by its retry.
                 let own = own.filter(|task| self.newest(*task) == *task);
                 own.chain(retried)
                     .find(|task| self.end_state(*task) != KnownState::Done)
@@ -182,212 +313,75 @@ impl DurableState {
     }
 }
 
-impl Master {
-    /// Makes a task wait if it has dependencies. Returns whether it has.
-    pub(crate) fn await_dependencies(&mut self, task: TaskId) -> bool {
-        let open = self.state.open.get(&task);
-        let waits = open.is_some_and(|open| self.dependents.add(task, &open.body.dependencies));
-        self.needs_tick |= waits;
-        waits
+/// Makes a new task wait if it has dependencies, and puts it into its queue otherwise.
+pub(crate) fn await_or_enqueue(
+    state: &DurableState,
+    attempts: &mut Attempts,
+    dependents: &mut Dependents,
+    task: TaskId,
+    end: QueueEnd,
+) {
+    if !dependents.add(task, state.dependencies(task)) {
+        attempts
+            .queues
+            .enqueue(state, &mut attempts.leases, task, end, None);
     }
+}
 
-    /// The task for which another waits, if it does.
-    pub(crate) fn awaited_task(&self, task: TaskId) -> Option<TaskId> {
-        let dependencies = self.state.dependencies(task).iter();
-        let mut awaited = dependencies.filter_map(|it| match self.state.progress(it) {
-            Progress::Waiting(task) => Some(task),
-            Progress::Met | Progress::Impossible(_) => None,
-        });
-        awaited.next()
-    }
-
-    /// Returns what a task still waits for, as dependencies on single open tasks. There are none
-    /// unless a site can meet them by itself.
-    pub(crate) fn open_dependencies(&self, task: TaskId) -> Option<Vec<Dependency>> {
-        if *self.dependents.unmet.get(&task)? > PREDECESSORS_AHEAD_MAX {
-            return None;
-        }
-        let (mut single, mut names) = (BTreeSet::new(), BTreeSet::new());
-        for dependency in BTreeSet::from_iter(self.state.dependencies(task)) {
-            let is_met = !self.dependents.waiting.contains_key(dependency);
-            let is_possible = match dependency.input_name() {
-                Some(name) => names.insert(name) && dependency.first == dependency.last,
-                None => dependency.kind == DependencyKind::Succeeded,
-            };
-            if !is_possible || self.dependents.due.contains(dependency) {
-                return None;
-            }
-            if is_met {
-                continue;
-            }
-            let open = self
-                .state
-                .open_in(dependency)
-                .take(PREDECESSORS_AHEAD_MAX + 1);
-            single.extend(open.map(|task| Dependency {
-                first: task,
-                last: task,
-                kind: dependency.kind.clone(),
-            }));
-            if single.len() > PREDECESSORS_AHEAD_MAX || self.state.preventing(dependency).is_some()
-            {
-                return None;
-            }
-        }
-        Some(single.into_iter().collect())
-    }
-
-    /// Looks at what has happened: puts tasks that need not wait any more into their queues, and fails those that would wait for ever.
-    pub(crate) fn release_dependents(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let (mut ready, mut failed) = (Vec::new(), BTreeMap::new());
-        let mut leaders = BTreeSet::new();
-        let mut made: BTreeMap<TaskId, Vec<Dependency>> = BTreeMap::new();
-        for dependency in std::mem::take(&mut self.dependents.due) {
-            let preventing = match self.state.progress(&dependency) {
-                Progress::Waiting(task) => {
-                    let watched = self.dependents.watched.entry(task).or_default();
-                    watched.push(dependency);
-                    leaders.insert(task);
-                    continue;
-                }
-                Progress::Met => None,
-                Progress::Impossible(task) => Some(task),
-            };
-            let waiting = self.dependents.waiting.remove(&dependency);
-            for task in waiting.unwrap_or_default() {
-                let Some(unmet) = self.dependents.unmet.get_mut(&task) else {
-                    continue;
-                };
-                *unmet -= 1;
-                if let Some(preventing) = preventing {
-                    failed.insert(task, Failure::Dependency(preventing));
-                    continue;
-                }
-                if *unmet == 0 {
-                    ready.push(task);
-                } else if *unmet <= PREDECESSORS_AHEAD_MAX {
-                    self.ahead.add_candidate(task);
-                }
-                if dependency.output().is_some() {
-                    made.entry(task).or_default().push(dependency.clone());
-                }
-            }
-        }
-        for leader in leaders {
-            if self.holder_of(leader).is_some() {
-                self.ahead.add_leader(leader);
-            }
-        }
-        for (task, dependencies) in made {
-            if !failed.contains_key(&task)
-                && let Err(failure) = self.give_outputs(task, &dependencies, out)
-            {
-                failed.insert(task, failure);
-            }
-        }
-        ready.retain(|task| !failed.contains_key(task));
-        self.enqueue_ready(now, &ready, out);
-        self.fail_dependents(now, failed, out);
-        // What waits for the ended ones is looked at in the next turn.
-        self.needs_tick |= !self.dependents.due.is_empty();
-    }
-
-    fn fail_dependents(
-        &mut self,
-        now: Time,
-        failed: BTreeMap<TaskId, Failure>,
-        out: &mut Vec<Effect>,
-    ) {
-        for task in failed.keys() {
-            self.withdraw_successors(*task);
-            self.cancel_attempt(*task);
-        }
-        let given_up = |(task, failure)| Outcome {
-            task,
-            kind: OutcomeKind::GivenUp(failure),
-            attempts: 0,
-            site: Arc::default(),
-            output_dir: None,
-            mixed_input: None,
+/// Gives a task the outputs that meet these dependencies, also if it waits for more: its reference
+/// keeps them from being deleted.
+pub(crate) fn give_outputs(
+    journal: &mut Journal,
+    classes: &mut TemplateClasses,
+    intermediate_outputs: &mut IntermediateOutputs,
+    task: TaskId,
+    met: &[Dependency],
+    out: &mut Vec<Effect>,
+) -> Result<(), Failure> {
+    let state = journal.state();
+    let Some((template, open)) = state.described(task) else {
+        return Ok(());
+    };
+    let mut made = Vec::new();
+    for dependency in BTreeSet::from_iter(met) {
+        let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
+            continue;
         };
-        if !failed.is_empty() {
-            self.account(now, failed.into_iter().map(given_up).collect(), out);
+        // Clients of this release refuse both at the submit.
+        let is_rival = |other: &Dependency| other.input_name() == Some(name) && other != dependency;
+        if template.in_place.is_some() || open.body.dependencies.iter().any(is_rival) {
+            return Err(Failure::InputMissing(name.clone()));
         }
+        made.extend(state.made_input(dependency.last, output, name)?);
     }
+    let weight: usize = made.iter().map(MadeInput::weight).sum();
+    if template.weight() + open.body.weight() + weight > BODY_BYTES_MAX - PROGRESS_BYTES {
+        return Err(Failure::TooMuchOutput);
+    }
+    let template = open.template;
+    let digests = made
+        .iter()
+        .flat_map(|it| &it.files)
+        .map(|input| input.file.digest);
+    for digest in digests.filter(|digest| state.site_outputs.contains_key(digest)) {
+        classes.place_near_outputs(template);
+        intermediate_outputs.add_reader(digest);
+    }
+    journal.record_before_assignments(MasterEvent::Received(task, made), out);
+    Ok(())
+}
 
-    /// Gives a task the outputs that meet these dependencies, also if it waits for more.
-    fn give_outputs(
-        &mut self,
-        task: TaskId,
-        met: &[Dependency],
-        out: &mut Vec<Effect>,
-    ) -> Result<(), Failure> {
-        let Some((template, open)) = self.state.described(task) else {
-            return Ok(());
-        };
-        let mut made = Vec::new();
-        for dependency in BTreeSet::from_iter(met) {
-            let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
-                continue;
-            };
-            // Clients of this release refuse both at the submit.
-            let is_rival =
-                |other: &Dependency| other.input_name() == Some(name) && other != dependency;
-            if template.in_place.is_some() || open.body.dependencies.iter().any(is_rival) {
-                return Err(Failure::InputMissing(name.clone()));
-            }
-            made.extend(self.state.made_input(dependency.last, output, name)?);
-        }
-        let weight: usize = made.iter().map(MadeInput::weight).sum();
-        if template.weight() + open.body.weight() + weight > BODY_BYTES_MAX - PROGRESS_BYTES {
-            return Err(Failure::TooMuchOutput);
-        }
-        let template = open.template;
-        let digests = made
-            .iter()
-            .flat_map(|it| &it.files)
-            .map(|input| input.file.digest);
-        for digest in digests.filter(|digest| self.state.site_outputs.contains_key(digest)) {
-            self.classes.place_near_outputs(template);
-            self.intermediate_outputs.add_reader(digest);
-        }
-        self.record_before_assignments(MasterEvent::Received(task, made), out);
-        Ok(())
+/// Ends the attempts of tasks whose dependencies cannot be met. Returns their outcomes.
+pub(crate) fn fail_dependents(
+    state: &DurableState,
+    leases: &mut Leases,
+    failed: BTreeMap<TaskId, Failure>,
+) -> Vec<Outcome> {
+    // They may have been leased ahead, and others ahead of them.
+    for task in failed.keys() {
+        leases.withdraw_successors(state, *task);
+        leases.cancel_attempt(state, *task);
     }
-
-    fn enqueue_ready(&mut self, now: Time, ready: &[TaskId], out: &mut Vec<Effect>) {
-        let mut outcomes = Vec::new();
-        for tasks in ready.chunks(BATCH_MAX) {
-            let event = MasterEvent::Ready(tasks.iter().map(|task| (*task, Vec::new())).collect());
-            self.record_before_assignments(event, out);
-            for &task in tasks {
-                self.dependents.unmet.remove(&task);
-                if self.holder_of(task).is_some() {
-                    self.give_slot(now, task, out);
-                    outcomes.extend(self.accept_arrived(now, task, out));
-                } else if !self.is_recovering(task) {
-                    // One of an earlier epoch is released by the recovery.
-                    self.enqueue(task, QueueEnd::Back, None);
-                }
-            }
-        }
-        if !outcomes.is_empty() {
-            self.account(now, outcomes, out);
-        }
-    }
-
-    /// The failed tasks that waited for these, and those that waited for them.
-    pub(crate) fn failed_followers(&self, of: impl Iterator<Item = TaskId>) -> Vec<TaskId> {
-        let mut known: BTreeSet<TaskId> = of.collect();
-        let mut followers = Vec::new();
-        // Their numbers are greater than those for which they waited.
-        for (task, failed) in self.state.failed.iter() {
-            let mut dependencies = failed.body.dependencies.iter();
-            let follows = dependencies.any(|it| known.range(it.first..=it.last).next().is_some());
-            if follows && known.insert(task) {
-                followers.push(task);
-            }
-        }
-        followers
-    }
+    let given_up = |(task, failure)| outcome_without_site(task, OutcomeKind::GivenUp(failure), 0);
+    failed.into_iter().map(given_up).collect()
 }

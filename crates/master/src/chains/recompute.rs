@@ -5,14 +5,15 @@
 
 use std::sync::Arc;
 
-use muster_proto::limits::{FOREMAN_GRACE, TASK_NUMBER_MAX};
-use muster_proto::task::TaskBody;
-use muster_proto::{AttemptNo, Digest, TaskId, Time};
-use muster_sched::QueueEnd;
+use muster_proto::limits::TASK_NUMBER_MAX;
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind, RunResult};
+use muster_proto::task::{FileRef, InputFile, TaskBody};
+use muster_proto::{AttemptNo, Digest, TaskId};
 
-use crate::files::site_outputs::retains_outputs;
-use crate::{DurableState, Maker};
-use crate::{Effect, Master, MasterEvent, Submitted};
+use crate::attempts::live_tasks::LiveTasks;
+use crate::attempts::variants::Variants;
+use crate::journal::Journal;
+use crate::{DurableState, Effect, Maker, MasterEvent, Submitted};
 
 /// The session under which a master submits tasks itself.
 pub const RECOMPUTE_SESSION: u64 = u64::MAX;
@@ -46,126 +47,141 @@ impl DurableState {
     }
 }
 
-impl Master {
-    /// Runs the task that made an output again, unless that is under way. Returns whether the output may come back.
-    pub(crate) fn recompute(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) -> bool {
-        if self.state.lineage.is_pending(digest) {
-            return true;
-        }
-        let Some((of, maker)) = self.state.maker_of(digest) else {
-            return false;
-        };
-        let (contents, mut body) = (
-            Arc::clone(&maker.template),
-            self.state.with_new_inputs(&maker.body),
-        );
-        body.progress
-            .get_or_insert_default()
-            .recomputes
-            .get_or_insert(of);
-        let first = self.state.numbering.next_task();
-        if first.0 > TASK_NUMBER_MAX {
-            return false;
-        }
-        let mut templates = self.state.templates.iter().rev();
-        let known = templates.find(|(_, shared)| shared.template == contents);
-        let (template, contents) = match known {
-            Some((known, _)) => (*known, None),
-            None => (self.number_template(), Some(contents)),
-        };
-        let submitted = Submitted {
-            session: RECOMPUTE_SESSION,
-            sequence: of.0,
-            template,
-            contents,
-            first,
-            tasks: vec![body],
-            part: None,
-            keys: Vec::new(),
-        };
-        // The tasks that need the output have waited already.
-        self.accept(now, submitted, QueueEnd::Front, out);
-        true
+/// Returns the task that makes a lost output again, if there is one and numbers are left.
+pub(crate) fn plan_recomputation(
+    state: &DurableState,
+    variants: &mut Variants,
+    digest: Digest,
+) -> Option<Submitted> {
+    let (of, maker) = state.maker_of(digest)?;
+    let mut body = state.with_new_inputs(&maker.body);
+    // A maker that is a recomputation itself keeps the number of the user's task.
+    let progress = body.progress.get_or_insert_default();
+    progress.recomputes.get_or_insert(of);
+    let first = state.numbering.next_task();
+    if first.0 > TASK_NUMBER_MAX {
+        return None;
     }
+    let mut templates = state.templates.iter().rev();
+    let known = templates.find(|(_, shared)| shared.template == maker.template);
+    let (template, contents) = match known {
+        Some((known, _)) => (*known, None),
+        None => (
+            variants.number_template(state),
+            Some(Arc::clone(&maker.template)),
+        ),
+    };
+    Some(Submitted {
+        session: RECOMPUTE_SESSION,
+        sequence: of.0,
+        template,
+        contents,
+        first,
+        tasks: vec![body],
+        part: None,
+        keys: Vec::new(),
+    })
+}
 
-    /// Starts the timeout after which an output is recomputed, if its site is disconnected.
-    pub(crate) fn await_site(&mut self, now: Time, digest: Digest) {
-        if let Some((_, maker)) = self.state.lineage.maker(digest)
-            && self.is_site_disconnected(digest)
-            && let Some(output) = self.state.site_outputs.get(&digest)
-        {
-            // The outputs of a lost chain are missed one after the other, and share one wait.
-            let since = self
-                .awaited_outputs
-                .absent_since(output.holder.clone(), now);
-            let due = since + maker.wall.max(FOREMAN_GRACE);
-            self.awaited_outputs.start_timeout(due.max(now), digest);
+/// The input that an attempt lacked, if it stays at a site or is being recomputed.
+pub(crate) fn missing_site_output(
+    state: &DurableState,
+    task: TaskId,
+    ran: &RunResult,
+) -> Option<FileRef> {
+    let Err(Failure::InputMissing(name)) = &ran.result else {
+        return None;
+    };
+    // Its own producer has other bytes by now, even if a later step still has the lost ones.
+    if !state
+        .recomputed
+        .updates(&state.open.get(&task)?.body)
+        .is_empty()
+    {
+        return None;
+    }
+    let may_come = |input: &&InputFile| {
+        let digest = input.file.digest;
+        let is_kept = state.site_outputs.contains_key(&digest);
+        let may_be_made = state.lineage.is_pending(digest) || state.maker_of(digest).is_some();
+        input.name == *name && (is_kept || may_be_made)
+    };
+    // A made input replaces a submitted one of its name, which a step may have passed on to a site.
+    let made = state
+        .open
+        .get(&task)?
+        .body
+        .made_inputs()
+        .iter()
+        .flat_map(|it| &it.files);
+    let mut made = made.filter(|it| it.name == *name).peekable();
+    let input = if made.peek().is_some() {
+        made.find(may_come)
+    } else {
+        state.inputs(task).find(may_come)
+    };
+    input.map(|input| input.file)
+}
+
+/// Gives a task the new contents of inputs that were computed again, if it has any. It begins anew:
+/// its checkpoint and its attempts so far come from the lost contents.
+pub(crate) fn update_inputs(
+    journal: &mut Journal,
+    tasks: &LiveTasks,
+    task: TaskId,
+    out: &mut Vec<Effect>,
+) {
+    let state = journal.state();
+    let Some(open) = state
+        .open
+        .get(&task)
+        .filter(|_| !state.recomputed.is_empty())
+    else {
+        return;
+    };
+    let made = state.recomputed.updates(&open.body);
+    if made.is_empty() {
+        return;
+    }
+    let has_saved = open.body.checkpoint().is_some();
+    let last = AttemptNo {
+        epoch: state.epoch,
+        n: tasks.get(task).map_or(0, |live| live.attempts),
+    };
+    journal.record(MasterEvent::Outdated(task, last), out);
+    if has_saved {
+        journal.record(MasterEvent::Checkpointed(task, Box::default()), out);
+    }
+    journal.record_before_assignments(MasterEvent::Received(task, made), out);
+}
+
+/// Marks the outcomes of tasks that have read an input which exists in two forms.
+pub(crate) fn mark_mixed_inputs(state: &DurableState, outcomes: &mut [Outcome]) {
+    if state.recomputed.is_empty() {
+        return;
+    }
+    for outcome in outcomes {
+        if matches!(outcome.kind, OutcomeKind::Ran { .. }) {
+            let open = state.open.get(&outcome.task);
+            let mixed = open.and_then(|it| state.recomputed.mixed_input(outcome.task, &it.body));
+            outcome.mixed_input = mixed.map(Box::new);
         }
     }
+}
 
-    /// Whether an output stays at a site that is disconnected.
-    pub(crate) fn is_site_disconnected(&self, digest: Digest) -> bool {
-        let output = self.state.site_outputs.get(&digest);
-        output.is_some_and(|output| {
-            retains_outputs(&output.holder) && self.children.find(&output.holder).is_none()
-        })
-    }
+/// Says which outputs tasks have read in two forms.
+pub(crate) fn mixture_notes(state: &DurableState) -> impl Iterator<Item = String> {
+    state
+        .recomputed
+        .mixed()
+        .take(MIXTURES_NOTED_MAX)
+        .map(|mixed| mixed.to_string())
+}
 
-    /// Recomputes outputs whose site has been disconnected for too long, if a task still waits for them.
-    /// A data file is requested again instead.
-    pub(crate) fn recompute_absent(&mut self, now: Time, out: &mut Vec<Effect>) {
-        while let Some(digest) = self.awaited_outputs.pop_timed_out(now) {
-            if !self.read_data_again(digest, out) && self.is_site_disconnected(digest) {
-                self.recompute(now, digest, out);
-            }
-        }
-    }
-
-    /// Gives a task the new contents of inputs that were computed again. Returns whether it had any.
-    /// It begins anew: its checkpoint and its attempts so far come from the lost contents.
-    pub(crate) fn update_inputs(&mut self, task: TaskId, out: &mut Vec<Effect>) -> bool {
-        let Some(open) = self
-            .state
-            .open
-            .get(&task)
-            .filter(|_| !self.state.recomputed.is_empty())
-        else {
-            return false;
-        };
-        let (made, has_saved) = (
-            self.state.recomputed.updates(&open.body),
-            open.body.checkpoint().is_some(),
-        );
-        if made.is_empty() {
-            return false;
-        }
-        let last = AttemptNo {
-            epoch: self.state.epoch,
-            n: self.live_tasks.get(&task).map_or(0, |live| live.attempts),
-        };
-        self.record(MasterEvent::Outdated(task, last), out);
-        if has_saved {
-            self.record(MasterEvent::Checkpointed(task, Box::default()), out);
-        }
-        self.record_before_assignments(MasterEvent::Received(task, made), out);
-        true
-    }
-
-    /// Says which outputs tasks have read in two forms.
-    pub(crate) fn mixture_notes(&self) -> impl Iterator<Item = String> {
-        self.state
-            .recomputed
-            .mixed()
-            .take(MIXTURES_NOTED_MAX)
-            .map(|mixed| mixed.to_string())
-    }
-
-    /// Says how many tasks are recomputing outputs, if any.
-    pub(crate) fn recompute_note(&self) -> Option<String> {
-        let count = self.state.lineage.recomputing_count();
-        (count > 0)
-            .then(|| format!("{count} task(s) run again because a site has lost their outputs"))
-    }
+/// Says how many tasks are recomputing outputs, if any.
+pub(crate) fn recompute_note(state: &DurableState) -> Option<String> {
+    let count = state.lineage.recomputing_count();
+    (count > 0).then(|| format!("{count} task(s) run again because a site has lost their outputs"))
 }
 
 /// Notes of the status about changed outputs. `explain` and the event log have all.

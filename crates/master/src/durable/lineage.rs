@@ -138,7 +138,8 @@ impl Lineage {
     pub(crate) fn end(
         &mut self,
         outcome: &Outcome,
-        (template, body): (&Arc<Template>, TaskBody),
+        template: &Arc<Template>,
+        body: TaskBody,
         is_kept: impl Fn(&Digest) -> bool,
     ) -> Option<Recomputed> {
         let wanted = self.recomputing.remove(&outcome.task);

@@ -12,7 +12,9 @@ use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{DrainWindow, KnownState, QueueSize};
-use muster_proto::{AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId};
+use muster_proto::{
+    AttemptId, AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, Span, TaskId, TaskKey, TemplateId,
+};
 use muster_sched::SeqMap;
 use serde::{Deserialize, Serialize};
 
@@ -219,6 +221,33 @@ impl DurableState {
     /// Returns the size of the open tasks.
     pub fn open_size(&self) -> QueueSize {
         QueueSize::of(self.open.len() as u64, self.open_weight as u64)
+    }
+
+    /// Returns the name of a task among those of all masters.
+    pub(crate) fn key(&self, task: TaskId) -> TaskKey {
+        TaskKey {
+            master: self.master,
+            task,
+        }
+    }
+
+    pub(crate) fn attempt(&self, task: TaskId, attempt_no: AttemptNo) -> AttemptId {
+        AttemptId {
+            key: self.key(task),
+            attempt_no,
+        }
+    }
+
+    /// Returns an open task with its template.
+    pub(crate) fn described(&self, task: TaskId) -> Option<(&Template, &OpenTask)> {
+        let open = self.open.get(&task)?;
+        Some((&self.templates.get(&open.template)?.template, open))
+    }
+
+    /// Returns the run time that the checkpoint of an open task holds.
+    pub(crate) fn saved_time(&self, task: TaskId) -> Span {
+        let open = self.open.get(&task);
+        open.map_or(Span::ZERO, |open| open.body.saved_time())
     }
 
     /// The inputs of an open task: those of its template and its own.
@@ -455,9 +484,9 @@ impl DurableState {
         }
         let producer = task.body.progress.as_ref().and_then(|it| it.recomputes);
         let is_batch_job = shared.template.batch_job.is_some();
-        let made_by = (&shared.template, without_attempts(task.body));
+        let body = without_attempts(task.body);
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
-        if let Some(changed) = self.lineage.end(outcome, made_by, is_kept) {
+        if let Some(changed) = self.lineage.end(outcome, &shared.template, body, is_kept) {
             self.replace_outputs(producer, changed);
             // The master submitted this task itself: there is no user to deliver the outcome to.
             self.delivered += 1;

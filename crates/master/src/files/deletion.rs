@@ -1,62 +1,134 @@
 //! Deletes files that nothing refers to any more, here and at sites.
 
-use muster_proto::Time;
 use muster_proto::limits::SITE_OUTPUT_GRACE;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::task::FileRef;
+use muster_proto::{Digest, Time};
 
-use crate::{Effect, Master};
+use crate::attempts::arrivals::Arrivals;
+use crate::files::site_outputs::{is_kept_here, retains_outputs};
+use crate::files::{Files, Sites};
+use crate::journal::Journal;
+use crate::{DurableState, Effect, MasterEvent};
 
-impl Master {
-    /// Whether the durable state needs a file of this store.
-    pub(crate) fn needs_file(&self, digest: muster_proto::Digest) -> bool {
-        self.state.is_referenced(digest)
-            || self.is_kept_here(digest)
-            || self.state.lineage.is_only_passed_on(digest)
+impl Files {
+    /// Deletes files that neither the durable state nor an arriving result has referred to for a
+    /// grace period. Returns whether it has freed site outputs, which gives the next turn work.
+    pub fn delete_unreferenced(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        sites: &mut Sites<'_>,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        self.disk
+            .adjust_grace(now, sites.arrivals, &mut self.collector);
+        self.collector
+            .add_candidates(sites.arrivals.take_released());
+        self.start_grace_periods(now, journal);
+        // A file may have got a new reference during its grace period, so each is checked again.
+        let mut has_freed = false;
+        while let Some(digest) = self.collector.pop_due_at_site(now) {
+            if !journal.state().is_referenced(digest) {
+                has_freed |= self.free_site_output(now, journal, sites, digest, out);
+            }
+        }
+        while let Some(digest) = self.collector.pop_due_here(now, sites.arrivals) {
+            if !needs_file(journal.state(), digest) {
+                out.push(forget(journal, digest));
+            }
+        }
+        has_freed
     }
 
-    /// Deletes files that neither the durable state nor an arriving result has referred to for a grace period.
-    pub(crate) fn delete_unreferenced(&mut self, now: Time, out: &mut Vec<Effect>) {
-        self.adjust_grace(now);
-        self.files.add_candidates(self.state.take_unreferenced());
-        for digest in self.files.take_candidates(now) {
-            self.files.schedule_here(now, digest);
-            let Some(bytes) = self.state.site_outputs.get(&digest).map(|it| it.bytes) else {
+    /// Deletes those files of deferred results at once that nothing else needs.
+    pub fn delete_deferred(
+        &self,
+        journal: &Journal,
+        arrivals: &Arrivals,
+        digests: Vec<Digest>,
+        out: &mut Vec<Effect>,
+    ) {
+        for digest in digests {
+            if !needs_file(journal.state(), digest)
+                && arrivals.reference_count(digest) == 1
+                && !self.collector.is_announced(digest)
+            {
+                out.push(forget(journal, digest));
+            }
+        }
+    }
+
+    /// Sets the timers of the files that may have lost their last reference.
+    fn start_grace_periods(&mut self, now: Time, journal: &mut Journal) {
+        let collector = &mut self.collector;
+        collector.add_candidates(journal.take_unreferenced());
+        let state = journal.state();
+        for digest in collector.take_candidates(now) {
+            collector.schedule_here(now, digest);
+            let Some(bytes) = state.site_outputs.get(&digest).map(|it| it.bytes) else {
                 continue;
             };
-            self.files.schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
-            if !self.state.is_referenced(digest) {
+            collector.schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
+            if !state.is_referenced(digest) {
                 let (file, bytes_max) = (FileRef { digest, bytes }, self.eviction.bytes_max);
                 for evicted in self.intermediate_outputs.release(file, bytes_max) {
-                    self.files.schedule_at_site(now, evicted);
+                    collector.schedule_at_site(now, evicted);
                 }
             }
         }
-        let holder_of = |digest| Some(&self.state.site_outputs.get(&digest)?.holder);
+        let holder_of = |digest| Some(&state.site_outputs.get(&digest)?.holder);
         for digest in self.intermediate_outputs.take_at_full_sites(holder_of) {
-            self.files.schedule_at_site(now, digest);
+            collector.schedule_at_site(now, digest);
         }
-        for digest in self.state.lineage.take_unneeded() {
-            self.files.schedule_here(now, digest);
+        for digest in journal.take_unneeded() {
+            collector.schedule_here(now, digest);
             // Without a timer the site's grace for the file is over.
-            if self.state.site_outputs.contains_key(&digest)
-                && !self.files.is_scheduled_at_site(digest)
+            if journal.state().site_outputs.contains_key(&digest)
+                && !collector.is_scheduled_at_site(digest)
             {
-                self.files.schedule_at_site(now, digest);
-            }
-        }
-        while let Some(digest) = self.files.pop_due_at_site(now) {
-            if !self.state.is_referenced(digest) {
-                self.free_site_output(now, digest, out);
-            }
-        }
-        while let Some(digest) = self.files.pop_due_here(now) {
-            if !self.needs_file(digest) {
-                out.push(Output::Forget {
-                    digest,
-                    gate: Gate::Durable(self.journal.last()),
-                });
+                collector.schedule_at_site(now, digest);
             }
         }
     }
+
+    /// Lets the site of an unreferenced output delete it, and returns whether it has. A disconnected
+    /// site is asked again after another grace period.
+    fn free_site_output(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        sites: &mut Sites<'_>,
+        digest: Digest,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let Some(output) = journal.state().site_outputs.get(&digest) else {
+            return false;
+        };
+        if !retains_outputs(&output.holder) {
+            self.collector.add_candidates([digest]);
+        } else if let Some((_, link)) = sites.children.find(&output.holder) {
+            sites.end_retention(journal.state(), link, [digest]);
+        } else {
+            self.collector
+                .schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
+            return false;
+        }
+        journal.record(MasterEvent::Freed(vec![digest]), out);
+        true
+    }
+}
+
+/// Whether the durable state needs a file of this store.
+fn needs_file(state: &DurableState, digest: Digest) -> bool {
+    state.is_referenced(digest)
+        || is_kept_here(state, digest)
+        || state.lineage.is_only_passed_on(digest)
+}
+
+/// Returns the request to delete a file. It waits for the journal: a crash that lost the last
+/// records would bring the references back.
+fn forget(journal: &Journal, digest: Digest) -> Effect {
+    let gate = Gate::Durable(journal.last());
+    Output::Forget { digest, gate }
 }

@@ -1,23 +1,17 @@
 //! Tracks the files that may be deleted, and the uses of files that the journal does not know.
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-use muster_proto::Span;
 use muster_proto::limits::{ANNOUNCED_GRACE, UNNEEDED_GRACE};
 use muster_proto::machine::Deadline;
-use muster_proto::outcome::RunResult;
-use muster_proto::{Digest, Time};
+use muster_proto::{Digest, Span, Time};
 
+use crate::attempts::arrivals::Arrivals;
 use crate::files::file_timers::FileTimers;
 
 /// The live state of the garbage collection of files.
 #[derive(Debug, Default)]
 pub(crate) struct FileCollector {
-    /// The number of results whose files are being fetched.
-    arriving_count: u64,
-    /// The number of those results that have each file.
-    arriving: BTreeMap<Digest, u32>,
     /// Files for submits that have not come, by the time until which they are kept.
     announced: FileTimers,
     /// Those files, each with the open connections that have announced it.
@@ -41,33 +35,6 @@ impl FileCollector {
             candidates: stored,
             ..FileCollector::default()
         }
-    }
-
-    /// Keeps the files of a result until [`FileCollector::end_arrival`].
-    pub fn begin_arrival(&mut self, ran: &RunResult) {
-        self.arriving_count += 1;
-        for file in ran.files() {
-            *self.arriving.entry(file.digest).or_default() += 1;
-        }
-    }
-
-    /// Releases the files of a result that has arrived, or is not wanted.
-    pub fn end_arrival(&mut self, ran: &RunResult) {
-        self.arriving_count -= 1;
-        for file in ran.files() {
-            self.candidates.push(file.digest);
-            if let Some(results) = self.arriving.get_mut(&file.digest) {
-                *results -= 1;
-                if *results == 0 {
-                    self.arriving.remove(&file.digest);
-                }
-            }
-        }
-    }
-
-    /// Returns the number of results whose files are being fetched.
-    pub fn arriving_count(&self) -> u64 {
-        self.arriving_count
     }
 
     /// Keeps a file until a submit names it: its user relies on the answer that it is here.
@@ -106,9 +73,9 @@ impl FileCollector {
         self.grace_cut = Span(UNNEEDED_GRACE.0 - grace.0);
     }
 
-    /// Whether one arriving result is all that the live state keeps a file for.
-    pub fn is_only_arriving(&self, digest: Digest) -> bool {
-        self.arriving.get(&digest) == Some(&1) && !self.announced.contains(digest)
+    /// Whether a file is kept for a submit that has not come.
+    pub fn is_announced(&self, digest: Digest) -> bool {
+        self.announced.contains(digest)
     }
 
     fn end_announcement(&mut self, digest: Digest) {
@@ -166,9 +133,10 @@ impl FileCollector {
     }
 
     /// Takes the next file whose grace period is over, and that is neither arriving nor announced.
-    pub fn pop_due_here(&mut self, now: Time) -> Option<Digest> {
-        std::iter::from_fn(|| self.due_here.pop_due(now + self.grace_cut))
-            .find(|digest| !self.arriving.contains_key(digest) && !self.announced.contains(*digest))
+    pub fn pop_due_here(&mut self, now: Time, arrivals: &Arrivals) -> Option<Digest> {
+        std::iter::from_fn(|| self.due_here.pop_due(now + self.grace_cut)).find(|digest| {
+            arrivals.reference_count(*digest) == 0 && !self.announced.contains(*digest)
+        })
     }
 
     /// Takes the next site output whose grace period is over.

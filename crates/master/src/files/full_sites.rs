@@ -3,123 +3,128 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::machine::Urgency;
-use muster_proto::peer::{Peer, Role};
+use muster_proto::space::DiskSpace;
 use muster_proto::task::FileRef;
-use muster_proto::{Digest, LinkId, MasterId, Time};
+use muster_proto::{Digest, LinkId, MasterId, Peer, Role};
 
-use crate::{Effect, Master, MasterEvent};
+use crate::files::Sites;
+use crate::files::site_outputs::outputs_at;
+use crate::journal::Journal;
+use crate::{DurableState, Effect, MasterEvent};
 
 /// The site outputs on their way home.
 #[derive(Debug, Default)]
 pub(crate) struct FullSites {
     /// Each with the link over which it comes.
-    pub moving: BTreeMap<Digest, LinkId>,
+    moving: BTreeMap<Digest, LinkId>,
     /// Whether a full site may have outputs that are to move next.
-    pub is_stale: bool,
+    is_stale: bool,
 }
 
-impl Master {
-    /// Fetches a part of the outputs of each full site. The site says when that was enough.
-    pub(crate) fn bring_outputs_home(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if !self.full_sites.is_stale || self.is_disk_full(now) {
-            return;
-        }
-        self.full_sites.is_stale = false;
-        for site in self.intermediate_outputs.full_sites().clone() {
-            if let Some((_, link)) = self.children.find(&site)
-                && self.full_sites.moving.values().all(|other| *other != link)
-            {
-                self.relieve_site(&site, link, out);
-            }
-        }
+impl FullSites {
+    /// Notes that outputs may be able to move now.
+    pub fn mark_stale(&mut self) {
+        self.is_stale = true;
     }
 
-    fn relieve_site(&mut self, site: &Peer, link: LinkId, out: &mut Vec<Effect>) {
-        let held = self
-            .state
-            .site_outputs
-            .iter()
-            .filter(|(_, it)| it.holder == *site);
-        let held = held.map(|(digest, it)| FileRef {
-            digest: *digest,
-            bytes: it.bytes,
-        });
+    pub(super) fn take_stale(&mut self) -> bool {
+        std::mem::take(&mut self.is_stale)
+    }
+
+    /// Forgets the moves over a lost link.
+    pub fn disconnect(&mut self, link: LinkId) {
+        self.moving.retain(|_, source| *source != link);
+    }
+
+    /// Fetches a quarter of the outputs of a full site, as far as they fit into `space`, unless
+    /// some are moving. Returns whether it has freed data files there.
+    pub(super) fn relieve(
+        &mut self,
+        state: &DurableState,
+        sites: &mut Sites<'_>,
+        site: &Peer,
+        space: DiskSpace,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let link = sites.children.find(site).map(|(_, link)| link);
+        let Some(link) = link.filter(|link| self.moving.values().all(|other| other != link)) else {
+            return false;
+        };
         let (data, outputs): (Vec<_>, Vec<_>) =
-            held.partition(|it| self.state.data_paths.contains_key(&it.digest));
+            outputs_at(state, site).partition(|it| state.data_paths.contains_key(&it.digest));
         // The site reads its own data again when a task needs them.
-        let unused = Vec::from_iter(
-            data.iter()
-                .map(|it| it.digest)
-                .filter(|it| !self.state.is_referenced(*it)),
-        );
-        self.needs_tick |= !unused.is_empty();
-        self.end_retention(link, unused);
+        let data = data.iter().map(|it| it.digest);
+        let unused = Vec::from_iter(data.filter(|it| !state.is_referenced(*it)));
+        let has_freed = !unused.is_empty();
+        sites.end_retention(state, link, unused);
         let (mut bytes, count) = (0, outputs.len().div_ceil(4).min(MOVING_MAX));
         let fitting = outputs.into_iter().filter(|file| {
-            let fits = self
-                .disk
-                .space
-                .has_room_for_input(file.bytes.saturating_add(bytes));
+            let fits = space.has_room_for_input(file.bytes.saturating_add(bytes));
             bytes += if fits { file.bytes } else { 0 };
             fits
         });
         for file in fitting.take(count) {
-            self.full_sites.moving.insert(file.digest, link);
-            self.fetches
-                .start(link, file, Urgency::default(), None, out);
+            self.moving.insert(file.digest, link);
+            sites.fetch(link, file, out);
         }
+        has_freed
     }
 
     /// Notes the end of a fetch that may have brought an output home. If it has, the site may drop
     /// its copy once the record is durable.
-    pub(crate) fn end_move(
+    pub fn end_move(
         &mut self,
+        journal: &mut Journal,
+        sites: &mut Sites<'_>,
         link: LinkId,
         digest: Digest,
         stored: Option<FileRef>,
         out: &mut Vec<Effect>,
     ) {
-        if self.full_sites.moving.get(&digest) != Some(&link) {
+        if self.moving.get(&digest) != Some(&link) {
             return;
         }
-        self.full_sites.moving.remove(&digest);
-        self.full_sites.is_stale = true;
-        let holder = self
-            .state
+        self.moving.remove(&digest);
+        self.is_stale = true;
+        let holder = journal
+            .state()
             .site_outputs
             .get(&digest)
-            .and_then(|it| self.children.find(&it.holder));
+            .and_then(|it| sites.children.find(&it.holder));
         if let Some((file, (child, link))) = stored.zip(holder) {
             let home = Peer {
                 role: Role::Master,
                 site: "home".to_owned(),
                 name: "master".to_owned(),
             };
-            self.record(MasterEvent::Kept(home, vec![file]), out);
-            self.sched.remove_file(child, file);
-            self.end_retention(link, [digest]);
+            journal.record(MasterEvent::Kept(home, vec![file]), out);
+            sites.sched.remove_file(child, file);
+            sites.end_retention(journal.state(), link, [digest]);
         }
     }
+}
 
-    /// Frees the files that a foreman lists as retained, and that this master does not keep there.
-    pub(crate) fn free_unknown_outputs(&mut self, link: LinkId, retained: &[(MasterId, Digest)]) {
-        let site = self
-            .children
-            .child_at(link)
-            .and_then(|child| self.children.peer_of(child));
-        let is_unknown = |(master, digest): &&(MasterId, Digest)| {
-            *master == self.state.master
-                && self.state.site_outputs.get(digest).map(|it| &it.holder) != site
-        };
-        let unknown = Vec::from_iter(
-            retained
-                .iter()
-                .filter(is_unknown)
-                .map(|(_, digest)| *digest),
-        );
-        self.end_retention(link, unknown);
-    }
+/// Frees the files that a foreman lists as retained, and that this master does not keep there.
+pub(crate) fn free_unknown_outputs(
+    state: &DurableState,
+    sites: &mut Sites<'_>,
+    link: LinkId,
+    retained: &[(MasterId, Digest)],
+) {
+    let site = sites
+        .children
+        .child_at(link)
+        .and_then(|child| sites.children.peer_of(child));
+    let is_unknown = |(master, digest): &&(MasterId, Digest)| {
+        *master == state.master && state.site_outputs.get(digest).map(|it| &it.holder) != site
+    };
+    let unknown = Vec::from_iter(
+        retained
+            .iter()
+            .filter(is_unknown)
+            .map(|(_, digest)| *digest),
+    );
+    sites.end_retention(state, link, unknown);
 }
 
 /// Outputs that move from one site at once.

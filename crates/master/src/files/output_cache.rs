@@ -10,7 +10,10 @@ use muster_proto::outcome::ReturnedFile;
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, TaskId, Time};
 
-use crate::{DurableState, Effect, Master, MasterEvent};
+use crate::attempts::arrivals::Arrivals;
+use crate::files::full_disk::OwnDisk;
+use crate::journal::Journal;
+use crate::{DurableState, Effect, MasterEvent};
 
 /// The outputs of delivered tasks. A part of the durable state.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -79,6 +82,74 @@ impl CacheEviction {
         }
     }
 
+    /// Starts the time of a delivered task's outputs.
+    pub fn add(&mut self, now: Time, state: &DurableState, task: TaskId) {
+        match state.output_cache.get(task).map(disk_bytes) {
+            // It would push out all others, and then go too.
+            Some(bytes) if bytes > self.bytes_max => self.due.push_front((Time(0), task)),
+            Some(_) => self.due.push_back((now + OUTPUT_CACHE_AGE_MAX, task)),
+            None => {}
+        }
+    }
+
+    /// Lets the pinned outputs go that no failed task needs any more.
+    pub fn unpin(&mut self, state: &DurableState) {
+        if self.pinned.is_empty() {
+            return;
+        }
+        let awaited = state.awaited_by_failed();
+        let pinned = std::mem::take(&mut self.pinned).into_iter();
+        let (needed, others): (BTreeSet<_>, _) = pinned.partition(|task| awaited.contains(task));
+        self.pinned = needed;
+        for task in others {
+            let outputs = state.output_cache.get(task).unwrap_or_default();
+            self.pinned_size.0 = self.pinned_size.0.saturating_sub(outputs.len());
+            self.pinned_size.1 = self.pinned_size.1.saturating_sub(disk_bytes(outputs));
+            self.due.push_front((Time(0), task));
+        }
+    }
+
+    /// Drops the oldest outputs beyond the limits; all of them, if results have no room on the disk.
+    /// Those stay that a failed task has not received: its retry reads them.
+    pub(super) fn evict(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        disk: &OwnDisk,
+        arrivals: &Arrivals,
+        out: &mut Vec<Effect>,
+    ) {
+        let has_no_room = disk.is_full(now, arrivals);
+        let state = journal.state();
+        let cache = &state.output_cache;
+        let mut files = cache.files.saturating_sub(self.pinned_size.0);
+        let mut bytes = cache.bytes.saturating_sub(self.pinned_size.1);
+        let (mut dropped, mut awaited) = (Vec::new(), None);
+        while let Some(&(at, task)) = self.due.front() {
+            let is_full = files > OUTPUT_CACHE_FILES_MAX
+                || bytes > self.bytes_max.min(disk.cache_bytes_max());
+            if now < at && !is_full && !has_no_room {
+                break;
+            }
+            self.due.pop_front();
+            let Some(outputs) = cache.get(task) else {
+                continue;
+            };
+            files = files.saturating_sub(outputs.len());
+            bytes = bytes.saturating_sub(disk_bytes(outputs));
+            let awaited = awaited.get_or_insert_with(|| state.awaited_by_failed());
+            if !awaited.contains(&task) || self.incomplete.remove(&task) {
+                dropped.push(task);
+            } else if self.pinned.insert(task) {
+                self.pinned_size.0 += outputs.len();
+                self.pinned_size.1 += disk_bytes(outputs);
+            }
+        }
+        for tasks in dropped.chunks(BATCH_MAX) {
+            journal.record(MasterEvent::OutputsDropped(tasks.to_vec()), out);
+        }
+    }
+
     /// Returns the time at which the oldest outputs are dropped.
     pub fn deadline(&self) -> Option<Deadline> {
         self.due.front().map(|(at, _)| Deadline {
@@ -112,89 +183,13 @@ impl DurableState {
             self.output_cache.bytes -= disk_bytes(&outputs);
         }
     }
-}
 
-impl DurableState {
     /// Returns the tasks whose outputs the retries of failed tasks will read.
     fn awaited_by_failed(&self) -> BTreeSet<TaskId> {
         self.failed
             .awaited()
             .map(|task| self.newest(task))
             .collect()
-    }
-}
-
-impl Master {
-    /// Lets the pinned outputs go that no failed task needs any more.
-    pub(crate) fn unpin_outputs(&mut self) {
-        if self.eviction.pinned.is_empty() {
-            return;
-        }
-        let (awaited, eviction) = (self.state.awaited_by_failed(), &mut self.eviction);
-        let pinned = std::mem::take(&mut eviction.pinned).into_iter();
-        let (needed, others): (BTreeSet<_>, _) = pinned.partition(|task| awaited.contains(task));
-        eviction.pinned = needed;
-        for task in others {
-            let outputs = self.state.output_cache.get(task).unwrap_or_default();
-            eviction.pinned_size.0 = eviction.pinned_size.0.saturating_sub(outputs.len());
-            eviction.pinned_size.1 = eviction.pinned_size.1.saturating_sub(disk_bytes(outputs));
-            eviction.due.push_front((Time(0), task));
-        }
-    }
-
-    /// Records that a user has these outcomes, and starts the time of their outputs.
-    pub(crate) fn record_delivery(&mut self, now: Time, tasks: Vec<TaskId>, out: &mut Vec<Effect>) {
-        self.record(MasterEvent::Delivered(tasks.clone()), out);
-        for task in tasks {
-            if self.state.keys.get(task).is_some() {
-                self.live_keys.add(now, task);
-            }
-            match self.state.output_cache.get(task).map(disk_bytes) {
-                // It would push out all others, and then go too.
-                Some(bytes) if bytes > self.eviction.bytes_max => {
-                    self.eviction.due.push_front((Time(0), task))
-                }
-                Some(_) => self
-                    .eviction
-                    .due
-                    .push_back((now + OUTPUT_CACHE_AGE_MAX, task)),
-                None => {}
-            }
-        }
-    }
-
-    /// Drops the oldest outputs beyond the limits; all of them, if results have no room on the disk.
-    /// Those stay that a failed task has not received: its retry reads them.
-    pub(crate) fn evict_outputs(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let has_no_room = self.is_disk_full(now);
-        let (state, eviction) = (&self.state, &mut self.eviction);
-        let cache = &state.output_cache;
-        let mut files = cache.files.saturating_sub(eviction.pinned_size.0);
-        let mut bytes = cache.bytes.saturating_sub(eviction.pinned_size.1);
-        let (mut dropped, mut awaited) = (Vec::new(), None);
-        while let Some(&(at, task)) = eviction.due.front() {
-            let is_full = files > OUTPUT_CACHE_FILES_MAX
-                || bytes > eviction.bytes_max.min(self.disk.cache_bytes_max);
-            if now < at && !is_full && !has_no_room {
-                break;
-            }
-            eviction.due.pop_front();
-            let Some(outputs) = cache.get(task) else {
-                continue;
-            };
-            files = files.saturating_sub(outputs.len());
-            bytes = bytes.saturating_sub(disk_bytes(outputs));
-            let awaited = awaited.get_or_insert_with(|| state.awaited_by_failed());
-            if !awaited.contains(&task) || eviction.incomplete.remove(&task) {
-                dropped.push(task);
-            } else if eviction.pinned.insert(task) {
-                eviction.pinned_size.0 += outputs.len();
-                eviction.pinned_size.1 += disk_bytes(outputs);
-            }
-        }
-        for tasks in dropped.chunks(BATCH_MAX) {
-            self.record(MasterEvent::OutputsDropped(tasks.to_vec()), out);
-        }
     }
 }
 

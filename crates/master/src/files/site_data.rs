@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::wire::{DataUnavailable, FindData, FoundData, ReadOutputReply};
-use muster_proto::{Digest, LinkId, RelPath, Span, Time};
-use muster_sched::{send_after, send_now};
+use muster_proto::wire::{DataUnavailable, FindData, FoundData};
+use muster_proto::{Digest, LinkId, RelPath, Span};
+use muster_sched::{ChildRegistry, send_now};
 
-use crate::{Effect, Master, MasterEvent};
+use crate::files::site_outputs::{is_site_disconnected, link_to_holder};
+use crate::journal::Journal;
+use crate::{DurableState, Effect, MasterEvent};
 
 /// The numbers of requests to foremen begin here. A foreman of an earlier release takes them for reads of an output, which have smaller
 /// numbers.
-const FIRST_DATA_REQUEST: u64 = 1 << 62;
+pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
 
 /// The time after which a site that could not be asked for a lost file is asked again.
-const READ_AGAIN_AFTER: Span = Span::secs(5);
+pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
 
 /// Requests that a foreman has not answered.
 #[derive(Debug, Default)]
@@ -22,175 +24,98 @@ pub(crate) struct DataRequests {
     open: BTreeMap<u64, DataRequest>,
 }
 
+/// A request to a foreman.
 #[derive(Debug)]
-struct DataRequest {
-    asker: Asker,
-    path: RelPath,
+pub(crate) struct DataRequest {
+    pub asker: Asker,
+    pub path: RelPath,
     foreman: LinkId,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Asker {
+pub(crate) enum Asker {
     /// A user's link, and the number of the request there.
     User(LinkId, u64),
     /// The master, because the site's cache has lost these contents.
     Lost(Digest),
 }
 
-impl Master {
+impl DataRequests {
     /// Asks a foreman of the site.
-    pub(crate) fn find_data(&mut self, link: LinkId, find: FindData, out: &mut Vec<Effect>) {
-        let Some(foreman) = self.children.link_to_site(&find.site) else {
+    pub fn find(
+        &mut self,
+        state: &DurableState,
+        children: &ChildRegistry,
+        link: LinkId,
+        find: FindData,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some(foreman) = children.link_to_site(&find.site) else {
             let (ask, found) = (find.ask, Err(DataUnavailable::NoSite));
             return out.push(send_now(link, FoundData { ask, found }));
         };
-        let (asker, path) = (Asker::User(link, find.ask), find.path);
-        self.ask_for_data(
-            find.site,
-            DataRequest {
-                asker,
-                path,
-                foreman,
-            },
-            out,
-        );
+        let request = DataRequest {
+            asker: Asker::User(link, find.ask),
+            path: find.path,
+            foreman,
+        };
+        self.ask(state, find.site, request, out);
     }
 
     /// Asks the site of a data file to read it again. Returns whether the file is one, and a
     /// foreman is there to ask.
-    pub(crate) fn read_data_again(&mut self, digest: Digest, out: &mut Vec<Effect>) -> bool {
-        let Some((path, output)) = self
-            .state
-            .data_paths
-            .get(&digest)
-            .zip(self.state.site_outputs.get(&digest))
-        else {
+    pub fn read_again(
+        &mut self,
+        state: &DurableState,
+        children: &ChildRegistry,
+        digest: Digest,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let (Some(path), Some(output)) = (
+            state.data_paths.get(&digest),
+            state.site_outputs.get(&digest),
+        ) else {
             return false;
         };
-        let (path, site) = (path.clone(), output.holder.site.clone());
-        let holder = self.children.find(&output.holder).map(|(_, link)| link);
-        let Some(foreman) = holder.or_else(|| self.children.link_to_site(&site)) else {
+        let site = &output.holder.site;
+        let holder = children.find(&output.holder).map(|(_, link)| link);
+        let Some(foreman) = holder.or_else(|| children.link_to_site(site)) else {
             return false;
         };
         let asker = Asker::Lost(digest);
-        if self
-            .data_requests
-            .open
-            .values()
-            .all(|request| request.asker != asker)
-        {
-            self.ask_for_data(
-                site,
-                DataRequest {
-                    asker,
-                    path,
-                    foreman,
-                },
-                out,
-            );
+        if self.open.values().all(|request| request.asker != asker) {
+            let request = DataRequest {
+                asker,
+                path: path.clone(),
+                foreman,
+            };
+            self.ask(state, site.clone(), request, out);
         }
         true
     }
 
     /// Asks another foreman of its site for a data file whose foreman is away.
-    pub(crate) fn read_data_elsewhere(&mut self, digest: Digest, out: &mut Vec<Effect>) {
-        if self.is_site_disconnected(digest) {
-            self.read_data_again(digest, out);
-        }
-    }
-
-    fn ask_for_data(&mut self, site: String, request: DataRequest, out: &mut Vec<Effect>) {
-        self.data_requests.count += 1;
-        let ask = FIRST_DATA_REQUEST + self.data_requests.count;
-        let (master, path) = (Some(self.state.master), request.path.clone());
-        out.push(send_now(
-            request.foreman,
-            FindData {
-                ask,
-                master,
-                site,
-                path,
-            },
-        ));
-        self.data_requests.open.insert(ask, request);
-    }
-
-    /// Tells the user what a foreman has found.
-    pub(crate) fn answer_data(
+    pub fn read_elsewhere(
         &mut self,
-        now: Time,
-        link: LinkId,
-        reply: FoundData,
+        state: &DurableState,
+        children: &ChildRegistry,
+        digest: Digest,
         out: &mut Vec<Effect>,
     ) {
-        let open = &mut self.data_requests.open;
-        if open
-            .get(&reply.ask)
-            .is_none_or(|request| request.foreman != link)
-        {
-            return;
-        }
-        let Some(request) = open.remove(&reply.ask) else {
-            return;
-        };
-        let child = self.children.child_at(link);
-        if let (Ok(file), Some(child)) = (reply.found, child)
-            && let Some(peer) = self.children.peer_of(child).cloned()
-        {
-            self.sched.add_file(child, file);
-            self.unrecorded_outputs.push((peer, vec![file]));
-            self.record_site_outputs(out);
-            let holder = self
-                .state
-                .site_outputs
-                .get(&file.digest)
-                .and_then(|it| self.children.find(&it.holder));
-            if holder == Some((child, link))
-                && self.state.data_paths.get(&file.digest) != Some(&request.path)
-            {
-                self.record(MasterEvent::DataRead(file.digest, request.path), out);
-            }
-        }
-        let found = reply.found;
-        match request.asker {
-            Asker::User(user, ask) => out.push(send_after(
-                self.journal.last(),
-                user,
-                FoundData { ask, found },
-            )),
-            Asker::Lost(digest) if found == Err(DataUnavailable::NoSite) => {
-                self.awaited_outputs
-                    .start_timeout(now + READ_AGAIN_AFTER, digest);
-            }
-            Asker::Lost(digest) => {
-                if !found.is_ok_and(|file| file.digest == digest) {
-                    // The file has changed or is gone. Its tasks fail, and name it.
-                    self.end_retention(link, [digest]);
-                    self.record(MasterEvent::Freed(vec![digest]), out);
-                }
-                self.requeue_waiting(digest);
-            }
+        if is_site_disconnected(state, children, digest) {
+            self.read_again(state, children, digest, out);
         }
     }
 
-    /// Passes on what a foreman says of a task's output. A foreman of an earlier release answers requests for data like this, too.
-    pub(crate) fn forward_output(
-        &mut self,
-        now: Time,
-        link: LinkId,
-        reply: ReadOutputReply,
-        out: &mut Vec<Effect>,
-    ) {
-        if reply.ask < FIRST_DATA_REQUEST {
-            return self.queries.forward_output(link, reply, out);
-        }
-        let (ask, found) = (reply.ask, Err(DataUnavailable::NotOffered));
-        self.answer_data(now, link, FoundData { ask, found }, out);
+    /// Takes the request that the foreman at `link` has answered.
+    pub fn take_answered(&mut self, link: LinkId, ask: u64) -> Option<DataRequest> {
+        self.open.get(&ask).filter(|it| it.foreman == link)?;
+        self.open.remove(&ask)
     }
 
-    /// Ends the requests of a lost link.
-    pub(crate) fn end_data_requests(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
-        let open = &mut self.data_requests.open;
+    /// Ends the requests of a lost link. Returns the lost files for which a site is to be asked again.
+    pub fn disconnect(&mut self, link: LinkId, out: &mut Vec<Effect>) -> Vec<Digest> {
+        let (open, mut unanswered) = (&mut self.open, Vec::new());
         open.retain(|_, request| !matches!(request.asker, Asker::User(user, _) if user == link));
         open.retain(|_, request| {
             let is_lost = request.foreman == link;
@@ -200,11 +125,46 @@ impl Master {
                     let found = Err(DataUnavailable::NoSite);
                     out.push(send_now(user, FoundData { ask, found }));
                 }
-                Asker::Lost(digest) => self
-                    .awaited_outputs
-                    .start_timeout(now + READ_AGAIN_AFTER, digest),
+                Asker::Lost(digest) => unanswered.push(digest),
             }
             !is_lost
         });
+        unanswered
+    }
+
+    fn ask(
+        &mut self,
+        state: &DurableState,
+        site: String,
+        request: DataRequest,
+        out: &mut Vec<Effect>,
+    ) {
+        self.count += 1;
+        let ask = FIRST_DATA_REQUEST + self.count;
+        let find = FindData {
+            ask,
+            master: Some(state.master),
+            site,
+            path: request.path.clone(),
+        };
+        out.push(send_now(request.foreman, find));
+        self.open.insert(ask, request);
+    }
+}
+
+/// Records the path from which the foreman at `link` has read a file, if the file stays there.
+pub(crate) fn record_data_path(
+    journal: &mut Journal,
+    children: &ChildRegistry,
+    link: LinkId,
+    digest: Digest,
+    path: RelPath,
+    out: &mut Vec<Effect>,
+) {
+    let state = journal.state();
+    if link_to_holder(state, children, digest) == Some(link)
+        && state.data_paths.get(&digest) != Some(&path)
+    {
+        journal.record(MasterEvent::DataRead(digest, path), out);
     }
 }

@@ -10,102 +10,104 @@ use muster_proto::task::{InputFile, OutputFile, TaskBody, Template};
 use muster_proto::wire::OptionChanges;
 use muster_proto::{Capabilities, RelPath, TaskId, TemplateId};
 
+use crate::attempts::variants::Variants;
 use crate::durable::snapshot::ITEM_BYTES;
-use crate::{Amended, DurableState, Effect, Master, MasterEvent};
+use crate::journal::Journal;
+use crate::{Amended, DurableState, Effect, MasterEvent};
 
-impl Master {
-    /// Replaces the inputs of the failed tasks of `person` by those of `files` and `tasks`.
-    pub(crate) fn amend_tasks(
-        &mut self,
-        person: Option<&str>,
-        files: &Template,
-        tasks: impl Iterator<Item = (TaskId, TaskBody)>,
-        out: &mut Vec<Effect>,
-    ) {
-        let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
-        // The common inputs that one of the tasks has returned.
-        let mut returned = BTreeSet::new();
-        for (task, new) in tasks.filter(|(task, _)| self.state.submitters.of(*task) == person) {
-            if let Some(failed) = self.state.failed.get(task) {
-                let template = &self.state.templates[&failed.template].template;
-                let outputs = self.state.outputs_of(task).unwrap_or_default();
-                returned.extend(returned_inputs(
-                    template,
-                    &failed.body,
-                    outputs,
-                    &files.inputs,
-                ));
-                let body = amended_body(template, &failed.body, outputs, new);
-                if body.weight() + files.weight() + template.weight() <= BODY_BYTES_MAX {
-                    by_template
-                        .entry(failed.template)
-                        .or_default()
-                        .insert(task, body);
-                }
-            }
-        }
-        for (template, tasks) in by_template {
-            let recorded = &self.state.templates[&template].template;
-            let needs: Capabilities = tasks.values().map(TaskBody::needs).collect();
-            // The record of the first task stands for all: they have the same options.
-            let first = tasks.values().next();
-            let is_kept = |name: &RelPath| {
-                returned.contains(name)
-                    || first.is_some_and(|body| is_written(recorded, body, name))
-            };
-            let amended = Template {
-                inputs: replaced(&recorded.inputs, &files.inputs, is_kept),
-                software: files.software.clone(),
-                body_needs: recorded.body_needs | needs.without(Capabilities::OF_MASTERS),
-                ..Template::clone(recorded)
-            };
-            self.record_amended(template, amended, tasks, out);
-        }
-    }
-
-    /// Replaces options of failed tasks.
-    pub(crate) fn change_options(
-        &mut self,
-        tasks: &[TaskId],
-        changes: &OptionChanges,
-        out: &mut Vec<Effect>,
-    ) {
-        let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
-        for task in tasks {
-            if let Some(failed) = self.state.failed.get(*task) {
-                let bodies = by_template.entry(failed.template).or_default();
-                bodies.insert(*task, failed.body.clone());
-            }
-        }
-        for (template, tasks) in by_template {
-            let mut changed = Template::clone(&self.state.templates[&template].template);
-            changes.apply(&mut changed);
-            self.record_amended(template, changed, tasks, out);
-        }
-    }
-
-    /// Records that failed tasks of `template` have these bodies, and the template `amended`.
-    fn record_amended(
-        &mut self,
-        mut template: TemplateId,
-        amended: Template,
-        tasks: BTreeMap<TaskId, TaskBody>,
-        out: &mut Vec<Effect>,
-    ) {
-        let is_new = amended != *self.state.templates[&template].template;
-        let mut contents = is_new.then(|| Arc::new(amended));
-        if is_new {
-            template = self.number_template();
-        }
-        for tasks in cut(tasks, |(_, body)| body.weight() + ITEM_BYTES) {
-            let contents = contents.take();
-            let amended = Amended {
+/// Replaces the inputs of the failed tasks of `person` by those of `files` and `tasks`.
+pub(crate) fn amend_tasks(
+    journal: &mut Journal,
+    variants: &mut Variants,
+    person: Option<&str>,
+    files: &Template,
+    tasks: impl Iterator<Item = (TaskId, TaskBody)>,
+    out: &mut Vec<Effect>,
+) {
+    let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
+    // The common inputs that one of the tasks has returned.
+    let mut returned = BTreeSet::new();
+    for (task, new) in tasks.filter(|(task, _)| journal.state().submitters.of(*task) == person) {
+        if let Some(failed) = journal.state().failed.get(task) {
+            let template = &journal.state().templates[&failed.template].template;
+            let outputs = journal.state().outputs_of(task).unwrap_or_default();
+            returned.extend(returned_inputs(
                 template,
-                contents,
-                tasks,
-            };
-            self.record(MasterEvent::Amended(amended), out);
+                &failed.body,
+                outputs,
+                &files.inputs,
+            ));
+            let body = amended_body(template, &failed.body, outputs, new);
+            if body.weight() + files.weight() + template.weight() <= BODY_BYTES_MAX {
+                by_template
+                    .entry(failed.template)
+                    .or_default()
+                    .insert(task, body);
+            }
         }
+    }
+    for (template, tasks) in by_template {
+        let recorded = &journal.state().templates[&template].template;
+        let needs: Capabilities = tasks.values().map(TaskBody::needs).collect();
+        // The record of the first task stands for all: they have the same options.
+        let first = tasks.values().next();
+        let is_kept = |name: &RelPath| {
+            returned.contains(name) || first.is_some_and(|body| is_written(recorded, body, name))
+        };
+        let amended = Template {
+            inputs: replaced(&recorded.inputs, &files.inputs, is_kept),
+            software: files.software.clone(),
+            body_needs: recorded.body_needs | needs.without(Capabilities::OF_MASTERS),
+            ..Template::clone(recorded)
+        };
+        record_amended(journal, variants, template, amended, tasks, out);
+    }
+}
+
+/// Replaces options of failed tasks.
+pub(crate) fn change_options(
+    journal: &mut Journal,
+    variants: &mut Variants,
+    tasks: &[TaskId],
+    changes: &OptionChanges,
+    out: &mut Vec<Effect>,
+) {
+    let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
+    for task in tasks {
+        if let Some(failed) = journal.state().failed.get(*task) {
+            let bodies = by_template.entry(failed.template).or_default();
+            bodies.insert(*task, failed.body.clone());
+        }
+    }
+    for (template, tasks) in by_template {
+        let mut changed = Template::clone(&journal.state().templates[&template].template);
+        changes.apply(&mut changed);
+        record_amended(journal, variants, template, changed, tasks, out);
+    }
+}
+
+/// Records that failed tasks of `template` have these bodies, and the template `amended`.
+fn record_amended(
+    journal: &mut Journal,
+    variants: &mut Variants,
+    mut template: TemplateId,
+    amended: Template,
+    tasks: BTreeMap<TaskId, TaskBody>,
+    out: &mut Vec<Effect>,
+) {
+    let is_new = amended != *journal.state().templates[&template].template;
+    let mut contents = is_new.then(|| Arc::new(amended));
+    if is_new {
+        template = variants.number_template(journal.state());
+    }
+    for tasks in cut(tasks, |(_, body)| body.weight() + ITEM_BYTES) {
+        let contents = contents.take();
+        let amended = Amended {
+            template,
+            contents,
+            tasks,
+        };
+        journal.record(MasterEvent::Amended(amended), out);
     }
 }
 

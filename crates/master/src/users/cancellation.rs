@@ -1,19 +1,21 @@
 //! Cancels users' tasks, a bounded number in each turn. Running ones may be told to exit first, so that they can save.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::VecDeque;
 
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
-use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::wire::Cancelled;
-use muster_proto::{LinkId, Lsn, Span, TaskId, Time};
+use muster_proto::{LinkId, Lsn, TaskId, Time};
 use muster_sched::send_after;
 
-use crate::attempts::leases::{LiveTask, TaskStage};
+use crate::attempts::checkpoints::saved_work;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::{LiveTask, TaskStage};
+use crate::attempts::losses::outcome_without_site;
+use crate::attempts::stopping::StoppingTasks;
 use crate::users::delivery::merge_ranges;
 use crate::views::history::TaskEvent;
-use crate::{Effect, Master};
+use crate::{DurableState, Effect};
 
 /// The requests to cancel tasks that are not answered yet.
 #[derive(Debug, Default)]
@@ -22,8 +24,6 @@ pub(crate) struct Cancellations {
     queue: VecDeque<Cancellation>,
     /// Requests that wait for running tasks to exit.
     unanswered: Vec<Cancellation>,
-    /// Running tasks that were told to exit, and when their attempts are given up.
-    stopping: BTreeMap<TaskId, Time>,
 }
 
 /// A user's request to cancel tasks.
@@ -67,34 +67,18 @@ impl Cancellations {
         });
     }
 
-    /// Returns whether a running task was told to exit.
-    pub fn is_stopping(&self, task: TaskId) -> bool {
-        self.stopping.contains_key(&task)
-    }
-
-    /// Answers the requests whose tasks have all ended, once the record `lsn` is durable.
-    fn answer_finished(&mut self, lsn: Lsn, out: &mut Vec<Effect>) {
-        self.unanswered.retain_mut(|cancellation| {
-            let tasks = &mut cancellation.stopping;
-            tasks.retain(|task| self.stopping.contains_key(task));
-            if tasks.is_empty() {
-                let count = cancellation.count;
-                out.push(send_after(lsn, cancellation.link, Cancelled { count }));
-            }
-            !tasks.is_empty()
-        });
-    }
-}
-
-impl Master {
-    /// Carries out a bounded part of the oldest cancellation.
-    pub(crate) fn cancel_some(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Some(mut cancellation) = self.cancellations.queue.pop_front() else {
-            return;
-        };
+    /// Carries out a bounded part of the oldest request, if there is one. Returns the tasks that are
+    /// to be cancelled at once.
+    pub fn take_next(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        leases: &mut Leases,
+    ) -> Option<Vec<TaskId>> {
+        let mut cancellation = self.queue.pop_front()?;
         let mut tasks = Vec::new();
         while let Some((first, last)) = cancellation.ranges.last().copied() {
-            let open = self.state.open.range(first..=last).map(|(task, _)| task);
+            let open = state.open.range(first..=last).map(|(task, _)| task);
             tasks.extend(open.take(PLACEMENTS_PER_CALL_MAX - tasks.len()));
             if tasks.len() == PLACEMENTS_PER_CALL_MAX {
                 // Tasks that exit stay open for a while, so the range goes on behind them.
@@ -108,7 +92,7 @@ impl Master {
         }
         if cancellation.running_tasks == RunningTasks::Kept {
             let is_waiting = |task: &TaskId| {
-                let live = self.live_tasks.get(task);
+                let live = leases.tasks().get(*task);
                 live.is_none_or(|live| {
                     matches!(live.stage, TaskStage::Ready | TaskStage::Ahead { .. })
                 })
@@ -118,110 +102,48 @@ impl Master {
         cancellation.count += tasks.len() as u64;
         if cancellation.running_tasks == RunningTasks::Stopped {
             tasks.retain(|task| {
-                let is_stopping = self.stop_attempt(now, *task);
+                let is_stopping = leases.stop_attempt(now, state, *task);
                 cancellation.stopping.extend(is_stopping.then_some(*task));
                 !is_stopping
             });
         }
-        self.cancel_tasks(now, &tasks, out);
-        self.needs_tick = true;
+
         if cancellation.ranges.is_empty() {
-            self.cancellations.unanswered.push(cancellation);
+            self.unanswered.push(cancellation);
         } else {
-            self.cancellations.queue.push_front(cancellation);
+            self.queue.push_front(cancellation);
         }
+        Some(tasks)
     }
 
-    /// Cancels open tasks at once.
-    pub(crate) fn cancel_tasks(&mut self, now: Time, tasks: &[TaskId], out: &mut Vec<Effect>) {
-        let mut outcomes = Vec::new();
-        for &task in tasks {
-            let live = self.live_tasks.get(&task);
-            let attempts = live.map_or(0, LiveTask::begun_attempts);
-            let kind = self
-                .saved_work(task, attempts)
-                .unwrap_or(OutcomeKind::Cancelled);
-            self.cancel_attempt(task);
-            self.history.add(now, task, TaskEvent::Cancelled);
-            outcomes.push(Outcome {
-                task,
-                kind,
-                attempts,
-                site: Arc::default(),
-                output_dir: None,
-                mixed_input: None,
-            });
-        }
-        self.account(now, outcomes, out);
-    }
-
-    /// Tells a running task to exit. Returns whether it runs, and was not told before.
-    pub(crate) fn stop_attempt(&mut self, now: Time, task: TaskId) -> bool {
-        let Some(LiveTask {
-            stage: TaskStage::Leased { attempt_no, child },
-            ..
-        }) = self.live_tasks.get(&task)
-        else {
-            return false;
-        };
-        let (attempt_no, link) = (*attempt_no, self.children.link_of(*child));
-        let open = self.state.open.get(&task);
-        let shared = open.and_then(|open| self.state.templates.get(&open.template));
-        let (Some(link), Some(shared)) = (link, shared) else {
-            return false;
-        };
-        let grace = shared.template.grace_time();
-        // What a task saves before its predecessors have their outcomes may never count.
-        if self.cancellations.is_stopping(task) || self.state.is_dependent(task) {
-            return false;
-        }
-        self.end_speculative_run(task);
-        self.cancellations
-            .stopping
-            .insert(task, now + grace + REPORT_TIME_MAX);
-        self.outbox.stop(link, self.attempt(task, attempt_no));
-        self.history.add(now, task, TaskEvent::Cancelled);
-        true
-    }
-
-    /// Cancels tasks that were told to exit and whose attempts are lost or late, and answers cancellations when all their
-    /// tasks have outcomes.
-    pub(crate) fn finish_stopping(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if !self.cancellations.stopping.is_empty() {
-            let mut over = Vec::new();
-            let (live_tasks, open) = (&self.live_tasks, &self.state.open);
-            self.cancellations.stopping.retain(|task, give_up_at| {
-                let is_over = match live_tasks.get(task).map(|live| &live.stage) {
-                    Some(TaskStage::Leased { .. }) => *give_up_at <= now,
-                    Some(TaskStage::Arriving { .. }) => false,
-                    Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => true,
-                };
-                over.extend((is_over && open.contains_key(task)).then_some(*task));
-                !is_over
-            });
-            self.cancel_tasks(now, &over, out);
-        }
-        self.cancellations.answer_finished(self.journal.last(), out);
-    }
-
-    /// Returns the time at which the next attempt that was told to exit is given up.
-    pub(crate) fn stopping_deadline(&self) -> Option<Deadline> {
-        // The files of a result may take longer.
-        let is_leased = |task: &TaskId| {
-            let live = self.live_tasks.get(task);
-            live.is_some_and(|live| matches!(live.stage, TaskStage::Leased { .. }))
-        };
-        let running = self
-            .cancellations
-            .stopping
-            .iter()
-            .filter(|(task, _)| is_leased(task));
-        Some(Deadline {
-            at: running.map(|(_, at)| *at).min()?,
-            why: "a task does not exit",
-        })
+    /// Answers the requests whose tasks have all ended, once the record `lsn` is durable.
+    pub fn answer_finished(&mut self, stopping: &StoppingTasks, lsn: Lsn, out: &mut Vec<Effect>) {
+        self.unanswered.retain_mut(|cancellation| {
+            let tasks = &mut cancellation.stopping;
+            tasks.retain(|task| stopping.contains(*task));
+            if tasks.is_empty() {
+                let count = cancellation.count;
+                out.push(send_after(lsn, cancellation.link, Cancelled { count }));
+            }
+            !tasks.is_empty()
+        });
     }
 }
 
-/// The time that the report of a task may take after its grace time.
-const REPORT_TIME_MAX: Span = Span::secs(10);
+/// Ends the attempts of open tasks at once. Returns their outcomes.
+pub(crate) fn cancel_tasks(
+    now: Time,
+    state: &DurableState,
+    leases: &mut Leases,
+    tasks: &[TaskId],
+) -> Vec<Outcome> {
+    let mut outcomes = Vec::new();
+    for &task in tasks {
+        let attempts = leases.tasks().get(task).map_or(0, LiveTask::begun_attempts);
+        let kind = saved_work(state, task, attempts).unwrap_or(OutcomeKind::Cancelled);
+        leases.cancel_attempt(state, task);
+        leases.history.add(now, task, TaskEvent::Cancelled);
+        outcomes.push(outcome_without_site(task, kind, attempts));
+    }
+    outcomes
+}

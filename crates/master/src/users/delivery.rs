@@ -1,28 +1,32 @@
 //! Delivers outcomes to the users that watch their tasks, a window at a time.
 
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use muster_proto::batch::cut;
 use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::machine::Output;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
-use muster_proto::wire::{CloseCode, Delivered, Outcomes, Watch};
-use muster_proto::{Digest, machine::StoreRequest};
-use muster_proto::{LinkId, TaskId, Time};
+use muster_proto::wire::{CloseCode, Outcomes, Watch};
+use muster_proto::{Digest, LinkId, TaskId};
 use muster_sched::{SeqMap, send_after};
 
+use crate::journal::Journal;
 use crate::users::ownership::Person;
-use crate::{Effect, Master};
+use crate::users::packed_streams::UnsentStreams;
+use crate::{DurableState, Effect};
+
+/// The links of users.
+#[derive(Debug, Default)]
+pub(crate) struct Watchers(BTreeMap<LinkId, Watcher>);
 
 /// A user's link: the tasks it watches, and the outcomes under way to it.
 #[derive(Debug)]
-pub(crate) struct Watcher {
+struct Watcher {
     /// Who uses the link.
-    pub person: Person,
+    person: Person,
     /// The session of its last submit.
-    pub session: Option<u64>,
+    session: Option<u64>,
     /// The number from which it also watches the tasks that its person submits later.
     future_from: Option<TaskId>,
     /// In order, without overlaps.
@@ -30,7 +34,7 @@ pub(crate) struct Watcher {
     /// Outcomes that were sent and not acknowledged.
     in_flight: BTreeSet<TaskId>,
     /// Those of them that are not sent yet, in order, each with the pack of streams that it waits for.
-    pub queue: VecDeque<(Outcome, Option<Digest>)>,
+    queue: VecDeque<(Outcome, Option<Digest>)>,
     /// The number of watched tasks that have no outcome.
     open: u64,
     /// Watched tasks whose outcome came since outcomes were last sent.
@@ -39,9 +43,203 @@ pub(crate) struct Watcher {
     is_behind: bool,
 }
 
+impl Watchers {
+    pub fn connect(&mut self, link: LinkId, person: Person) {
+        self.0.insert(link, Watcher::new(person));
+    }
+
+    /// Removes a lost link. Returns its session, unless another link has taken that over.
+    pub fn disconnect(&mut self, link: LinkId) -> Option<u64> {
+        let session = self.0.remove(&link)?.session?;
+        let mut others = self.0.values();
+        others
+            .all(|other| other.session != Some(session))
+            .then_some(session)
+    }
+
+    /// Returns who uses a link.
+    pub fn person(&self, link: LinkId) -> Option<&Person> {
+        self.0.get(&link).map(|watcher| &watcher.person)
+    }
+
+    /// Returns the name of who uses a link; none for the owner.
+    pub fn name(&self, link: LinkId) -> Option<&str> {
+        self.person(link)?.name.as_deref()
+    }
+
+    /// Whether a person has a link.
+    pub fn is_connected(&self, name: Option<&str>) -> bool {
+        self.0.values().any(|it| it.person.name.as_deref() == name)
+    }
+
+    /// Notes the session of a link's last submit.
+    pub fn set_session(&mut self, link: LinkId, session: u64) {
+        if let Some(watcher) = self.0.get_mut(&link) {
+            watcher.session = Some(session);
+        }
+    }
+
+    /// Replaces the watch of a link. Only an owner who names their numbers gets the outcomes of
+    /// other people's tasks.
+    pub fn watch(
+        &mut self,
+        state: &DurableState,
+        link: LinkId,
+        watch: Watch,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some(watcher) = self.0.get_mut(&link) else {
+            return;
+        };
+        let mut ranges = merge_ranges(watch.ranges);
+        // Clients that check no incarnations would wait for ever, or take the silence for success.
+        if ranges
+            .iter()
+            .any(|(_, last)| state.numbering.is_skipped(*last))
+        {
+            let code = CloseCode::Protocol;
+            return out.push(Output::Close { link, code });
+        }
+        let name = watcher.person.name.as_deref();
+        // A range without an end stands for all tasks of the person, also for later ones.
+        let future_from = ranges
+            .pop_if(|(_, last)| last.0 == u64::MAX)
+            .map(|(first, _)| first);
+        if watcher.person.is_limited {
+            ranges = state.submitters.own(&ranges, name);
+        }
+        if let Some(first) = future_from {
+            ranges.extend(
+                state
+                    .submitters
+                    .own(&[(first, state.numbering.last_used)], name),
+            );
+        }
+        let open = ranges
+            .iter()
+            .map(|(first, last)| state.open.count(*first..=*last) as u64);
+        *watcher = Watcher {
+            open: open.sum(),
+            ranges,
+            session: watcher.session,
+            future_from,
+            is_behind: true,
+            ..Watcher::new(watcher.person.clone())
+        };
+    }
+
+    /// Replaces the watch of a link by one task of any person. All people may read what tasks write.
+    pub fn follow(&mut self, state: &DurableState, link: LinkId, task: TaskId) {
+        if let Some(watcher) = self.0.get_mut(&link) {
+            *watcher = Watcher {
+                open: state.open.contains_key(&task).into(),
+                ranges: vec![(task, task)],
+                session: watcher.session,
+                is_behind: true,
+                ..Watcher::new(watcher.person.clone())
+            };
+        }
+    }
+
+    /// Adds the new tasks from `first` on to the watches that include future tasks of their person.
+    pub fn watch_new_tasks(&mut self, state: &DurableState, first: TaskId) {
+        for watcher in self.0.values_mut() {
+            let Some(from) = watcher.future_from else {
+                continue;
+            };
+            let new = [(first.max(from), state.numbering.last_used)];
+            for (first, last) in state.submitters.own(&new, watcher.person.name.as_deref()) {
+                watcher.open += last.0 - first.0 + 1;
+                match watcher.ranges.last_mut() {
+                    Some((_, end)) if end.0 + 1 == first.0 => *end = last,
+                    Some(_) | None => watcher.ranges.push((first, last)),
+                }
+            }
+        }
+    }
+
+    /// Notes that a task has its outcome.
+    pub fn add_outcome(&mut self, task: TaskId) {
+        for watcher in self.0.values_mut().filter(|it| it.watches(task)) {
+            watcher.open = watcher.open.saturating_sub(1);
+            watcher.new.push(task);
+        }
+    }
+
+    /// Sends the outcome of a task once more, if the link watches it.
+    pub fn send_again(&mut self, link: LinkId, task: TaskId) {
+        if let Some(watcher) = self.0.get_mut(&link) {
+            watcher.in_flight.remove(&task);
+            watcher.is_behind |= watcher.watches(task);
+        }
+    }
+
+    /// Frees the window of a user who has these outcomes. Returns those that are undelivered: several
+    /// links may watch one task.
+    pub fn acknowledge(
+        &mut self,
+        state: &DurableState,
+        link: LinkId,
+        mut tasks: Vec<TaskId>,
+    ) -> Vec<TaskId> {
+        if let Some(watcher) = self.0.get_mut(&link) {
+            for task in &tasks {
+                watcher.in_flight.remove(task);
+            }
+        }
+        tasks.retain(|task| state.undelivered.contains_key(task));
+        tasks
+    }
+
+    /// Returns the queued outcomes, each with the pack of streams that it waits for.
+    pub(super) fn queued_mut(&mut self) -> impl Iterator<Item = &mut (Outcome, Option<Digest>)> {
+        self.0.values_mut().flat_map(|watcher| &mut watcher.queue)
+    }
+
+    /// Sends watchers the outcomes that they lack, as far as their windows allow.
+    pub fn push_outcomes(
+        &mut self,
+        journal: &Journal,
+        streams: &mut UnsentStreams,
+        out: &mut Vec<Effect>,
+    ) {
+        let state = journal.state();
+        for (link, watcher) in &mut self.0 {
+            if !watcher.is_behind && watcher.new.is_empty() && watcher.queue.is_empty() {
+                continue;
+            }
+            let mut next = watcher.take_next(&state.undelivered);
+            next.iter().for_each(|outcome| streams.remove(outcome.task));
+            if !state.packed_streams.is_empty() || !watcher.queue.is_empty() {
+                next = watcher.await_streams(next, state);
+                if let Some(&(_, Some(pack))) = watcher.queue.front() {
+                    streams.load(pack, out);
+                }
+            }
+            let mut unsent = watcher.unsent_count(&state.undelivered)
+                + (next.len() + watcher.queue.len()) as u64;
+            let mut batches = cut(next, Outcome::weight);
+            if batches.is_empty() && watcher.open == 0 && watcher.in_flight.is_empty() {
+                // An empty frame tells the user that there is nothing left to wait for.
+                batches.push(Vec::new());
+            }
+            for outcomes in batches {
+                unsent -= outcomes.len() as u64;
+                let open = watcher.open + unsent;
+                // A user must not act on an outcome that a crash could still replace by another.
+                out.push(send_after(
+                    journal.last(),
+                    *link,
+                    Outcomes { outcomes, open },
+                ));
+            }
+        }
+    }
+}
+
 impl Watcher {
     /// A new link, which watches nothing yet.
-    pub fn new(person: Person) -> Watcher {
+    fn new(person: Person) -> Watcher {
         Watcher {
             person,
             session: None,
@@ -53,20 +251,6 @@ impl Watcher {
             new: Vec::new(),
             is_behind: false,
         }
-    }
-
-    /// Notes that a task has its outcome.
-    pub fn add_outcome(&mut self, task: TaskId) {
-        if self.watches(task) {
-            self.open = self.open.saturating_sub(1);
-            self.new.push(task);
-        }
-    }
-
-    /// Sends the outcome of a task once more, if it is watched.
-    pub fn send_again(&mut self, task: TaskId) {
-        self.in_flight.remove(&task);
-        self.is_behind |= self.watches(task);
     }
 
     /// Takes the outcomes to send next, as far as the window allows.
@@ -102,11 +286,7 @@ impl Watcher {
     }
 
     /// Queues outcomes, and returns those before the first that waits for its streams.
-    fn await_streams(
-        &mut self,
-        outcomes: Vec<Outcome>,
-        state: &crate::DurableState,
-    ) -> Vec<Outcome> {
+    fn await_streams(&mut self, outcomes: Vec<Outcome>, state: &DurableState) -> Vec<Outcome> {
         for outcome in outcomes {
             let pack = state.packed_streams.get(&outcome.task).copied();
             self.queue.push_back((outcome, pack));
@@ -138,140 +318,6 @@ impl Watcher {
         self.ranges[..begun]
             .last()
             .is_some_and(|(_, last)| task <= *last)
-    }
-}
-
-impl Master {
-    /// Replaces the watch of a link. Only an owner who names their numbers gets the outcomes of
-    /// other people's tasks.
-    pub(crate) fn watch(&mut self, link: LinkId, watch: Watch, out: &mut Vec<Effect>) {
-        let (state, Some(watcher)) = (&self.state, self.watchers.get_mut(&link)) else {
-            return;
-        };
-        let mut ranges = merge_ranges(watch.ranges);
-        // Clients that check no incarnations would wait for ever, or take the silence for success.
-        if ranges
-            .iter()
-            .any(|(_, last)| state.numbering.is_skipped(*last))
-        {
-            let code = CloseCode::Protocol;
-            return out.push(Output::Close { link, code });
-        }
-        let name = watcher.person.name.as_deref();
-        let future_from = ranges
-            .pop_if(|(_, last)| last.0 == u64::MAX)
-            .map(|(first, _)| first);
-        if watcher.person.is_limited {
-            ranges = state.submitters.own(&ranges, name);
-        }
-        if let Some(first) = future_from {
-            ranges.extend(
-                state
-                    .submitters
-                    .own(&[(first, state.numbering.last_used)], name),
-            );
-        }
-        let open = ranges
-            .iter()
-            .map(|(first, last)| state.open.count(*first..=*last) as u64);
-        *watcher = Watcher {
-            open: open.sum(),
-            ranges,
-            session: watcher.session,
-            future_from,
-            is_behind: true,
-            ..Watcher::new(watcher.person.clone())
-        };
-    }
-
-    /// Replaces the watch of a link by one task of any person. All people may read what tasks write.
-    pub(crate) fn follow(&mut self, link: LinkId, task: TaskId) {
-        if let Some(watcher) = self.watchers.get_mut(&link) {
-            *watcher = Watcher {
-                open: self.state.open.contains_key(&task).into(),
-                ranges: vec![(task, task)],
-                session: watcher.session,
-                is_behind: true,
-                ..Watcher::new(watcher.person.clone())
-            };
-        }
-    }
-
-    /// Adds the new tasks from `first` on to the watches that include future tasks of their person.
-    pub(crate) fn watch_new_tasks(&mut self, first: TaskId) {
-        for watcher in self.watchers.values_mut() {
-            let Some(from) = watcher.future_from else {
-                continue;
-            };
-            let new = [(first.max(from), self.state.numbering.last_used)];
-            for (first, last) in self
-                .state
-                .submitters
-                .own(&new, watcher.person.name.as_deref())
-            {
-                watcher.open += last.0 - first.0 + 1;
-                match watcher.ranges.last_mut() {
-                    Some((_, end)) if end.0 + 1 == first.0 => *end = last,
-                    Some(_) | None => watcher.ranges.push((first, last)),
-                }
-            }
-        }
-    }
-
-    /// Records which outcomes a user has.
-    pub(crate) fn record_delivered(
-        &mut self,
-        now: Time,
-        link: LinkId,
-        frame: Delivered,
-        out: &mut Vec<Effect>,
-    ) {
-        if let Some(watcher) = self.watchers.get_mut(&link) {
-            for task in &frame.tasks {
-                watcher.in_flight.remove(task);
-            }
-        }
-        let mut tasks = frame.tasks;
-        tasks.retain(|task| self.state.undelivered.contains_key(task));
-        if !tasks.is_empty() {
-            self.record_delivery(now, tasks, out);
-        }
-    }
-
-    /// Sends watchers the outcomes that they lack, as far as their windows allow.
-    pub(crate) fn push_outcomes(&mut self, out: &mut Vec<Effect>) {
-        for (link, watcher) in &mut self.watchers {
-            if !watcher.is_behind && watcher.new.is_empty() && watcher.queue.is_empty() {
-                continue;
-            }
-            let mut next = watcher.take_next(&self.state.undelivered);
-            next.iter()
-                .for_each(|outcome| self.streams.remove(outcome.task));
-            if !self.state.packed_streams.is_empty() || !watcher.queue.is_empty() {
-                next = watcher.await_streams(next, &self.state);
-                if let Some(&(_, Some(pack))) = watcher.queue.front()
-                    && self.streams.loading.insert(pack)
-                {
-                    out.push(Output::Store(StoreRequest::Load(pack)));
-                }
-            }
-            let mut unsent = watcher.unsent_count(&self.state.undelivered)
-                + (next.len() + watcher.queue.len()) as u64;
-            let mut batches = cut(next, Outcome::weight);
-            if batches.is_empty() && watcher.open == 0 && watcher.in_flight.is_empty() {
-                // An empty frame tells the user that there is nothing left to wait for.
-                batches.push(Vec::new());
-            }
-            for outcomes in batches {
-                unsent -= outcomes.len() as u64;
-                let open = watcher.open + unsent;
-                out.push(send_after(
-                    self.journal.last(),
-                    *link,
-                    Outcomes { outcomes, open },
-                ));
-            }
-        }
     }
 }
 

@@ -8,12 +8,13 @@ use std::collections::{BTreeSet, VecDeque};
 use muster_proto::limits::{BATCH_MAX, KEY_AGE_MAX};
 use muster_proto::machine::Deadline;
 use muster_proto::task::{Dependency, DependencyKind, TaskBody};
-use muster_proto::wire::{KeysReleased, ReleaseKeys, TaskGroup, WorkKey};
+use muster_proto::wire::ReleaseKeys;
 use muster_proto::{LinkId, TaskId, Time};
-use muster_sched::send_after;
 
-use crate::users::accept_submit::Sender;
-use crate::{DurableState, Effect, Master, MasterEvent};
+use crate::attempts::arrivals::Arrivals;
+use crate::journal::Journal;
+use crate::users::delivery::Watchers;
+use crate::{DurableState, Effect, MasterEvent};
 
 /// The live state of keys.
 #[derive(Debug, Default)]
@@ -21,7 +22,7 @@ pub(crate) struct LiveKeys {
     /// Delivered tasks, by the time at which their keys are released.
     due: VecDeque<(Time, TaskId)>,
     /// Replaced tasks that were told to exit. No user gets their outcomes.
-    pub replaced: BTreeSet<TaskId>,
+    replaced: BTreeSet<TaskId>,
 }
 
 impl LiveKeys {
@@ -40,6 +41,47 @@ impl LiveKeys {
         self.due.push_back((now + KEY_AGE_MAX, task));
     }
 
+    /// Makes `body` wait until the task that it replaces has exited: that may write the same files.
+    pub fn await_exit(&mut self, earlier: TaskId, body: &mut TaskBody) {
+        body.dependencies.push(Dependency {
+            first: earlier,
+            last: earlier,
+            kind: DependencyKind::Ended,
+        });
+        self.replaced.insert(earlier);
+    }
+
+    /// Returns whether a task that has ended was replaced, and forgets it.
+    pub fn take_replaced(&mut self, task: TaskId) -> bool {
+        self.replaced.remove(&task)
+    }
+
+    /// Releases the keys of delivered tasks whose person is away after [`KEY_AGE_MAX`]; those of
+    /// all delivered tasks, if results have no room on the disk.
+    pub fn expire(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        watchers: &Watchers,
+        arrivals: &Arrivals,
+        out: &mut Vec<Effect>,
+    ) {
+        let is_full = arrivals.fetches.out_of_space_count() > 0;
+        let count = self.due.partition_point(|(at, _)| is_full || *at <= now);
+        let (state, mut released) = (journal.state(), Vec::new());
+        for (_, task) in Vec::from_iter(self.due.drain(..count)) {
+            let Some(entry) = state.keys.get(task) else {
+                continue;
+            };
+            if !is_full && watchers.is_connected(entry.person.as_deref()) {
+                self.add(now, task);
+            } else if state.is_delivered(task) {
+                released.push(task);
+            }
+        }
+        record_released(journal, &released, out);
+    }
+
     /// Returns the time at which the next key is released.
     pub fn deadline(&self) -> Option<Deadline> {
         self.due.front().map(|(at, _)| Deadline {
@@ -49,156 +91,49 @@ impl LiveKeys {
     }
 }
 
-impl Master {
-    /// Submits those tasks of a group that continue no earlier one. Returns the task of each key.
-    pub(crate) fn submit_keyed(
-        &mut self,
-        now: Time,
-        sender: &Sender,
-        group: TaskGroup,
-        out: &mut Vec<Effect>,
-    ) -> Vec<TaskId> {
-        let mut new = TaskGroup {
-            template: group.template,
-            ..TaskGroup::default()
-        };
-        let (mut tasks, mut continued) = (Vec::new(), Vec::new());
-        for (key, mut body) in group.keys.into_iter().zip(group.tasks) {
-            let earlier = self.find_key(sender, &key);
-            let is_usable = |task: &TaskId| {
-                !self.cancellations.is_stopping(*task)
-                    && self.state.continues_key(*task, &key, &new.template, &body)
-            };
-            if let Some(task) = earlier.filter(is_usable) {
-                tasks.push(task);
-                continued.push(task);
-                continue;
-            }
-            if let Some(earlier) = earlier {
-                self.replace_keyed(now, earlier, &mut body, out);
-            }
-            tasks.push(TaskId(
-                self.state.numbering.next_task().0 + new.tasks.len() as u64,
-            ));
-            new.keys.push(key);
-            new.tasks.push(body);
-        }
-        self.reclaim(sender.link, continued, out);
-        if !new.tasks.is_empty() {
-            self.add_group(now, sender, new, out);
-        }
-        tasks
+/// Sends the outcomes of continued tasks again, also if they were delivered.
+pub(crate) fn reclaim_keys(
+    journal: &mut Journal,
+    watchers: &mut Watchers,
+    link: LinkId,
+    mut tasks: Vec<TaskId>,
+    out: &mut Vec<Effect>,
+) {
+    let state = journal.state();
+    for task in tasks.iter().filter(|it| !state.open.contains_key(it)) {
+        watchers.send_again(link, *task);
     }
-
-    fn find_key(&self, sender: &Sender, key: &WorkKey) -> Option<TaskId> {
-        let found = self.state.keys.find(sender.person.as_deref(), key);
-        found.map(|(task, _)| task)
+    tasks.retain(|task| state.is_delivered(*task));
+    if !tasks.is_empty() {
+        journal.record(MasterEvent::KeysReclaimed(tasks), out);
     }
+}
 
-    /// Sends the outcomes of continued tasks again, also if they were delivered.
-    fn reclaim(&mut self, link: LinkId, mut tasks: Vec<TaskId>, out: &mut Vec<Effect>) {
-        if let Some(watcher) = self.watchers.get_mut(&link) {
-            let ended = tasks.iter().filter(|it| !self.state.open.contains_key(it));
-            ended.for_each(|task| watcher.send_again(*task));
-        }
-        tasks.retain(|task| self.state.is_delivered(*task));
-        if !tasks.is_empty() {
-            self.record(MasterEvent::KeysReclaimed(tasks), out);
-        }
+/// Releases the keys of tasks whose results a program has taken. Returns those of the tasks whose
+/// delivery is not recorded yet.
+pub(crate) fn release_keys(
+    journal: &mut Journal,
+    person: Option<&str>,
+    frame: ReleaseKeys,
+    out: &mut Vec<Effect>,
+) -> Vec<TaskId> {
+    let (state, mut tasks) = (journal.state(), BTreeSet::from_iter(frame.tasks));
+    if frame.includes_delivered {
+        let all = state.keys.iter().map(|(task, _)| task);
+        tasks.extend(all.filter(|task| state.is_delivered(*task)));
     }
+    tasks.retain(|task| {
+        let entry = state.keys.get(*task);
+        entry.is_some_and(|it| it.person.as_deref() == person) && !state.open.contains_key(task)
+    });
+    let undelivered = tasks.iter().filter(|task| !state.is_delivered(**task));
+    let undelivered = Vec::from_iter(undelivered.copied());
+    record_released(journal, &Vec::from_iter(tasks), out);
+    undelivered
+}
 
-    /// Ends the earlier task of a key, and drops its outcome. `body` is its replacement.
-    fn replace_keyed(
-        &mut self,
-        now: Time,
-        earlier: TaskId,
-        body: &mut TaskBody,
-        out: &mut Vec<Effect>,
-    ) {
-        let described = self.state.described(earlier);
-        let is_in_place = described.is_some_and(|(template, _)| template.in_place.is_some());
-        self.record(MasterEvent::KeysReleased(vec![earlier]), out);
-        if is_in_place
-            && (self.cancellations.is_stopping(earlier) || self.stop_attempt(now, earlier))
-        {
-            // It may write the files of its replacement until it has exited.
-            body.dependencies.push(Dependency {
-                first: earlier,
-                last: earlier,
-                kind: DependencyKind::Ended,
-            });
-            self.live_keys.replaced.insert(earlier);
-            return;
-        }
-        if self.state.open.contains_key(&earlier) {
-            self.cancel_tasks(now, &[earlier], out);
-        }
-        if self.state.undelivered.contains_key(&earlier) {
-            self.record_delivery(now, vec![earlier], out);
-        }
-        if self.state.failed.contains(earlier) {
-            self.record(MasterEvent::Dropped(vec![earlier]), out);
-        }
-    }
-
-    /// Releases the keys of tasks whose results a program has taken.
-    pub(crate) fn release_keys(
-        &mut self,
-        now: Time,
-        link: LinkId,
-        frame: ReleaseKeys,
-        out: &mut Vec<Effect>,
-    ) {
-        let person = self
-            .watchers
-            .get(&link)
-            .and_then(|it| it.person.name.clone());
-        let (state, mut tasks) = (&self.state, BTreeSet::from_iter(frame.tasks));
-        if frame.includes_delivered {
-            let all = state.keys.iter().map(|(task, _)| task);
-            tasks.extend(all.filter(|task| state.is_delivered(*task)));
-        }
-        tasks.retain(|task| {
-            let is_own = state.keys.get(*task).is_some_and(|it| it.person == person);
-            is_own && !state.open.contains_key(task)
-        });
-        let undelivered = tasks.iter().filter(|task| !state.is_delivered(**task));
-        let undelivered = Vec::from_iter(undelivered.copied());
-        self.record_released(&Vec::from_iter(tasks), out);
-        if !undelivered.is_empty() {
-            self.record_delivery(now, undelivered, out);
-        }
-        out.push(send_after(self.journal.last(), link, KeysReleased {}));
-    }
-
-    /// Releases the keys of delivered tasks whose person is away after [`KEY_AGE_MAX`]; those of
-    /// all delivered tasks, if results have no room on the disk.
-    pub(crate) fn expire_keys(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let is_full = self.fetches.out_of_space_count() > 0;
-        let due = &mut self.live_keys.due;
-        let count = due.partition_point(|(at, _)| is_full || *at <= now);
-        let mut released = Vec::new();
-        for (_, task) in Vec::from_iter(due.drain(..count)) {
-            let Some(entry) = self.state.keys.get(task) else {
-                continue;
-            };
-            if !is_full
-                && self
-                    .watchers
-                    .values()
-                    .any(|it| it.person.name == entry.person)
-            {
-                self.live_keys.add(now, task);
-            } else if self.state.is_delivered(task) {
-                released.push(task);
-            }
-        }
-        self.record_released(&released, out);
-    }
-
-    fn record_released(&mut self, tasks: &[TaskId], out: &mut Vec<Effect>) {
-        for tasks in tasks.chunks(BATCH_MAX) {
-            self.record(MasterEvent::KeysReleased(tasks.to_vec()), out);
-        }
+fn record_released(journal: &mut Journal, tasks: &[TaskId], out: &mut Vec<Effect>) {
+    for tasks in tasks.chunks(BATCH_MAX) {
+        journal.record(MasterEvent::KeysReleased(tasks.to_vec()), out);
     }
 }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::Frame;
-use muster_proto::{LinkId, Peer, Role, TaskId, Time};
+use muster_proto::{Peer, Role, TaskId, Time};
 
-use crate::Master;
-use crate::views::history::TaskEvent;
+use crate::DurableState;
+use crate::views::history::{TaskEvent, TaskHistory};
 
 /// People and their tasks, in ranges without overlaps.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -54,7 +54,8 @@ impl Submitters {
     }
 
     /// Returns who submitted the first task of a range, and the task up to which that holds.
-    pub(crate) fn of_range(&self, (first, last): TaskRange) -> (Option<&str>, TaskId) {
+    pub(crate) fn of_range(&self, range: TaskRange) -> (Option<&str>, TaskId) {
+        let (first, last) = range;
         if let Some((_, (end, name))) = self.ranges.range(..=first).next_back()
             && *end >= first
         {
@@ -111,48 +112,51 @@ impl Person {
     }
 }
 
-impl Master {
-    /// Returns a frame of a user without the tasks of other people, if the user may touch only their own.
-    pub(crate) fn limit_to_own(&mut self, now: Time, link: LinkId, mut frame: Frame) -> Frame {
-        let person = self.watchers.get(&link).map(|watcher| &watcher.person);
-        let Some(Person {
-            name: Some(name),
-            is_limited: true,
-        }) = person
-        else {
-            return frame;
-        };
-        let submitters = &self.state.submitters;
-        let is_own = |task: TaskId| submitters.of(task) == Some(name);
-        let cancelled = if let Frame::CancelTasks(tasks) = &mut frame {
-            Some(&mut tasks.ranges)
-        } else if let Frame::StopTasks(tasks) = &mut frame {
-            Some(&mut tasks.ranges)
-        } else if let Frame::CancelWaiting(tasks) = &mut frame {
-            Some(&mut tasks.ranges)
-        } else {
-            None
-        };
-        if let Some(ranges) = cancelled {
-            let named = ranges
-                .iter()
-                .flat_map(|(first, last)| self.state.open.range(*first..=*last));
-            let others = named.map(|(task, _)| task).filter(|task| !is_own(*task));
-            for task in others.take(REFUSALS_NOTED_MAX) {
-                let event = TaskEvent::CancelRefused(name.as_str().into());
-                self.history.add(now, task, event);
-            }
-            *ranges = submitters.own(ranges, Some(name));
-        } else if let Frame::Delivered(delivered) = &mut frame {
-            delivered.tasks.retain(|task| is_own(*task));
-        } else if let Frame::RetryTasks(retry) = &mut frame {
-            retry.tasks.retain(|(task, _)| is_own(*task));
-        } else if let Frame::RetryChanged(retry) = &mut frame {
-            retry.tasks.retain(|(task, _)| is_own(*task));
-            retry.changed.retain(|task| is_own(*task));
+/// Returns a frame of a user without the tasks of other people, if the user may touch only their own.
+pub(crate) fn limit_to_own(
+    now: Time,
+    state: &DurableState,
+    history: &mut TaskHistory,
+    person: Option<&Person>,
+    mut frame: Frame,
+) -> Frame {
+    let Some(Person {
+        name: Some(name),
+        is_limited: true,
+    }) = person
+    else {
+        return frame;
+    };
+    let submitters = &state.submitters;
+    let is_own = |task: TaskId| submitters.of(task) == Some(name);
+    let cancelled = if let Frame::CancelTasks(tasks) = &mut frame {
+        Some(&mut tasks.ranges)
+    } else if let Frame::StopTasks(tasks) = &mut frame {
+        Some(&mut tasks.ranges)
+    } else if let Frame::CancelWaiting(tasks) = &mut frame {
+        Some(&mut tasks.ranges)
+    } else {
+        None
+    };
+    if let Some(ranges) = cancelled {
+        let named = ranges
+            .iter()
+            .flat_map(|(first, last)| state.open.range(*first..=*last));
+        let others = named.map(|(task, _)| task).filter(|task| !is_own(*task));
+        for task in others.take(REFUSALS_NOTED_MAX) {
+            let event = TaskEvent::CancelRefused(name.as_str().into());
+            history.add(now, task, event);
         }
-        frame
+        *ranges = submitters.own(ranges, Some(name));
+    } else if let Frame::Delivered(delivered) = &mut frame {
+        delivered.tasks.retain(|task| is_own(*task));
+    } else if let Frame::RetryTasks(retry) = &mut frame {
+        retry.tasks.retain(|(task, _)| is_own(*task));
+    } else if let Frame::RetryChanged(retry) = &mut frame {
+        retry.tasks.retain(|(task, _)| is_own(*task));
+        retry.changed.retain(|task| is_own(*task));
     }
+    frame
 }
 
 /// Tasks of others whose history says that somebody wanted to cancel them, for each request.

@@ -15,7 +15,9 @@ use muster_proto::record::{PLAIN, read, write};
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, RelPath, Span, TaskId, Time};
 
-use crate::{DurableState, Effect, Master, MasterEvent};
+use crate::journal::Journal;
+use crate::users::delivery::Watchers;
+use crate::{DurableState, Effect, MasterEvent};
 
 /// The ends of standard output and standard error, by task. A part of the store's format.
 type Pack = BTreeMap<TaskId, [Vec<u8>; 2]>;
@@ -31,7 +33,7 @@ pub(crate) struct UnsentStreams {
     /// No pack is saved before this time, because the disk has refused one.
     paused_until: Time,
     /// The packs that are being loaded.
-    pub loading: BTreeSet<Digest>,
+    loading: BTreeSet<Digest>,
 }
 
 impl UnsentStreams {
@@ -66,34 +68,33 @@ impl UnsentStreams {
     pub fn remove(&mut self, task: TaskId) {
         self.bytes -= self.bytes_by_task.remove(&task).unwrap_or(0);
     }
-}
 
-impl Master {
     /// Sets the bytes of unsent streams from which they go to the store.
-    #[must_use]
-    pub fn with_unsent_streams(mut self, bytes_max: usize) -> Self {
-        self.streams.bytes_max = bytes_max;
-        self
+    pub fn set_bytes_max(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+    }
+
+    /// Loads a pack, unless that is under way.
+    pub fn load(&mut self, pack: Digest, out: &mut Vec<Effect>) {
+        if self.loading.insert(pack) {
+            out.push(Output::Store(StoreRequest::Load(pack)));
+        }
     }
 
     /// Saves a pack if enough streams wait.
-    pub(crate) fn pack_streams(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let streams = &mut self.streams;
-        if streams.bytes <= streams.bytes_max
-            || !streams.saving.is_empty()
-            || now < streams.paused_until
-        {
+    pub fn pack(&mut self, now: Time, state: &DurableState, out: &mut Vec<Effect>) {
+        if self.bytes <= self.bytes_max || !self.saving.is_empty() || now < self.paused_until {
             return;
         }
         let (mut pack, mut packed_bytes) = (Pack::new(), 0);
         while packed_bytes < PACK_BYTES_MAX
             && pack.len() < BATCH_MAX
-            && let Some((task, bytes)) = streams.bytes_by_task.pop_first()
+            && let Some((task, bytes)) = self.bytes_by_task.pop_first()
         {
-            streams.bytes -= bytes;
+            self.bytes -= bytes;
             packed_bytes += bytes;
             pack.extend(
-                self.state
+                state
                     .undelivered
                     .get(&task)
                     .and_then(tails)
@@ -103,37 +104,38 @@ impl Master {
         if !pack.is_empty() {
             let mut bytes = Vec::new();
             write(&mut bytes, PACK_FORMAT.0, PACK_FORMAT.1, &pack);
-            streams.saving = pack.into_keys().collect();
+            self.saving = pack.into_keys().collect();
             out.push(Output::Store(StoreRequest::Save(bytes)));
         }
     }
 
     /// Records the pack that was saved. Without one, its streams stay in memory for now.
-    pub(crate) fn record_pack(&mut self, now: Time, saved: Option<FileRef>, out: &mut Vec<Effect>) {
-        let mut tasks = std::mem::take(&mut self.streams.saving);
-        tasks.retain(|task| self.state.undelivered.contains_key(task));
+    pub fn record_pack(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        saved: Option<FileRef>,
+        out: &mut Vec<Effect>,
+    ) {
+        let mut tasks = std::mem::take(&mut self.saving);
+        tasks.retain(|task| journal.state().undelivered.contains_key(task));
         if let Some(FileRef { digest, .. }) = saved {
-            self.files.add_candidates([digest]);
-            self.record(MasterEvent::StreamsPacked(digest, tasks), out);
+            journal.record(MasterEvent::StreamsPacked(digest, tasks), out);
         } else {
-            self.streams.paused_until = now + SAVE_PAUSE;
+            self.paused_until = now + SAVE_PAUSE;
             tasks
                 .iter()
-                .filter_map(|task| self.state.undelivered.get(task))
-                .for_each(|it| self.streams.add(it));
+                .filter_map(|task| journal.state().undelivered.get(task))
+                .for_each(|it| self.add(it));
         }
     }
 
     /// Gives the outcomes that wait for a pack their streams. If it is lost, they fail by its name.
-    pub(crate) fn unpack_streams(&mut self, digest: Digest, bytes: Option<&[u8]>) {
-        self.streams.loading.remove(&digest);
+    pub fn unpack(&mut self, watchers: &mut Watchers, digest: Digest, bytes: Option<&[u8]>) {
+        self.loading.remove(&digest);
         let payload = bytes.and_then(|it| it.strip_prefix(&[PACK_FORMAT.0, PACK_FORMAT.1]));
         let pack: Pack = payload.and_then(|it| read(it).ok()).unwrap_or_default();
-        for (outcome, awaited) in self
-            .watchers
-            .values_mut()
-            .flat_map(|watcher| &mut watcher.queue)
-        {
+        for (outcome, awaited) in watchers.queued_mut() {
             if awaited.take_if(|it| *it == digest).is_some()
                 && let OutcomeKind::Ran { ran, .. } = &mut outcome.kind
             {

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use muster_proto::limits::{BATCH_MAX, FAILED_TASK_AGE_MAX, TASK_NUMBER_MAX};
-use muster_proto::machine::{Deadline, Output};
+use muster_proto::limits::{FAILED_TASK_AGE_MAX, TASK_NUMBER_MAX};
+use muster_proto::machine::Deadline;
 use muster_proto::task::{Checkpoint, FileRef};
-use muster_proto::wire::{CloseCode, Retried, RetryChanged};
-use muster_proto::{Digest, LinkId, Span, TaskId, Time};
-use muster_sched::{QueueEnd, send_after};
+use muster_proto::{Digest, Span, TaskId, Time};
+use muster_sched::QueueEnd;
 
+use crate::attempts::Attempts;
+use crate::attempts::arrivals::Arrivals;
+use crate::chains::dependents::{Dependents, await_or_enqueue};
+use crate::journal::Journal;
 use crate::views::history::TaskEvent;
-use crate::{DurableState, Effect, Master, MasterEvent};
+use crate::{DurableState, Effect, MasterEvent};
 
 /// The timers after which failed tasks are dropped.
 #[derive(Debug, Default)]
@@ -58,6 +61,26 @@ impl FailedTaskTimers {
         })
     }
 
+    /// Drops failed tasks that have been kept for [`FAILED_TASK_AGE_MAX`]; all of them, if results
+    /// have no room on the disk. Returns whether it has dropped any.
+    pub fn drop_due(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        arrivals: &Arrivals,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let (failed, mut tasks) = (&journal.state().failed, self.take_due(now));
+        if arrivals.fetches.out_of_space_count() > 0 {
+            tasks = failed.iter().map(|(task, _)| task).collect();
+        }
+        tasks.retain(|task| failed.contains(*task));
+        for tasks in tasks.chunks(DROPPED_MAX) {
+            journal.record(MasterEvent::Dropped(tasks.to_vec()), out);
+        }
+        !tasks.is_empty()
+    }
+
     fn take_due(&mut self, now: Time) -> Vec<TaskId> {
         let mut tasks = std::mem::take(&mut self.incomplete);
         let due = self.due.partition_point(|(at, _)| *at <= now);
@@ -66,113 +89,89 @@ impl FailedTaskTimers {
     }
 }
 
-impl Master {
-    /// Runs tasks again, and notes which ones the user has submitted again. A repeated request gets the same answer.
-    pub(crate) fn retry_tasks(
-        &mut self,
-        now: Time,
-        link: LinkId,
-        frame: RetryChanged,
-        out: &mut Vec<Effect>,
-    ) {
-        if self.is_draining {
-            let code = CloseCode::Leaving;
-            return out.push(Output::Close { link, code });
-        }
-        self.change_options(&frame.changed, &frame.changes, out);
-        let continued = frame
-            .changed
-            .into_iter()
-            .filter(|_| frame.changes.continues);
-        let continued = BTreeSet::from_iter(continued);
-        let (mut retried, mut events, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
-        let mut next = self.state.numbering.last_used.0;
-        let followers = self.failed_followers(frame.tasks.iter().map(|(task, _)| *task));
-        let followers = followers.into_iter().map(|task| (task, None));
-        for (task, submitted) in frame.tasks.into_iter().chain(followers) {
-            let new = match (submitted, self.state.failed.retried_as(task)) {
-                (Some(new), _) if self.state.numbering.is_issued(new) => new,
-                (None, Some(known)) => {
-                    retried.push((task, known));
-                    continue;
-                }
-                (None, None) if self.state.failed.contains(task) && next < TASK_NUMBER_MAX => {
-                    TaskId(next + 1)
-                }
-                (Some(_) | None, _) => continue,
-            };
-            if seen.insert(task) {
-                next = next.max(new.0);
-                events.push((task, new));
-            }
-        }
-        retried.extend(&events);
-        for tasks in events.chunks(BATCH_MAX) {
-            self.record_retried(now, tasks, &continued, out);
-        }
-        self.unpin_outputs();
-        // Clients name the followers too if there are more.
-        retried.truncate(BATCH_MAX);
-        let tasks = retried;
-        out.push(send_after(self.journal.last(), link, Retried { tasks }));
-    }
+/// The numbers under which failed tasks run again.
+#[derive(Debug, Default)]
+pub(crate) struct Retries {
+    /// Those of an earlier request. A repeated request gets the same answer.
+    pub known: Vec<(TaskId, TaskId)>,
+    /// Those that are to be recorded.
+    pub new: Vec<(TaskId, TaskId)>,
+}
 
-    /// Records which tasks run again, and puts those that are new into their queues. The
-    /// `continued` ones start from their checkpoints.
-    fn record_retried(
-        &mut self,
-        now: Time,
-        tasks: &[(TaskId, TaskId)],
-        continued: &BTreeSet<TaskId>,
-        out: &mut Vec<Effect>,
-    ) {
-        let first_new = self.state.numbering.next_task();
-        let saved = tasks
-            .iter()
-            .filter(|(task, new)| continued.contains(task) && *new >= first_new);
-        let saved = Vec::from_iter(saved.filter_map(|(task, new)| {
-            let saved = self.state.failed.get(*task)?.body.checkpoint()?;
-            let saved = Checkpoint {
-                charged_time: Span::ZERO,
-                is_final: false,
-                ..saved.clone()
-            };
-            Some((*new, Box::new(saved)))
-        }));
-        self.record_before_assignments(MasterEvent::Retried(tasks.to_vec()), out);
-        for (new, saved) in saved {
-            // A task that gets other inputs from a predecessor begins anew.
-            if !self.state.is_dependent(new) {
-                self.record_before_assignments(MasterEvent::Checkpointed(new, saved), out);
-            }
-        }
-        self.watch_new_tasks(first_new);
-        for &(task, new) in tasks {
-            if new < first_new {
+/// Numbers the retries of tasks and of their failed followers. A task that comes with a number was
+/// submitted again by the user.
+pub(crate) fn number_retries(
+    state: &DurableState,
+    tasks: Vec<(TaskId, Option<TaskId>)>,
+) -> Retries {
+    let (mut retries, mut seen) = (Retries::default(), BTreeSet::new());
+    let mut next = state.numbering.last_used.0;
+    let followers = state.failed_followers(tasks.iter().map(|(task, _)| *task));
+    let followers = followers.into_iter().map(|task| (task, None));
+    for (task, submitted) in tasks.into_iter().chain(followers) {
+        let new = match (submitted, state.failed.retried_as(task)) {
+            (Some(new), _) if state.numbering.is_issued(new) => new,
+            (None, Some(known)) => {
+                retries.known.push((task, known));
                 continue;
             }
-            if self.state.open.contains_key(&new) {
-                self.history.add(now, task, TaskEvent::SubmittedAgain(new));
-                self.history.add(now, new, TaskEvent::Submitted);
-                if !self.await_dependencies(new) {
-                    self.enqueue(new, QueueEnd::Back, None);
-                }
+            (None, None) if state.failed.contains(task) && next < TASK_NUMBER_MAX => {
+                TaskId(next + 1)
             }
+            (Some(_) | None, _) => continue,
+        };
+        if seen.insert(task) {
+            next = next.max(new.0);
+            retries.new.push((task, new));
+        }
+    }
+    retries
+}
+
+/// Records which tasks run again, and puts those that are new into their queues. The `continued`
+/// ones start from their checkpoints.
+pub(crate) fn record_retried(
+    now: Time,
+    journal: &mut Journal,
+    attempts: &mut Attempts,
+    dependents: &mut Dependents,
+    tasks: &[(TaskId, TaskId)],
+    continued: &BTreeSet<TaskId>,
+    out: &mut Vec<Effect>,
+) {
+    let first_new = journal.state().numbering.next_task();
+    // Read first: the record of the retry drops the checkpoints.
+    let saved = tasks
+        .iter()
+        .filter(|(task, new)| continued.contains(task) && *new >= first_new);
+    let saved = Vec::from_iter(saved.filter_map(|(task, new)| {
+        let saved = journal.state().failed.get(*task)?.body.checkpoint()?;
+        let saved = Checkpoint {
+            charged_time: Span::ZERO,
+            is_final: false,
+            ..saved.clone()
+        };
+        Some((*new, Box::new(saved)))
+    }));
+    journal.record_before_assignments(MasterEvent::Retried(tasks.to_vec()), out);
+    for (new, saved) in saved {
+        // A task that gets other inputs from a predecessor begins anew.
+        if !journal.state().is_dependent(new) {
+            journal.record_before_assignments(MasterEvent::Checkpointed(new, saved), out);
         }
     }
 
-    /// Drops failed tasks that have been kept for [`FAILED_TASK_AGE_MAX`]; all of them, if results have no room on the disk.
-    pub(crate) fn drop_failed(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let mut tasks = self.failed_timers.take_due(now);
-        if self.fetches.out_of_space_count() > 0 {
-            tasks = self.state.failed.iter().map(|(task, _)| task).collect();
+    for &(task, new) in tasks {
+        if new < first_new {
+            continue;
         }
-        tasks.retain(|task| self.state.failed.contains(*task));
-        for tasks in tasks.chunks(DROPPED_MAX) {
-            self.record(MasterEvent::Dropped(tasks.to_vec()), out);
-        }
-        if !tasks.is_empty() {
-            self.unpin_outputs();
+        if journal.state().open.contains_key(&new) {
+            attempts
+                .leases
+                .history
+                .add(now, task, TaskEvent::SubmittedAgain(new));
+            attempts.leases.history.add(now, new, TaskEvent::Submitted);
+            await_or_enqueue(journal.state(), attempts, dependents, new, QueueEnd::Back);
         }
     }
 }

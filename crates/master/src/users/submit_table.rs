@@ -9,11 +9,12 @@ use muster_proto::limits::{BATCH_MAX, SUBMITS_BYTES_MAX};
 use muster_proto::submit::{RowRun, Rows, SubmitKey};
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{QuerySubmit, SubmitInfo, SubmitProgress, SubmitRecord};
-use muster_proto::{LinkId, Span, TaskId, TemplateId, Time};
+use muster_proto::{LinkId, Span, TaskId, TemplateId};
 use muster_sched::send_after;
 use serde::{Deserialize, Serialize};
 
-use crate::{DurableState, Effect, Master};
+use crate::journal::Journal;
+use crate::{DurableState, Effect};
 
 /// What the tasks of one frame add to their submit. A part of the journal's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,99 +64,96 @@ struct Submit {
     runs: BTreeSet<TaskId>,
 }
 
-impl Master {
-    /// Sends a user one of the user's own submits.
-    pub(crate) fn send_submit(&self, link: LinkId, query: QuerySubmit, out: &mut Vec<Effect>) {
-        let person = self
-            .watchers
-            .get(&link)
-            .and_then(|it| it.person.name.clone());
-        let submits = &self.state.submits;
-        let name = match query.key {
-            Some(key) => Some((key, person)),
-            None => {
-                let mut names = submits.runs_in(query.range).map(|(name, _)| name);
-                names.find(|(_, submitter)| *submitter == person).cloned()
-            }
+/// Sends a user one of the user's own submits.
+pub(crate) fn send_submit(
+    journal: &Journal,
+    link: LinkId,
+    person: Option<&str>,
+    query: QuerySubmit,
+    out: &mut Vec<Effect>,
+) {
+    let person = person.map(str::to_owned);
+    let submits = &journal.state().submits;
+    let name = match query.key {
+        Some(key) => Some((key, person)),
+        None => {
+            let mut names = submits.runs_in(query.range).map(|(name, _)| name);
+            names.find(|(_, submitter)| *submitter == person).cloned()
+        }
+    };
+    let record = name.and_then(|name| submits.record(&name, query.range));
+    out.push(send_after(journal.last(), link, SubmitInfo { record }));
+}
+
+/// Returns how far the oldest submits with open tasks are, and the latest submits.
+pub(crate) fn submit_progress(state: &DurableState, owner: Option<&str>) -> Vec<SubmitProgress> {
+    let submits = &state.submits;
+    let mut shown: BTreeSet<&SubmitName> = BTreeSet::new();
+    let mut next = TaskId(0);
+    for _ in 0..RUNS_SEARCHED_MAX {
+        let open = state.open.range(next..).next();
+        let run = open.and_then(|(task, _)| submits.runs_in((task, TaskId(u64::MAX))).next());
+        let Some((name, run)) = run.filter(|_| shown.len() < OPEN_SHOWN_MAX) else {
+            break;
         };
-        let record = name.and_then(|name| submits.record(&name, query.range));
-        out.push(send_after(self.journal.last(), link, SubmitInfo { record }));
+        let (first, last) = run.range();
+        shown.extend(state.open.range(first..=last).next().map(|_| name));
+        next = TaskId(last.0.saturating_add(1));
     }
+    let mut latest: BTreeSet<&SubmitName> = BTreeSet::new();
+    for (name, _) in submits.runs.values().rev().take(RUNS_SEARCHED_MAX) {
+        latest.extend((latest.len() < LATEST_SHOWN_MAX).then_some(name));
+    }
+    let mut shown: Vec<SubmitProgress> = shown
+        .union(&latest)
+        .map(|name| progress_of(state, owner, name))
+        .collect();
+    shown.sort_by_key(|submit| submit.ranges.first().copied());
+    shown
+}
 
-    /// Returns how far the oldest submits with open tasks are, and the latest submits.
-    pub(crate) fn submit_progress(&self) -> Vec<SubmitProgress> {
-        let submits = &self.state.submits;
-        let mut shown: BTreeSet<&SubmitName> = BTreeSet::new();
-        let mut next = TaskId(0);
-        for _ in 0..RUNS_SEARCHED_MAX {
-            let open = self.state.open.range(next..).next();
-            let run = open.and_then(|(task, _)| submits.runs_in((task, TaskId(u64::MAX))).next());
-            let Some((name, run)) = run.filter(|_| shown.len() < OPEN_SHOWN_MAX) else {
-                break;
-            };
-            let (first, last) = run.range();
-            shown.extend(self.state.open.range(first..=last).next().map(|_| name));
-            next = TaskId(last.0.saturating_add(1));
+fn progress_of(state: &DurableState, owner: Option<&str>, name: &SubmitName) -> SubmitProgress {
+    let submit = &state.submits.submits[name];
+    let runs = submit
+        .runs
+        .iter()
+        .map(|first| state.submits.runs[first].1.range());
+    let mut progress = SubmitProgress {
+        person: name.1.as_deref().or(owner).unwrap_or_default().to_owned(),
+        at_ms: submit.at_ms,
+        ..SubmitProgress::default()
+    };
+    for (first, last) in TaskSet::from_iter(runs).ranges() {
+        let open = state.open.count(first..=last) as u64;
+        let ended = state.count_unsuccessful((first, last));
+        progress.open += open;
+        progress.done += (last.0 - first.0 + 1).saturating_sub(open + ended.ended());
+        progress.failed += ended.failed;
+        progress.cancelled += ended.cancelled;
+        progress.retried += state.failed.retried_in(first, last).count() as u64;
+        match progress.ranges.get_mut(RANGES_SHOWN_MAX - 1) {
+            Some(rest) => rest.1 = last,
+            None => progress.ranges.push((first, last)),
         }
-        let mut latest: BTreeSet<&SubmitName> = BTreeSet::new();
-        for (name, _) in submits.runs.values().rev().take(RUNS_SEARCHED_MAX) {
-            latest.extend((latest.len() < LATEST_SHOWN_MAX).then_some(name));
-        }
-        let mut shown: Vec<SubmitProgress> = shown
-            .union(&latest)
-            .map(|name| self.progress_of(name))
-            .collect();
-        shown.sort_by_key(|submit| submit.ranges.first().copied());
-        shown
     }
+    progress
+}
 
-    fn progress_of(&self, name: &SubmitName) -> SubmitProgress {
-        let (state, submit) = (&self.state, &self.state.submits.submits[name]);
-        let runs = submit
-            .runs
-            .iter()
-            .map(|first| state.submits.runs[first].1.range());
-        let mut progress = SubmitProgress {
-            person: name.1.clone().or_else(|| self.owner()).unwrap_or_default(),
-            at_ms: submit.at_ms,
-            ..SubmitProgress::default()
-        };
-        for (first, last) in TaskSet::from_iter(runs).ranges() {
-            let open = state.open.count(first..=last) as u64;
-            let ended = state.count_unsuccessful((first, last));
-            progress.open += open;
-            progress.done += (last.0 - first.0 + 1).saturating_sub(open + ended.ended());
-            progress.failed += ended.failed;
-            progress.cancelled += ended.cancelled;
-            progress.retried += state.failed.retried_in(first, last).count() as u64;
-            match progress.ranges.get_mut(RANGES_SHOWN_MAX - 1) {
-                Some(rest) => rest.1 = last,
-                None => progress.ranges.push((first, last)),
-            }
-        }
-        progress
-    }
-
-    /// Says which submit a task belongs to.
-    pub(crate) fn describe_submit(&self, now: Time, task: TaskId) -> Option<String> {
-        let submits = &self.state.submits;
-        let (name, run) = submits.runs_in((task, task)).next()?;
-        let submit = submits.submits.get(name)?;
-        let count: u64 = submit
-            .runs
-            .iter()
-            .map(|first| submits.runs[first].1.count)
-            .sum();
-        let age = Span(
-            self.wall_ms(now)
-                .saturating_sub(submit.at_ms)
-                .saturating_mul(1_000),
-        );
-        let (row, first) = (run.row_of(task)? + 1, submit.runs.first()?);
-        Some(format!(
-            "is number {row} of a submit of {count} task(s) from {first} on, made {age} ago"
-        ))
-    }
+/// Says which submit a task belongs to.
+pub(crate) fn describe_submit(now_ms: u64, state: &DurableState, task: TaskId) -> Option<String> {
+    let submits = &state.submits;
+    let (name, run) = submits.runs_in((task, task)).next()?;
+    let submit = submits.submits.get(name)?;
+    let count: u64 = submit
+        .runs
+        .iter()
+        .map(|first| submits.runs[first].1.count)
+        .sum();
+    let age = Span(now_ms.saturating_sub(submit.at_ms).saturating_mul(1_000));
+    let (row, first) = (run.row_of(task)? + 1, submit.runs.first()?);
+    Some(format!(
+        "is number {row} of a submit of {count} task(s) from {first} on, made {age} ago"
+    ))
 }
 
 impl DurableState {
@@ -326,7 +324,8 @@ impl Submits {
     }
 
     /// Returns the runs that have tasks of a range, in order.
-    fn runs_in(&self, (first, last): TaskRange) -> impl Iterator<Item = &(SubmitName, RowRun)> {
+    fn runs_in(&self, range: TaskRange) -> impl Iterator<Item = &(SubmitName, RowRun)> {
+        let (first, last) = range;
         let before = self.runs.range(..=first).next_back();
         let before = before.filter(|(_, (_, run))| first <= run.range().1);
         let from = before.map_or(first, |(from, _)| *from);
@@ -335,7 +334,8 @@ impl Submits {
     }
 
     /// Returns a submit with its first runs that have tasks of a range.
-    fn record(&self, name: &SubmitName, (first, last): TaskRange) -> Option<SubmitRecord> {
+    fn record(&self, name: &SubmitName, range: TaskRange) -> Option<SubmitRecord> {
+        let (first, last) = range;
         let submit = self.submits.get(name)?;
         let from = submit.runs.range(..=first).next_back().copied();
         let runs = submit

@@ -1,24 +1,41 @@
 //! Explains the state and history of a task or file, for `muster explain`.
 
 use muster_proto::limits::EXPLAINED_MAX;
-use muster_proto::task::InputFile;
-use muster_proto::task::{Command, SERVER_REFUSED};
+use muster_proto::task::{Command, InputFile, SERVER_REFUSED};
 use muster_proto::wire::ExplainReply;
-use muster_proto::{Digest, TaskId, Time};
-use muster_sched::{ChildId, WaitReason};
+use muster_proto::{Digest, TaskId, Time, WallStart};
+use muster_sched::{ChildId, PoolTracker, WaitReason};
 
-use crate::Master;
-use crate::attempts::leases::TaskStage;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::project_resources::{counted_needs, project_resources_note};
+use crate::attempts::queues::Queues;
+use crate::chains::awaited_outputs::AwaitedOutputs;
+use crate::files::site_outputs::is_kept_here;
+use crate::users::submit_table::describe_submit;
+use crate::views::demand::pool_notes_of;
 use crate::views::history::{HistoryEntry, describe_outcome};
+use crate::views::status::full_disk_note;
+use crate::{DurableState, wall_ms};
 
-impl Master {
+/// What explanations are made from.
+pub(crate) struct Explainer<'a> {
+    pub state: &'a DurableState,
+    pub leases: &'a Leases,
+    pub queues: &'a Queues,
+    pub awaited_outputs: &'a AwaitedOutputs,
+    pub pools: &'a PoolTracker,
+    pub wall: WallStart,
+}
+
+impl Explainer<'_> {
     /// Lists a task's events and its present state.
-    pub(crate) fn explain_task(&self, now: Time, task: TaskId) -> ExplainReply {
+    pub fn explain_task(&self, now: Time, task: TaskId) -> ExplainReply {
         let describe = |entry: &HistoryEntry| {
             let event = entry.event.describe(|child| self.name_of(child));
             format!("{} ago: {event}", now.since(entry.at))
         };
-        let entries: Vec<&HistoryEntry> = self.history.of(task).collect();
+        let entries: Vec<&HistoryEntry> = self.leases.history.of(task).collect();
         let skipped = entries.len().saturating_sub(EXPLAINED_MAX - 7);
         let shown = entries.iter().skip(skipped).copied();
         let mut lines: Vec<String> = shown.map(describe).collect();
@@ -28,7 +45,7 @@ impl Master {
         if skipped > 0 {
             lines.insert(0, format!("{skipped} earlier event(s)"));
         }
-        lines.extend(self.describe_submit(now, task));
+        lines.extend(describe_submit(wall_ms(now, self.wall), self.state, task));
         lines.extend(self.describe_allocation(task));
         lines.extend(self.describe_checkpoint(task));
         let mut mixed = self.state.recomputed.mixed();
@@ -60,9 +77,9 @@ impl Master {
     /// Says what a task gets, if that is not what its submit asks for.
     fn describe_allocation(&self, task: TaskId) -> Option<String> {
         let submitted = self.state.open.get(&task)?.template;
-        let own = self.live_tasks.get(&task).and_then(|live| live.variant);
-        let variant = own.unwrap_or_else(|| self.variants.first(submitted));
-        let resources = self.variants.get(variant)?.resources;
+        let own = self.leases.tasks().variant_of(task);
+        let variant = own.unwrap_or_else(|| self.queues.variants.first(submitted));
+        let resources = self.queues.variants.get(variant)?.resources;
         let why = match own {
             Some(_) => "an attempt has needed more",
             None => "others of its category have used that",
@@ -78,13 +95,13 @@ impl Master {
     }
 
     /// Says which tasks need a file, and where it stays.
-    pub(crate) fn explain_file(&self, digest: Digest) -> String {
+    pub fn explain_file(&self, digest: Digest) -> String {
         let needed = match self.state.reference_count(digest) {
             0 => "no unfinished task needs it".to_owned(),
             count => format!("{count} task(s), templates or undelivered results need it"),
         };
         match self.state.site_outputs.get(&digest) {
-            Some(output) if !self.is_kept_here(digest) => {
+            Some(output) if !is_kept_here(self.state, digest) => {
                 format!("this master: {needed}; it stays at {}", output.holder)
             }
             Some(_) => format!("this master: {needed}; it stays here"),
@@ -93,7 +110,8 @@ impl Master {
     }
 
     fn name_of(&self, child: ChildId) -> String {
-        self.children
+        self.leases
+            .children
             .peer_of(child)
             .map_or_else(|| "one that has left".to_owned(), ToString::to_string)
     }
@@ -105,7 +123,7 @@ impl Master {
             return format!("{task} has ended, result not yet delivered: {outcome}");
         }
         if !self.state.open.contains_key(&task) {
-            let state = if self.was_submitted(task) {
+            let state = if self.state.numbering.is_issued(task) {
                 "has ended, result delivered"
             } else if self.state.numbering.is_skipped(task) {
                 "is unknown: the master was restored from a copy that did not have it"
@@ -114,7 +132,7 @@ impl Master {
             };
             return format!("{task} {state}");
         }
-        match self.live_tasks.get(&task).map(|live| &live.stage) {
+        match self.leases.tasks().stage_of(task) {
             Some(TaskStage::Leased { attempt_no, child }) => {
                 let child = self.name_of(*child);
                 format!("{task} runs or waits at {child}, attempt {attempt_no}")
@@ -125,10 +143,10 @@ impl Master {
                 self.name_of(*child)
             ),
             Some(TaskStage::Arriving { result, .. }) => {
-                let Some(holder) = self.children.peer_of(result.child) else {
+                let Some(holder) = self.leases.children.peer_of(result.child) else {
                     return format!("{task} is arriving");
                 };
-                if let Some(awaited) = self.awaited_task(task) {
+                if let Some(awaited) = self.state.awaited_task(task) {
                     return format!(
                         "{task} has run at {holder}; its result counts after that of {awaited}"
                     );
@@ -136,7 +154,7 @@ impl Master {
                 format!(
                     "{task} has run at {holder}; {} file(s) of its result are being received{}",
                     result.missing.len(),
-                    self.full_disk_note()
+                    full_disk_note(&self.leases.arrivals)
                         .map(|it| format!("; {it}"))
                         .unwrap_or_default()
                 )
@@ -145,43 +163,39 @@ impl Master {
         }
     }
 
-    /// Whether a task was ever submitted.
-    pub(crate) fn was_submitted(&self, task: TaskId) -> bool {
-        self.state.numbering.is_issued(task)
-    }
-
     fn explain_wait(&self, now: Time, task: TaskId) -> String {
-        if let Some(InputFile { name, file, .. }) = self.awaited_output(task) {
+        if let Some(InputFile { name, file, .. }) = self.awaited_outputs.input_of(self.state, task)
+        {
             return if self.state.lineage.is_pending(file.digest) {
                 format!("{task} waits: its input {name} was lost and is computed again")
             } else {
                 format!("{task} waits for a disconnected site that has its input {name}")
             };
         }
-        if let Some(awaited) = self.awaited_task(task) {
+        if let Some(awaited) = self.state.awaited_task(task) {
             return format!("{task} waits for {awaited}");
         }
-        if let Some(recovery) = self.recovery.as_ref().filter(|_| self.is_recovering(task)) {
+        if let Some(recovery) = self.queues.recovery().filter(|it| it.holds(task)) {
             return format!("{task} waits: {}", recovery.note(now));
         }
-        if self.continuations.is_delayed(task) {
+        if self.queues.back_offs().is_delayed(task) {
             return format!(
                 "{task} waits a moment: it ended with code 85, and its checkpoint has not changed"
             );
         }
-        if self.is_held_back(task) {
+        if self.queues.suspects().is_held_back(task) {
             return format!(
                 "{task} waits: workers have ended while they ran it, and such tasks run one at a time"
             );
         }
         let placement = self.explain_placement(now, task);
-        let notes = self.pool_notes_of(task).into_iter();
+        let notes = pool_notes_of(self.pools, &self.leases.sched, self.state.key(task)).into_iter();
         ExplainReply::line(notes.fold(placement, |line, note| format!("{line}; {note}")))
     }
 
     /// Says why no child can be given work.
     fn describe_no_child(&self) -> &'static str {
-        if self.children.connected().next().is_some() {
+        if self.leases.children.connected().next().is_some() {
             "the connected sites offer no slots: they have no workers, or are stopped or draining"
         } else {
             "no worker or foreman is connected"
@@ -190,7 +204,8 @@ impl Master {
 
     /// Says why the scheduler does not place a task.
     fn explain_placement(&self, now: Time, task: TaskId) -> String {
-        match self.sched.explain_wait(self.key(task)) {
+        let sched = &self.leases.sched;
+        match sched.explain_wait(self.state.key(task)) {
             Some(WaitReason::NoChild) => format!("{task} waits: {}", self.describe_no_child()),
             Some(WaitReason::NothingFits {
                 nearest: Some(nearest),
@@ -203,17 +218,17 @@ impl Master {
             }
             Some(WaitReason::NoCountedResources) => format!(
                 "{task} waits: it needs {}, and no worker that it fits has that; see --resource of `muster worker` and `muster master`",
-                self.counted_needs(task).1
+                counted_needs(self.state, sched, task).1
             ),
             Some(WaitReason::ProjectHasTooFew) => format!(
                 "{task} waits: it needs {}, and the project has only {}",
-                self.counted_needs(task).0,
-                self.sched.project_resources()
+                counted_needs(self.state, sched, task).0,
+                sched.project_resources()
             ),
             Some(WaitReason::ProjectResourcesInUse) => format!(
                 "{task} waits: it needs {} of the project; {}",
-                self.counted_needs(task).0,
-                self.project_resources_note().unwrap_or_default()
+                counted_needs(self.state, sched, task).0,
+                project_resources_note(sched).unwrap_or_default()
             ),
             Some(WaitReason::EarlierRelease { missing }) => format!(
                 "{task} waits: workers or foremen that it fits are of an earlier release, which cannot run tasks with {missing}; upgrade them"
@@ -255,7 +270,7 @@ impl Master {
             Some(WaitReason::AtLimit { most }) => {
                 format!("{task} waits: {most} of its ensemble run, as many as may run at once")
             }
-            Some(WaitReason::NoRoom) => self.too_large.describe_next(task),
+            Some(WaitReason::NoRoom) => self.queues.too_large().describe_next(task),
             None => format!("{task} waits"),
         }
     }

@@ -5,15 +5,19 @@ use std::collections::BTreeMap;
 use muster_proto::logs::load_history::LoadSample;
 use muster_proto::machine::Deadline;
 use muster_proto::phase::PhaseCounts;
-use muster_proto::{Span, Time};
+use muster_proto::{Span, Time, WallStart};
 use muster_sched::{ActivityTable, Debounce};
 
-use crate::{Effect, LogEvent, Master};
+use crate::attempts::leases::Leases;
+use crate::chains::dependents::Dependents;
+use crate::views::phases::PhaseView;
+use crate::views::status::count_tasks;
+use crate::{DurableState, wall_ms};
 
 /// The reports of the children, and the run time since the last sample.
 #[derive(Debug, Default)]
 pub(crate) struct ProjectActivity {
-    pub table: ActivityTable,
+    table: ActivityTable,
     debounce: Debounce,
     /// The submitted, ended and leased tasks at the end of the last turn.
     counts: (u64, u64, u64),
@@ -36,6 +40,65 @@ impl ProjectActivity {
         sample.into_iter().chain(self.debounce.deadline()).min()
     }
 
+    pub fn table(&self) -> &ActivityTable {
+        &self.table
+    }
+
+    pub fn change_table(&mut self, now: Time, change: impl FnOnce(&mut ActivityTable)) {
+        change(&mut self.table);
+        self.debounce.note_change(now);
+    }
+
+    /// Ends a turn: measures the load after a change. Returns a sample that is complete and is to be
+    /// logged. Samples follow each other while tasks run; an idle project writes none.
+    pub fn sample_load(
+        &mut self,
+        now: Time,
+        wall: WallStart,
+        state: &DurableState,
+        leases: &Leases,
+        dependents: &Dependents,
+    ) -> Option<LoadSample> {
+        let counts = count_tasks(state, leases);
+        let counts = (counts.submitted, counts.accounted, counts.leased);
+        if std::mem::replace(&mut self.counts, counts) != counts {
+            self.debounce.note_change(now);
+        }
+        let is_complete = |it: &(LoadSample, Time, Time)| it.2 <= now;
+        if !self.debounce.take_due(now) && !self.sample.as_ref().is_some_and(is_complete) {
+            return None;
+        }
+        let has_open_tasks = !state.open.is_empty();
+        self.measure(now, has_open_tasks);
+        let complete = self.sample.take_if(|it| is_complete(it));
+        let view = PhaseView {
+            state,
+            leases,
+            dependents,
+            activity: Some(&self.table),
+        };
+        let sites = view.site_activities();
+        let sample = complete.map(|(sample, begin, _)| LoadSample {
+            at_ms: wall_ms(now, wall),
+            span_ms: now.since(begin).0 / 1_000,
+            phases: view.count_phases(&sites),
+            ..sample
+        });
+        let running = sites
+            .iter()
+            .map(|site| (site.site.clone(), site.load().running));
+        self.running = running
+            .filter(|(_, count)| has_open_tasks && *count > 0)
+            .collect();
+        if !self.running.is_empty() {
+            self.measure(now, has_open_tasks);
+        }
+        let mut sample = sample.filter(|it| it.phases != self.logged || !it.run_ms.is_empty())?;
+        self.logged = sample.phases;
+        sample.limit_sites();
+        Some(sample)
+    }
+
     /// Adds the run time up to now to the sample, which begins if there is none.
     fn measure(&mut self, now: Time, has_open_tasks: bool) {
         self.busy_since = has_open_tasks.then(|| self.busy_since.unwrap_or(now));
@@ -49,69 +112,6 @@ impl ProjectActivity {
             sample.add_run_time(site, running.saturating_mul(elapsed_ms));
         }
         self.measured_at = now;
-    }
-}
-
-impl Master {
-    /// Makes it keep what its children report, for its views and its event log.
-    #[must_use]
-    pub fn with_activity(mut self) -> Self {
-        self.activity = Some(Box::default());
-        self
-    }
-
-    /// Changes the table of what children do, if there is one.
-    pub(crate) fn note_activity(&mut self, now: Time, change: impl FnOnce(&mut ActivityTable)) {
-        if let Some(activity) = &mut self.activity {
-            change(&mut activity.table);
-            activity.debounce.note_change(now);
-        }
-    }
-
-    /// Ends a turn: measures the load after a change, and logs the sample when it is complete.
-    /// Samples follow each other while tasks run; an idle project writes none.
-    pub(crate) fn sample_load(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let counts = self.counts();
-        let Some(activity) = &mut self.activity else {
-            return;
-        };
-        let counts = (counts.submitted, counts.accounted, counts.leased);
-        if std::mem::replace(&mut activity.counts, counts) != counts {
-            activity.debounce.note_change(now);
-        }
-        let is_complete = |it: &(LoadSample, Time, Time)| it.2 <= now;
-        if !activity.debounce.take_due(now) && !activity.sample.as_ref().is_some_and(is_complete) {
-            return;
-        }
-        let has_open_tasks = !self.state.open.is_empty();
-        activity.measure(now, has_open_tasks);
-        let complete = activity.sample.take_if(|it| is_complete(it));
-        let sites = self.site_activities();
-        let sample = complete.map(|(sample, begin, _)| LoadSample {
-            at_ms: self.wall_ms(now),
-            span_ms: now.since(begin).0 / 1_000,
-            phases: self.count_phases(&sites),
-            ..sample
-        });
-        let Some(activity) = &mut self.activity else {
-            return;
-        };
-        let running = sites
-            .iter()
-            .map(|site| (site.site.clone(), site.load().running));
-        activity.running = running
-            .filter(|(_, count)| has_open_tasks && *count > 0)
-            .collect();
-        if !activity.running.is_empty() {
-            activity.measure(now, has_open_tasks);
-        }
-        if let Some(mut sample) = sample
-            && (sample.phases != activity.logged || !sample.run_ms.is_empty())
-        {
-            activity.logged = sample.phases;
-            sample.limit_sites();
-            self.log(LogEvent::Sampled(sample), out);
-        }
     }
 }
 

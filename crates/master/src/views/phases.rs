@@ -4,11 +4,24 @@ use muster_proto::TaskId;
 use muster_proto::phase::{Phase, PhaseCounts};
 use muster_proto::task_set::{TaskRange, tasks_of};
 use muster_proto::wire::{ActivitySummary, KnownState, Load, SiteActivity};
+use muster_sched::ActivityTable;
 
-use crate::attempts::leases::TaskStage;
-use crate::{DurableState, Master};
+use crate::DurableState;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
+use crate::chains::dependents::Dependents;
 
-impl Master {
+/// What the phases of tasks are made from.
+#[derive(Clone, Copy)]
+pub(crate) struct PhaseView<'a> {
+    pub state: &'a DurableState,
+    pub leases: &'a Leases,
+    pub dependents: &'a Dependents,
+    /// The reports of the children, if they are kept.
+    pub activity: Option<&'a ActivityTable>,
+}
+
+impl PhaseView<'_> {
     /// Returns the number of tasks that run, as their workers report it. Costs O(children).
     pub fn running_count(&self) -> u64 {
         let running = Load::of_sites(&self.site_activities()).running;
@@ -17,7 +30,7 @@ impl Master {
 
     /// Returns the tasks by phase, and the sites; none if the activity of children is not kept.
     pub(crate) fn activity_summary(&self) -> Option<Box<ActivitySummary>> {
-        self.activity.as_ref()?;
+        self.activity?;
         let sites = self.site_activities();
         let phases = self.count_phases(&sites);
         Some(Box::new(ActivitySummary { phases, sites }))
@@ -25,18 +38,18 @@ impl Master {
 
     /// Returns the sites with this master's loads.
     pub(crate) fn site_activities(&self) -> Vec<SiteActivity> {
-        let Some(activity) = &self.activity else {
+        let Some(activity) = self.activity else {
             return Vec::new();
         };
-        let mut sites = activity.table.sites(&self.children, &self.sched);
+        let mut sites = activity.sites(&self.leases.children, &self.leases.sched);
         for site in &mut sites {
             site.loads
                 .retain(|(master, _)| *master == self.state.master);
         }
-        let has_arriving = self.files.arriving_count() > 0;
-        for live in self.live_tasks.values().take_while(|_| has_arriving) {
+        let has_arriving = self.leases.arrivals.count() > 0;
+        for (_, live) in self.leases.tasks().iter().take_while(|_| has_arriving) {
             if let TaskStage::Arriving { result, .. } = &live.stage
-                && let Some(peer) = self.children.peer_of(result.child)
+                && let Some(peer) = self.leases.children.peer_of(result.child)
                 && let Some(site) = sites.iter_mut().find(|site| site.site == peer.site)
             {
                 let load = site.load_mut(self.state.master);
@@ -48,8 +61,9 @@ impl Master {
 
     pub(crate) fn count_phases(&self, sites: &[SiteActivity]) -> PhaseCounts {
         // Two runs of one task, or a report of a moment ago, take no task from the master's queues.
-        let given =
-            self.sched.counts().leased + self.files.arriving_count() + self.ahead.len() as u64;
+        let given = self.leases.sched.counts().leased
+            + self.leases.arrivals.count()
+            + self.leases.ahead.len() as u64;
         let active = Load::of_sites(sites).to_phases(given, 0);
         let load = Load {
             running: active.running,
@@ -71,18 +85,15 @@ impl Master {
     /// Returns the phase of an open task as far as the master knows it. A leased task counts as
     /// queued until its worker says more.
     pub(crate) fn open_phase(&self, task: TaskId) -> Phase {
-        match self.live_tasks.get(&task).map(|live| &live.stage) {
+        match self.leases.tasks().stage_of(task) {
             Some(TaskStage::Arriving { .. }) => Phase::Staging,
-            Some(TaskStage::Leased { child, .. }) => {
-                let activity = self.activity.as_ref();
-                match self.children.link_of(*child) {
-                    None => Phase::Unreachable,
-                    Some(link) if activity.is_some_and(|it| it.table.is_reporting(link)) => {
-                        Phase::Queued
-                    }
-                    Some(_) => Phase::Running,
+            Some(TaskStage::Leased { child, .. }) => match self.leases.children.link_of(*child) {
+                None => Phase::Unreachable,
+                Some(link) if self.activity.is_some_and(|it| it.is_reporting(link)) => {
+                    Phase::Queued
                 }
-            }
+                Some(_) => Phase::Running,
+            },
             Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => {
                 if self.dependents.contains(task) {
                     Phase::Waiting
@@ -96,16 +107,15 @@ impl Master {
     /// Returns the open tasks of a range that are in a phase, or may be by their workers' reports.
     pub(crate) fn open_candidates(
         &self,
-        (first, last): TaskRange,
+        range: TaskRange,
         phase: Phase,
     ) -> impl Iterator<Item = TaskId> {
+        let (first, last) = range;
         let is_of_children = [Phase::Staging, Phase::Running, Phase::Unreachable].contains(&phase);
         let open = self.state.open.range(first..=last).map(|(task, _)| task);
         open.filter(move |task| {
             if is_of_children {
-                self.live_tasks
-                    .get(task)
-                    .is_some_and(|live| live.stage.attempt().is_some())
+                self.leases.tasks().holder_of(*task).is_some()
             } else {
                 self.open_phase(*task) == phase
             }

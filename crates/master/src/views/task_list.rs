@@ -15,9 +15,9 @@ use muster_proto::task_set::tasks_of;
 use muster_proto::wire::{Frame, KnownState, PoolSummary};
 use muster_proto::{LinkId, Lsn, Peer, TaskId};
 
-use crate::attempts::leases::{LiveTask, TaskStage};
-use crate::durable::state::OpenTask;
-use crate::{DurableState, Effect, LogQuestion, Master, MasterEvent};
+use crate::attempts::live_tasks::{LiveTask, TaskStage};
+use crate::views::phases::PhaseView;
+use crate::{DurableState, Effect, LogQuestion, MasterEvent, OpenTask};
 
 /// A request of a master to its event log.
 #[derive(Debug)]
@@ -259,62 +259,61 @@ impl DurableState {
     }
 }
 
-impl Master {
-    /// Lists tasks, those with the smallest numbers if there are too many.
-    pub(crate) fn list_tasks(
-        &self,
-        link: LinkId,
-        first: TaskId,
-        last: TaskId,
-        out: &mut Vec<Effect>,
-    ) {
-        let open = self.state.open.range(first..=last);
-        let open = open.take(LISTED_MAX);
-        let open = open.map(|(task, open)| self.open_record(task, open));
-        let failed = self.state.unsuccessful.failed_in((first, last));
-        let mut ended: BTreeSet<TaskId> = failed.flat_map(tasks_of).take(LISTED_MAX).collect();
-        let cancelled = self.state.unsuccessful.cancelled_in((first, last));
-        ended.extend(cancelled.flat_map(tasks_of).take(LISTED_MAX));
-        let undelivered = self.state.undelivered.range(first..=last);
-        ended.extend(undelivered.take(LISTED_MAX).map(|(task, _)| task));
-        let ended = ended.into_iter().map(|task| self.state.ended_record(task));
-        out.push(Output::Local(LogRequest::List {
-            link,
-            first,
-            last,
-            open: open.collect(),
-            ended: ended.collect(),
-        }));
-    }
+/// Lists tasks, those with the smallest numbers if there are too many.
+pub(crate) fn list_tasks(
+    view: PhaseView<'_>,
+    link: LinkId,
+    first: TaskId,
+    last: TaskId,
+    out: &mut Vec<Effect>,
+) {
+    let open = view.state.open.range(first..=last);
+    let open = open.take(LISTED_MAX);
+    let open = open.map(|(task, open)| open_record(view, task, open));
+    let failed = view.state.unsuccessful.failed_in((first, last));
+    let mut ended: BTreeSet<TaskId> = failed.flat_map(tasks_of).take(LISTED_MAX).collect();
+    let cancelled = view.state.unsuccessful.cancelled_in((first, last));
+    ended.extend(cancelled.flat_map(tasks_of).take(LISTED_MAX));
+    let undelivered = view.state.undelivered.range(first..=last);
+    ended.extend(undelivered.take(LISTED_MAX).map(|(task, _)| task));
+    let ended = ended.into_iter().map(|task| view.state.ended_record(task));
+    out.push(Output::Local(LogRequest::List {
+        link,
+        first,
+        last,
+        open: open.collect(),
+        ended: ended.collect(),
+    }));
+}
 
-    pub(crate) fn open_record(&self, task: TaskId, open: &OpenTask) -> TaskRecord {
-        let shared = self.state.templates.get(&open.template);
-        let category = shared.map(|shared| shared.template.category.clone());
-        let record = TaskRecord {
-            category: category.unwrap_or_default(),
-            batch_job: self.state.batch_job(task).map(str::to_owned),
-            has_checkpoints: shared
-                .is_some_and(|it| it.template.checkpoint && it.template.batch_job.is_none()),
-            submitter: self.state.submitters.of(task).map(str::to_owned),
-            open_phase: Some(self.open_phase(task)),
-            ..TaskRecord::waiting(task, &self.state.argv(open))
-        };
-        let live = self.live_tasks.get(&task);
-        let child = match live.map(|live| &live.stage) {
-            Some(TaskStage::Leased { child, .. }) => *child,
-            Some(TaskStage::Arriving { result, .. }) => result.child,
-            Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => return record,
-        };
-        let peer = self.children.peer_of(child).cloned();
-        let (site, host) = peer.map_or_else(Default::default, |peer| (peer.site, peer.name));
-        TaskRecord {
-            state: TaskState::Running,
-            site,
-            host,
-            // An attempt that was adopted after a restart has not begun in this process.
-            attempts: live.map_or(0, LiveTask::begun_attempts).max(1),
-            ..record
-        }
+/// Returns the record of a task without an outcome.
+pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) -> TaskRecord {
+    let shared = view.state.templates.get(&open.template);
+    let category = shared.map(|shared| shared.template.category.clone());
+    let record = TaskRecord {
+        category: category.unwrap_or_default(),
+        batch_job: view.state.batch_job(task).map(str::to_owned),
+        has_checkpoints: shared
+            .is_some_and(|it| it.template.checkpoint && it.template.batch_job.is_none()),
+        submitter: view.state.submitters.of(task).map(str::to_owned),
+        open_phase: Some(view.open_phase(task)),
+        ..TaskRecord::waiting(task, &view.state.argv(open))
+    };
+    let live = view.leases.tasks().get(task);
+    let child = match live.map(|live| &live.stage) {
+        Some(TaskStage::Leased { child, .. }) => *child,
+        Some(TaskStage::Arriving { result, .. }) => result.child,
+        Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => return record,
+    };
+    let peer = view.leases.children.peer_of(child).cloned();
+    let (site, host) = peer.map_or_else(Default::default, |peer| (peer.site, peer.name));
+    TaskRecord {
+        state: TaskState::Running,
+        site,
+        host,
+        // An attempt that was adopted after a restart has not begun in this process.
+        attempts: live.map_or(0, LiveTask::begun_attempts).max(1),
+        ..record
     }
 }
 

@@ -3,49 +3,55 @@
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskRange;
-use muster_proto::wire::{KnownState, QueueInfo, StateRange, TaskStates};
+use muster_proto::wire::{KnownState, QueueInfo, QueueSize, StateRange, TaskStates};
 use muster_proto::{LinkId, TaskId};
 use muster_sched::{send_after, send_now};
 
-use crate::{DurableState, Effect, Master};
+use crate::journal::Journal;
+use crate::{DurableState, Effect};
 
-impl Master {
-    /// Sends a user the task numbers and the limits.
-    pub(crate) fn describe_queue(&self, link: LinkId, out: &mut Vec<Effect>) {
-        let info = QueueInfo {
-            numbering: self.state.numbering.clone(),
-            open: self.state.open_size(),
-            open_max: self.config.open_max,
-            owner: self.owner(),
-        };
-        // It acknowledges nothing, and a user needs it while the disk is full too.
-        out.push(send_now(link, info));
-    }
+/// Sends a user the task numbers and the limits.
+pub(crate) fn describe_queue(
+    state: &DurableState,
+    open_max: QueueSize,
+    owner: Option<&str>,
+    link: LinkId,
+    out: &mut Vec<Effect>,
+) {
+    let info = QueueInfo {
+        numbering: state.numbering.clone(),
+        open: state.open_size(),
+        open_max,
+        owner: owner.map(str::to_owned),
+    };
+    // It acknowledges nothing, and a user needs it while the disk is full too.
+    out.push(send_now(link, info));
+}
 
-    /// Sends a user the states of the first tasks of a range.
-    pub(crate) fn send_states(&self, link: LinkId, range: TaskRange, out: &mut Vec<Effect>) {
-        let watcher = self.watchers.get(&link);
-        let person = watcher.and_then(|watcher| watcher.person.name.as_deref());
-        let issued = self.state.numbering.issued_in(range);
-        let parts = issued.flat_map(|issued| self.state.states(issued.range(), person));
-        let mut ranges = Vec::new();
-        for part in parts.take(PARTS_PER_REPLY_MAX) {
-            part.append_to(&mut ranges);
-            if ranges.len() == BATCH_MAX {
-                break;
-            }
+/// Sends a user the states of the first tasks of a range.
+pub(crate) fn send_states(
+    journal: &Journal,
+    link: LinkId,
+    person: Option<&str>,
+    range: TaskRange,
+    out: &mut Vec<Effect>,
+) {
+    let issued = journal.state().numbering.issued_in(range);
+    let parts = issued.flat_map(|issued| journal.state().states(issued.range(), person));
+    let mut ranges = Vec::new();
+    for part in parts.take(PARTS_PER_REPLY_MAX) {
+        part.append_to(&mut ranges);
+        if ranges.len() == BATCH_MAX {
+            break;
         }
-        out.push(send_after(self.journal.last(), link, TaskStates { ranges }));
     }
+    out.push(send_after(journal.last(), link, TaskStates { ranges }));
 }
 
 impl DurableState {
     /// Returns the states of issued tasks: open and undelivered ones singly, the others in ranges.
-    fn states(
-        &self,
-        (first, last): TaskRange,
-        person: Option<&str>,
-    ) -> impl Iterator<Item = StateRange> {
+    fn states(&self, range: TaskRange, person: Option<&str>) -> impl Iterator<Item = StateRange> {
+        let (first, last) = range;
         let mut open = self.open.range(first..=last).peekable();
         let mut undelivered = self.undelivered.range(first..=last).peekable();
         let mut next = first;

@@ -51,7 +51,8 @@ fn chain(steps: u64) -> (Harness, LinkId) {
 }
 
 /// Returns the basis of a task that has followed this run.
-fn basis_after((task, attempt_no): TaskAttempt, run: &RunResult) -> Basis {
+fn basis_after(attempt: TaskAttempt, run: &RunResult) -> Basis {
+    let (task, attempt_no) = attempt;
     let mut lease = LeaseAhead {
         attempt_no,
         awaited: vec![task],

@@ -1,0 +1,210 @@
+//! The table of leases ahead, with the limits on their depth, their number and their bytes (F8).
+//!
+//! `chains::leases_ahead` chooses the tasks, and `successor_attempts` follows their attempts.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use muster_proto::limits::{DEPTH_AHEAD_MAX, LEASES_AHEAD_BYTES_MAX, LEASES_AHEAD_PER_SLOT_MAX};
+use muster_proto::{Span, TaskId, Time};
+use muster_sched::{ChildId, Scheduler};
+
+use crate::DurableState;
+
+/// The leases that hold no slot, and the tasks that may get one.
+#[derive(Debug, Default)]
+pub(crate) struct LeasesAhead {
+    leases: BTreeMap<TaskId, HeldLease>,
+    sites: BTreeMap<ChildId, SiteLeases>,
+    /// Tasks whose successors are to be looked at.
+    leaders: VecDeque<TaskId>,
+    /// Tasks that are to be looked at.
+    candidates: BTreeSet<TaskId>,
+    /// Leases that may need a slot now.
+    starting: BTreeSet<TaskId>,
+    /// The time from which sites are asked again for successors that wait for slots.
+    next_recall: Time,
+}
+
+/// A lease ahead that has no slot.
+#[derive(Debug)]
+struct HeldLease {
+    /// The predecessor on its longest path of leases ahead.
+    predecessor: TaskId,
+    /// The length of that path when it was leased.
+    level: u64,
+    priority: i32,
+    bytes: usize,
+    /// Tasks that are too far ahead as long as this one has not started.
+    too_deep: BTreeSet<TaskId>,
+}
+
+/// The leases ahead of one site.
+#[derive(Debug, Default)]
+struct SiteLeases {
+    /// Those that are not recalled, by priority.
+    kept: BTreeSet<(i32, TaskId)>,
+    bytes: usize,
+    /// Tasks that get no lease while others of a higher priority wait for the site.
+    outranked: BTreeSet<(i32, TaskId)>,
+}
+
+impl LeasesAhead {
+    /// Notes that the successors of a task may be leased ahead now.
+    pub fn add_leader(&mut self, task: TaskId) {
+        self.leaders.push_back(task);
+    }
+
+    /// Notes that a task may be leased ahead now.
+    pub fn add_candidate(&mut self, task: TaskId) {
+        self.candidates.insert(task);
+    }
+
+    /// Takes the next task that may be leased ahead.
+    pub fn pop_candidate(&mut self) -> Option<TaskId> {
+        self.candidates.pop_first()
+    }
+
+    /// Takes the next task whose successors may be leased ahead.
+    pub fn pop_leader(&mut self) -> Option<TaskId> {
+        self.leaders.pop_front()
+    }
+
+    /// Whether tasks wait to be looked at, or leases for their slots.
+    pub fn has_work(&self) -> bool {
+        !self.candidates.is_empty() || !self.leaders.is_empty() || self.has_starting()
+    }
+
+    /// Whether leases may need a slot now.
+    pub fn has_starting(&self) -> bool {
+        !self.starting.is_empty()
+    }
+
+    pub(super) fn add_starting(&mut self, task: TaskId) {
+        self.starting.insert(task);
+    }
+
+    pub(super) fn take_starting(&mut self) -> BTreeSet<TaskId> {
+        std::mem::take(&mut self.starting)
+    }
+
+    /// Returns whether successors may be recalled now, and starts the next interval if so.
+    pub(super) fn begin_recall(&mut self, now: Time) -> bool {
+        let is_due = now >= self.next_recall;
+        if is_due {
+            self.next_recall = now + RECALL_INTERVAL;
+        }
+        is_due
+    }
+
+    /// Whether the limits and the priorities permit a lease of a task that waits for `awaited`.
+    /// Notes when to look again if not.
+    pub fn has_room(
+        &mut self,
+        state: &DurableState,
+        sched: &Scheduler,
+        task: TaskId,
+        child: ChildId,
+        awaited: &[TaskId],
+    ) -> bool {
+        let (_, predecessor) = self.deepest(awaited);
+        let start = self.start_of_full_path(predecessor);
+        if let Some(lease) = start.and_then(|start| self.leases.get_mut(&start)) {
+            lease.too_deep.insert(task);
+            return false;
+        }
+        let (priority, bytes) = priority_and_bytes(state, task, predecessor);
+        let site = self.sites.entry(child).or_default();
+        // The site would start it without the master, before the task of the higher priority.
+        if sched.waiting_priority(child) > Some(priority) {
+            site.outranked.insert((priority, task));
+            return false;
+        }
+        let most = (sched.slot_count(child) as usize).saturating_mul(LEASES_AHEAD_PER_SLOT_MAX);
+        site.kept.len() < most && site.bytes + bytes <= LEASES_AHEAD_BYTES_MAX
+    }
+
+    /// Takes the leases of each site for whose slots tasks of a higher priority wait, so that they
+    /// are recalled. Makes candidates of the tasks that are outranked no longer.
+    pub fn apply_priorities(&mut self, sched: &Scheduler) -> Vec<(ChildId, Vec<TaskId>)> {
+        let mut recalled = Vec::new();
+        self.sites.retain(|child, site| {
+            let waiting = sched.waiting_priority(*child).unwrap_or(i32::MIN);
+            let least = (waiting, TaskId(0));
+            let free = site.outranked.split_off(&least).into_iter();
+            self.candidates.extend(free.map(|(_, task)| task));
+            if site.kept.first().is_some_and(|first| *first < least) {
+                let kept = site.kept.split_off(&least);
+                let lower = std::mem::replace(&mut site.kept, kept).into_iter();
+                recalled.push((*child, Vec::from_iter(lower.map(|(_, task)| task))));
+            }
+            site.bytes > 0 || !site.outranked.is_empty()
+        });
+        recalled
+    }
+
+    /// Adds a lease that is recorded.
+    pub(super) fn add(&mut self, state: &DurableState, task: TaskId, child: ChildId) {
+        let (level, predecessor) = self.deepest(state.awaited_by(task));
+        let (priority, bytes) = priority_and_bytes(state, task, predecessor);
+        let lease = HeldLease {
+            predecessor,
+            level: level + 1,
+            priority,
+            bytes,
+            too_deep: BTreeSet::new(),
+        };
+        self.leases.insert(task, lease);
+        let site = self.sites.entry(child).or_default();
+        site.kept.insert((priority, task));
+        site.bytes += bytes;
+    }
+
+    /// Removes a lease that has got a slot, or has ended.
+    pub(super) fn remove(&mut self, task: TaskId, child: ChildId) {
+        let Some(lease) = self.leases.remove(&task) else {
+            return;
+        };
+        self.candidates.extend(lease.too_deep);
+        if let Some(site) = self.sites.get_mut(&child) {
+            site.bytes -= lease.bytes;
+            if !site.kept.remove(&(lease.priority, task)) {
+                // It was recalled for others, which may have their slots by now.
+                self.candidates.insert(task);
+            }
+        }
+    }
+
+    /// Returns the number of leases.
+    pub fn len(&self) -> usize {
+        self.leases.len()
+    }
+
+    /// Returns the first lease on the path to `task`, if that path has the greatest length.
+    fn start_of_full_path(&self, mut task: TaskId) -> Option<TaskId> {
+        for _ in 1..DEPTH_AHEAD_MAX {
+            task = self.leases.get(&task)?.predecessor;
+        }
+        self.leases.contains_key(&task).then_some(task)
+    }
+
+    /// Returns the predecessor at the end of the longest path of leases ahead, and its level.
+    fn deepest(&self, predecessors: &[TaskId]) -> (u64, TaskId) {
+        let level = |task: &TaskId| self.leases.get(task).map_or(0, |it| it.level);
+        let levels = predecessors.iter().map(|task| (level(task), *task));
+        levels.max().unwrap_or_default()
+    }
+}
+
+/// Returns the priority of a task, and the bytes that a site needs for it beside its predecessor.
+fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -> (i32, usize) {
+    let known = state.open.get(&predecessor).map(|it| it.template);
+    let described = state.described(task);
+    described.map_or((0, 0), |(template, open)| {
+        let is_new = known != Some(open.template);
+        let shared = if is_new { template.weight() } else { 0 };
+        (template.policy.priority, shared + open.body.weight())
+    })
+}
+
+/// The least time between two recalls of successors. Each may cost a chain of new leases.
+const RECALL_INTERVAL: Span = Span::millis(20);

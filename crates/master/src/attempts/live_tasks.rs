@@ -1,0 +1,195 @@
+//! The stage and the counters of each open task that was tried in this epoch.
+
+use muster_proto::{AttemptId, AttemptNo, Epoch, TaskId, TemplateId};
+use muster_sched::{ArrivingResult, ChildId, RunClock, SeqMap};
+
+use crate::DurableState;
+use crate::attempts::suspects::WorkerEnds;
+
+/// The live tasks. Only `attempts` changes them.
+#[derive(Debug, Default)]
+pub(crate) struct LiveTasks(SeqMap<TaskId, LiveTask>);
+
+/// The live state of an open task. A task without one has not been tried in this epoch.
+#[derive(Debug, Default)]
+pub(crate) struct LiveTask {
+    /// Attempts leased in this epoch.
+    pub attempts: u32,
+    /// Those of them that a child has returned before they had begun.
+    pub returned: u32,
+    /// The variant of its template by which it runs since an attempt has lacked something.
+    pub variant: Option<TemplateId>,
+    /// Attempts in a row that asked to be continued and saved nothing.
+    pub stalls: u8,
+    /// The run time of the leased attempt.
+    pub clock: RunClock,
+    /// The same of its speculative run, while it has one.
+    pub speculative_clock: RunClock,
+    /// Attempts that were lost in this epoch.
+    pub losses: u32,
+    /// Workers that have ended with it.
+    pub worker_ends: WorkerEnds,
+    /// The last attempt that was aborted as a straggler, or whose result was acknowledged. No run of it is adopted.
+    pub closed: Option<AttemptNo>,
+    pub stage: TaskStage,
+}
+
+/// The place of a task without an outcome.
+#[derive(Debug, Default)]
+pub(crate) enum TaskStage {
+    /// In the scheduler's queue, or kept from it until recovery is over.
+    #[default]
+    Ready,
+    /// Held by the site of its open predecessors, without a slot.
+    Ahead {
+        attempt_no: AttemptNo,
+        child: ChildId,
+    },
+    /// Held by a child.
+    Leased {
+        attempt_no: AttemptNo,
+        child: ChildId,
+    },
+    /// Ended at a child. The files of its result are being fetched, or its predecessors are open.
+    Arriving {
+        attempt_no: AttemptNo,
+        result: Box<ArrivingResult>,
+    },
+}
+
+impl LiveTasks {
+    pub fn get(&self, task: TaskId) -> Option<&LiveTask> {
+        self.0.get(&task)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (TaskId, &LiveTask)> {
+        self.0.iter()
+    }
+
+    /// Returns the stage of a task that was tried in this epoch.
+    pub fn stage_of(&self, task: TaskId) -> Option<&TaskStage> {
+        self.get(task).map(|live| &live.stage)
+    }
+
+    /// Returns the child that holds an attempt at a task, or its result.
+    pub fn holder_of(&self, task: TaskId) -> Option<ChildId> {
+        Some(self.stage_of(task)?.attempt()?.1)
+    }
+
+    /// Returns the variant by which a task runs since an attempt has lacked something.
+    pub fn variant_of(&self, task: TaskId) -> Option<TemplateId> {
+        self.get(task)?.variant
+    }
+
+    /// Returns the attempt at a task that has a slot and no result, and its child.
+    pub fn lease_of(&self, task: TaskId) -> Option<(AttemptNo, ChildId)> {
+        match self.stage_of(task)? {
+            TaskStage::Leased { attempt_no, child } => Some((*attempt_no, *child)),
+            TaskStage::Ready | TaskStage::Ahead { .. } | TaskStage::Arriving { .. } => None,
+        }
+    }
+
+    /// Whether `child` holds the current lease of the attempt's task, and for this attempt.
+    pub fn is_leased(&self, attempt: AttemptId, child: ChildId) -> bool {
+        self.lease_of(attempt.key.task) == Some((attempt.attempt_no, child))
+    }
+
+    /// Whether `child` holds this attempt ahead, without a slot.
+    pub fn is_leased_ahead(&self, attempt: AttemptId, child: ChildId) -> bool {
+        self.stage_of(attempt.key.task).is_some_and(|stage| {
+            matches!(stage, TaskStage::Ahead { .. })
+                && stage.attempt() == Some((attempt.attempt_no, child))
+        })
+    }
+
+    /// Whether the master may have made an attempt with the present inputs of its task. Those of
+    /// this epoch are counted, those of earlier ones are not known.
+    pub fn may_exist(&self, state: &DurableState, attempt: AttemptId) -> bool {
+        let AttemptId { key, attempt_no } = attempt;
+        let outdated = state.outdated.get(&key.task);
+        if outdated.is_some_and(|last| attempt_no <= *last) {
+            return false;
+        }
+        if attempt_no.epoch < state.epoch {
+            return state.accepts_earlier_attempt(key.task, attempt_no.epoch);
+        }
+        let attempts = self.get(key.task).map_or(0, |live| live.attempts);
+        attempt_no.epoch == state.epoch && attempt_no.n <= attempts
+    }
+
+    /// Whether the attempt at a task has reported anything but success.
+    pub fn has_failed(&self, task: TaskId) -> bool {
+        self.reported_success(task) == Some(false)
+    }
+
+    /// Whether all open predecessors of a task have reported their success.
+    pub fn have_reported(&self, state: &DurableState, task: TaskId) -> bool {
+        let mut awaited = state.awaited_by(task).iter();
+        awaited.all(|it| self.reported_success(*it) == Some(true))
+    }
+
+    fn reported_success(&self, task: TaskId) -> Option<bool> {
+        let TaskStage::Arriving { result, .. } = self.stage_of(task)? else {
+            return None;
+        };
+        Some(result.ran.result.is_ok())
+    }
+
+    pub(super) fn get_mut(&mut self, task: TaskId) -> Option<&mut LiveTask> {
+        self.0.get_mut(&task)
+    }
+
+    pub(super) fn or_default(&mut self, task: TaskId) -> &mut LiveTask {
+        self.0.or_default(task)
+    }
+
+    pub(super) fn insert(&mut self, task: TaskId, live: LiveTask) {
+        self.0.insert(task, live);
+    }
+
+    pub(super) fn remove(&mut self, task: TaskId) -> Option<LiveTask> {
+        self.0.remove(&task)
+    }
+
+    /// Notes that the result of an attempt is acknowledged while its task waits. The attempt may
+    /// have another run at a child that is away.
+    pub(super) fn close_attempt(&mut self, state: &DurableState, attempt: AttemptId) {
+        if self.may_exist(state, attempt)
+            && let Some(live) = self.get_mut(attempt.key.task)
+            && matches!(live.stage, TaskStage::Ready)
+        {
+            live.closed = live.closed.max(Some(attempt.attempt_no));
+        }
+    }
+}
+
+impl TaskStage {
+    /// Returns the attempt that is under way, and its child.
+    pub fn attempt(&self) -> Option<(AttemptNo, ChildId)> {
+        match self {
+            TaskStage::Ready => None,
+            TaskStage::Ahead { attempt_no, child } | TaskStage::Leased { attempt_no, child } => {
+                Some((*attempt_no, *child))
+            }
+            TaskStage::Arriving { attempt_no, result } => Some((*attempt_no, result.child)),
+        }
+    }
+}
+
+impl LiveTask {
+    /// Counts a new attempt, and returns its number.
+    pub fn number_attempt(&mut self, epoch: Epoch) -> AttemptNo {
+        self.attempts += 1;
+        AttemptNo {
+            epoch,
+            n: self.attempts,
+        }
+    }
+
+    /// Returns the number of attempts that a child may have begun.
+    pub fn begun_attempts(&self) -> u32 {
+        let waiting = matches!(self.stage, TaskStage::Ahead { .. });
+        self.attempts
+            .saturating_sub(self.returned + u32::from(waiting))
+    }
+}

@@ -1,0 +1,221 @@
+//! Attempts that end without a result. Their tasks go back to the queue, or are given up.
+
+use std::sync::Arc;
+
+use muster_proto::limits::LOSSES_PER_TASK_MAX;
+use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss, Outcome, OutcomeKind};
+use muster_proto::task::FileRef;
+use muster_proto::{AttemptId, Capabilities, TaskId, Time};
+use muster_sched::ChildId;
+
+use crate::attempts::Attempts;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::results::ReportedRun;
+use crate::journal::Journal;
+use crate::views::history::TaskEvent;
+use crate::{DurableState, Effect, LogEvent};
+
+impl Attempts {
+    /// Notes a report that a foreman has lost a worker, for the suspects.
+    pub fn note_lost_workers(
+        &mut self,
+        state: &DurableState,
+        child: ChildId,
+        reports: &[AttemptReport],
+    ) {
+        let tasks = &mut self.leases.tasks;
+        let is_end = |report: &&AttemptReport| {
+            matches!(
+                report.end,
+                AttemptEnd::Lost(Loss::LinkLost | Loss::Forgotten)
+            ) && tasks.is_leased(state.attempt(report.task, report.attempt_no), child)
+        };
+        let lost = Vec::from_iter(reports.iter().filter(is_end).map(|report| report.task));
+        self.queues.suspects.note_worker_end(tasks, lost);
+    }
+
+    /// Notes that a worker has ended abruptly while it had these tasks.
+    pub fn note_worker_end(&mut self, held: impl IntoIterator<Item = TaskId>) {
+        self.queues
+            .suspects
+            .note_worker_end(&mut self.leases.tasks, held);
+    }
+
+    /// Keeps a leased task from a child whose disk is too small. The caller ends the attempt.
+    pub fn note_too_large(&mut self, now: Time, child: ChildId, attempt: AttemptId, bytes: u64) {
+        if self.leases.tasks.is_leased(attempt, child) {
+            self.leases.sched.note_too_large(attempt.key);
+            self.queues.too_large.add(now, attempt.key.task, bytes);
+        }
+    }
+
+    /// Handles the report of a lost attempt. Returns the outcome if its task is given up.
+    #[must_use]
+    pub fn accept_loss(
+        &mut self,
+        now: Time,
+        journal: &Journal,
+        child: ChildId,
+        attempt: AttemptId,
+        loss: Loss,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let (state, task) = (journal.state(), attempt.key.task);
+        if self.leases.tasks.is_leased_ahead(attempt, child) {
+            self.take_back_successor(now, state, task);
+        } else if self.leases.tasks.is_leased(attempt, child)
+            && !self.take_back(now, state, child, task, loss)
+        {
+            return self.lose_attempt(now, journal, task, loss, out);
+        } else if self.leases.sched.second_child_of(attempt.key) == Some(child) {
+            self.leases.end_speculative_run(attempt.key);
+        }
+        None
+    }
+
+    /// Ends the current attempt of a task without an outcome. The task goes back to the head of its
+    /// queue. Returns its outcome instead after too many losses.
+    #[must_use]
+    pub fn lose_attempt(
+        &mut self,
+        now: Time,
+        journal: &Journal,
+        task: TaskId,
+        loss: Loss,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let (state, leases) = (journal.state(), &mut self.leases);
+        let key = state.key(task);
+        if leases.go_on_with_speculative_run(now, key, loss) {
+            return None;
+        }
+        // A straggler that was told to vacate its slot comes back as evicted.
+        let is_aborted = loss == Loss::Evicted && leases.sched.is_aborted(key);
+        let loss = if is_aborted { Loss::FastAbort } else { loss };
+        let live = leases.tasks.get_mut(task)?;
+        match live.stage {
+            TaskStage::Ready => return None,
+            TaskStage::Ahead { .. } => {
+                self.take_back_successor(now, state, task);
+                return None;
+            }
+            TaskStage::Leased { .. } | TaskStage::Arriving { .. } => {}
+        }
+        let stage = std::mem::take(&mut live.stage);
+        live.losses += u32::from(loss.is_charged());
+        let attempts = live.begun_attempts();
+        let is_exhausted = live.losses >= LOSSES_PER_TASK_MAX || live.worker_ends.prove_guilt();
+        let (attempt_no, child) = leases.end_stage(state, task, stage)?;
+        if loss == Loss::NotServed {
+            leases.sched.exclude(child, key);
+        }
+        leases.sched.note_loss(now, key, loss);
+        // Not `forget`: the scheduler remembers how often the task was aborted.
+        leases.sched.remove(key);
+        // A task that is returned because it is being cancelled is not repeated.
+        if !leases.stopping.contains(task) {
+            leases.counts.add_loss(loss);
+            let cause = loss.as_str();
+            journal.log(LogEvent::Repeated { task, cause }, out);
+        }
+        leases
+            .history
+            .add(now, task, TaskEvent::Lost(attempt_no, loss));
+        // Inputs that do not count may be the cause.
+        if is_exhausted && !state.is_dependent(task) {
+            let kind = OutcomeKind::GivenUp(Failure::LostTooOften);
+            return Some(outcome_without_site(task, kind, attempts));
+        }
+        self.queues.requeue(state, leases, task, Some(child));
+        None
+    }
+
+    /// Aborts the attempt of a straggler. Returns the outcome if its task is given up.
+    #[must_use]
+    pub fn abort(
+        &mut self,
+        now: Time,
+        journal: &Journal,
+        task: TaskId,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let (state, leases) = (journal.state(), &mut self.leases);
+        let (attempt_no, child) = leases.tasks.lease_of(task)?;
+        let link = leases.children.link_of(child)?;
+        let attempt = state.attempt(task, attempt_no);
+        let saves = state.described(task).is_some_and(|(it, _)| it.checkpoint);
+        if saves && leases.sched.is_capable(child, Capabilities::SNAPSHOTS) {
+            // The lease ends with the child's report.
+            leases.outbox.vacate(link, attempt);
+            return None;
+        }
+        leases.outbox.cancel(link, attempt);
+        let given_up = self.lose_attempt(now, journal, task, Loss::FastAbort, out);
+        if let Some(live) = self.leases.tasks.get_mut(task) {
+            live.closed = Some(attempt_no);
+        }
+        given_up
+    }
+
+    /// Puts a task back into the queue if a child has returned it because it was asked to. Returns
+    /// whether it has.
+    fn take_back(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        child: ChildId,
+        task: TaskId,
+        loss: Loss,
+    ) -> bool {
+        let (key, leases) = (state.key(task), &mut self.leases);
+        let timer = &mut leases.recall_timer;
+        if !timer.is_returned(child, key, loss, &leases.sched) {
+            if loss == Loss::Returned && leases.sched.second_child_of(key).is_none() {
+                self.take_back_successor(now, state, task);
+                return true;
+            }
+            return false;
+        }
+        if let Some(live) = leases.tasks.get_mut(task)
+            && let TaskStage::Leased { attempt_no, .. } = std::mem::take(&mut live.stage)
+        {
+            // Attempts of earlier epochs are not counted.
+            let is_counted = attempt_no.epoch == state.epoch;
+            live.returned += u32::from(is_counted);
+            if is_counted {
+                leases.counts.undo_lease();
+            }
+            leases
+                .history
+                .add(now, task, TaskEvent::Returned(attempt_no));
+        }
+        leases.sched.remove(key);
+        let avoid = leases.sched.busy_site(child);
+        self.queues.requeue(state, leases, task, avoid);
+        true
+    }
+}
+
+/// Ends an attempt that has lacked a site output. Its task is in no queue until the file is there.
+pub(crate) fn suspend_for_output(now: Time, leases: &mut Leases, run: &ReportedRun, file: FileRef) {
+    let AttemptId { key, attempt_no } = run.attempt;
+    leases.sched.remove_file(run.child, file);
+    leases.sched.remove(key);
+    leases.tasks.or_default(key.task).stage = TaskStage::Ready;
+    leases.counts.add_loss(Loss::NotStaged);
+    let event = TaskEvent::Lost(attempt_no, Loss::NotStaged);
+    leases.history.add(now, key.task, event);
+}
+
+/// Returns the outcome of a task that the master ends itself.
+pub(crate) fn outcome_without_site(task: TaskId, kind: OutcomeKind, attempts: u32) -> Outcome {
+    Outcome {
+        task,
+        kind,
+        attempts,
+        site: Arc::default(),
+        output_dir: None,
+        mixed_input: None,
+    }
+}

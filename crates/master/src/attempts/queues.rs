@@ -1,0 +1,311 @@
+//! Puts tasks into the scheduler's queues: chooses the queue, and holds tasks back that must wait.
+
+use muster_proto::machine::Deadline;
+use muster_proto::outcome::{Outcome, RunResult};
+use muster_proto::{TaskId, TemplateId, Time};
+use muster_sched::{ChildId, ChildRegistry, ClassId, QueueEnd, Scheduler};
+
+use crate::attempts::checkpoints::BackOffs;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::recovery::Recovery;
+use crate::attempts::results::ReportedRun;
+use crate::attempts::second_tries::SecondTries;
+use crate::attempts::suspects::Suspects;
+use crate::attempts::template_classes::TemplateClasses;
+use crate::attempts::template_numbers::TemplateNumbers;
+use crate::attempts::too_large::TooLargeTasks;
+use crate::attempts::variants::{Variants, Workers};
+use crate::chains::awaited_outputs::AwaitedOutputs;
+use crate::journal::Journal;
+use crate::views::history::TaskEvent;
+use crate::{DurableState, Effect, MasterEvent};
+
+/// What decides in which queue a task waits, and from when.
+#[derive(Debug)]
+pub(crate) struct Queues {
+    pub variants: Variants,
+    pub classes: TemplateClasses,
+    pub(super) second_tries: SecondTries,
+    pub(super) recovery: Option<Recovery>,
+    pub(super) suspects: Suspects,
+    pub(super) back_offs: BackOffs,
+    pub(super) too_large: TooLargeTasks,
+}
+
+impl Queues {
+    pub fn new(numbers: TemplateNumbers) -> Queues {
+        Queues {
+            variants: Variants::new(numbers),
+            classes: TemplateClasses::default(),
+            second_tries: SecondTries::default(),
+            recovery: None,
+            suspects: Suspects::default(),
+            back_offs: BackOffs::default(),
+            too_large: TooLargeTasks::default(),
+        }
+    }
+
+    /// Keeps the open tasks of a journal from their queues until the children have listed theirs.
+    pub fn begin_recovery(&mut self, now: Time, state: &DurableState, children: &ChildRegistry) {
+        self.recovery = Recovery::of(now, state, children);
+    }
+
+    pub fn recovery(&self) -> Option<&Recovery> {
+        self.recovery.as_ref()
+    }
+
+    pub fn suspects(&self) -> &Suspects {
+        &self.suspects
+    }
+
+    pub fn back_offs(&self) -> &BackOffs {
+        &self.back_offs
+    }
+
+    pub fn too_large(&self) -> &TooLargeTasks {
+        &self.too_large
+    }
+
+    /// Whether `task` is kept from its queue: a child may hold an attempt at it, even if another
+    /// was just lost.
+    pub fn is_recovering(&self, task: TaskId) -> bool {
+        self.recovery().is_some_and(|it| it.holds(task))
+    }
+
+    /// Notes that workers have come or gone.
+    pub fn note_workers_changed(&mut self) {
+        self.second_tries.mark_stale();
+    }
+
+    /// Returns the first time at which a task that is held back needs a turn.
+    pub fn deadline(&self) -> Option<Deadline> {
+        let recovery = self.recovery().map(Recovery::deadline);
+        let deadlines = [
+            recovery,
+            self.too_large.deadline(),
+            self.back_offs.deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Puts an open task back at the head of its queue, unless it has to wait for something else.
+    pub fn requeue(
+        &mut self,
+        state: &DurableState,
+        leases: &mut Leases,
+        task: TaskId,
+        avoid: Option<ChildId>,
+    ) {
+        // A late result or an inventory may have given it an attempt while it was held back.
+        if !matches!(leases.tasks.stage_of(task), None | Some(TaskStage::Ready)) {
+            return;
+        }
+        leases.withdraw_successors(state, task);
+        // `dependents` queues it when its predecessors have ended.
+        if state.is_dependent(task) {
+            return;
+        }
+        if let Some(recovery) = self.recovery.as_mut().filter(|it| it.holds(task)) {
+            return recovery.avoid(task, avoid);
+        }
+        if state.open.contains_key(&task) && !self.suspects.hold_back(&leases.tasks, task, avoid) {
+            self.enqueue(state, leases, task, QueueEnd::Front, avoid);
+        }
+    }
+
+    /// Puts an open task into the queue of the template by which it runs next.
+    pub fn enqueue(
+        &mut self,
+        state: &DurableState,
+        leases: &mut Leases,
+        task: TaskId,
+        end: QueueEnd,
+        avoid: Option<ChildId>,
+    ) {
+        if let Some(class) = self.class_for(state, leases, task) {
+            leases.sched.enqueue(state.key(task), class, end, avoid);
+        }
+    }
+
+    /// Returns the scheduler's class of the next attempt at an open task.
+    pub(super) fn class_for(
+        &mut self,
+        state: &DurableState,
+        leases: &mut Leases,
+        task: TaskId,
+    ) -> Option<ClassId> {
+        let template = self.variant_for(state, leases, task)?;
+        self.class_of(state, &mut leases.sched, template)
+    }
+
+    /// Returns the class of first attempts at a submitted template's tasks, or that of a variant.
+    pub fn class_of(
+        &mut self,
+        state: &DurableState,
+        sched: &mut Scheduler,
+        template: TemplateId,
+    ) -> Option<ClassId> {
+        self.classes.acquire(state, &self.variants, sched, template)
+    }
+
+    /// Returns the template by which the next attempt at an open task runs.
+    pub fn variant_for(
+        &mut self,
+        state: &DurableState,
+        leases: &mut Leases,
+        task: TaskId,
+    ) -> Option<TemplateId> {
+        let workers = self.workers(&leases.sched, &leases.children);
+        let (variants, tasks) = (&mut self.variants, &mut leases.tasks);
+        self.second_tries.fit(state, workers, variants, tasks, task);
+        variants.for_task(state, tasks, task)
+    }
+
+    /// Lets a task that has lacked something run again where it has more of that. Returns the event
+    /// of the attempt; none if no worker has more, or if more does not help.
+    pub(super) fn give_more(
+        &mut self,
+        state: &DurableState,
+        leases: &mut Leases,
+        run: &ReportedRun,
+    ) -> Option<TaskEvent> {
+        let workers = self.workers(&leases.sched, &leases.children);
+        let (variants, tasks) = (&mut self.variants, &mut leases.tasks);
+        self.second_tries.plan(state, workers, variants, tasks, run)
+    }
+
+    /// Notes what a task has used. Now and then, the waiting tasks of its category get that.
+    pub(super) fn note_usage(
+        &mut self,
+        state: &DurableState,
+        leases: &mut Leases,
+        template: TemplateId,
+        ran: &RunResult,
+    ) {
+        let Some(category) = self.variants.note_usage(state, template, ran) else {
+            return;
+        };
+        let workers = self.workers(&leases.sched, &leases.children);
+        for (origin, resources) in self.variants.choose_allocations(state, workers, &category) {
+            let waiting = self.classes.get(self.variants.first(origin));
+            if let Some(first) = self.variants.begin_with(state, origin, resources)
+                && let (Some(from), Some(to)) =
+                    (waiting, self.class_of(state, &mut leases.sched, first))
+            {
+                leases.sched.move_waiting(from, to);
+            }
+        }
+    }
+
+    /// Puts a bounded number of recovered tasks back into their queues, once all inventories have
+    /// come or are too late. Returns whether it has taken a step.
+    pub fn release_recovered(
+        &mut self,
+        now: Time,
+        journal: &mut Journal,
+        leases: &mut Leases,
+        awaited_outputs: &AwaitedOutputs,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let Some(recovery) = self.recovery.as_mut() else {
+            return false;
+        };
+        if !recovery.awaited.is_over(now) {
+            return false;
+        }
+        let released = recovery.take_next(journal.state());
+        if released.is_empty() {
+            // Children that never came hold nothing any more: the next start need not wait for them.
+            for peer in recovery.awaited.absent(&leases.children) {
+                journal.record(MasterEvent::Cleared(peer), out);
+            }
+            self.recovery = None;
+            return true;
+        }
+        let state = journal.state();
+        for (task, avoid) in released {
+            if state.is_dependent(task) {
+                leases.ahead.add_candidate(task);
+            } else if leases.tasks.holder_of(task).is_none()
+                && awaited_outputs.input_of(state, task).is_none()
+            {
+                self.enqueue(state, leases, task, QueueEnd::Back, avoid);
+            }
+        }
+        // The journal does not say when the last task with `--delay` has started.
+        leases.sched.begin_intervals(now);
+        true
+    }
+
+    /// Lets the next suspect run when the last one has its outcome.
+    pub fn release_suspect(&mut self, state: &DurableState, leases: &mut Leases) {
+        if !self.suspects.remove_ended(state) {
+            return;
+        }
+        // `requeue` makes a task the current suspect, unless it is none any more.
+        while let Some((task, avoid)) = self.suspects.pop_unless_running() {
+            if state.open.contains_key(&task) {
+                self.requeue(state, leases, task, avoid);
+            }
+        }
+    }
+
+    /// Puts the tasks whose back-off is over into their queues.
+    pub fn release_delayed(&mut self, now: Time, state: &DurableState, leases: &mut Leases) {
+        while let Some(task) = self.back_offs.pop_due(now) {
+            self.requeue(state, leases, task, None);
+        }
+    }
+
+    /// Fits the waiting second tries to the workers, if these have changed.
+    pub fn refit_second_tries(&mut self, state: &DurableState, leases: &mut Leases) {
+        for task in self.second_tries.take_stale() {
+            let key = state.key(task);
+            let queued = leases.sched.template_of(key);
+            let Some(queued) = queued.filter(|_| leases.sched.child_of(key).is_none()) else {
+                continue;
+            };
+            if self.variant_for(state, leases, task) != Some(queued) {
+                leases.sched.remove(key);
+                self.requeue(state, leases, task, None);
+            }
+        }
+    }
+
+    /// Returns the outcomes of the tasks that have had no disk left to try for a while.
+    pub fn fail_too_large(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        leases: &mut Leases,
+    ) -> Vec<Outcome> {
+        self.too_large
+            .take_failed(now, state, &mut leases.sched, &mut leases.tasks)
+    }
+
+    /// Tells children which templates no more tasks refer to.
+    pub fn retire_templates(&mut self, journal: &mut Journal, leases: &mut Leases) {
+        let mut unused = journal.take_unused_templates();
+        let variants = unused
+            .iter()
+            .flat_map(|template| self.variants.remove_of(*template));
+        let variants: Vec<_> = variants.collect();
+        unused.extend(variants);
+        let master = journal.state().master;
+        for template in unused {
+            self.classes.release(template, &mut leases.sched);
+            for link in leases.children.retire_template(master, template) {
+                leases.outbox.retire_template(link, master, template);
+            }
+        }
+    }
+
+    fn workers<'a>(&self, sched: &'a Scheduler, children: &'a ChildRegistry) -> Workers<'a> {
+        Workers {
+            sched,
+            children,
+            may_return: self.recovery.is_some(),
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Running tasks that were told to exit, so that they can save before they are cancelled.
+
+use std::collections::BTreeMap;
+
+use muster_proto::machine::Deadline;
+use muster_proto::{Span, TaskId, Time};
+
+use crate::DurableState;
+use crate::attempts::live_tasks::{LiveTasks, TaskStage};
+
+/// These tasks, with the times at which their attempts are given up.
+#[derive(Debug, Default)]
+pub(crate) struct StoppingTasks(BTreeMap<TaskId, Time>);
+
+impl StoppingTasks {
+    pub fn contains(&self, task: TaskId) -> bool {
+        self.0.contains_key(&task)
+    }
+
+    /// Returns the time at which the next attempt is given up.
+    pub fn deadline(&self, tasks: &LiveTasks) -> Option<Deadline> {
+        // The files of a result may take longer.
+        let running = self
+            .0
+            .iter()
+            .filter(|(task, _)| tasks.lease_of(**task).is_some());
+        Some(Deadline {
+            at: running.map(|(_, at)| *at).min()?,
+            why: "a task does not exit",
+        })
+    }
+
+    pub(super) fn add(&mut self, now: Time, task: TaskId, grace: Span) {
+        self.0.insert(task, now + grace + REPORT_TIME_MAX);
+    }
+
+    /// Removes the tasks that have ended, or whose attempts are lost or late. Returns the open ones.
+    pub(super) fn take_finished(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        tasks: &LiveTasks,
+    ) -> Vec<TaskId> {
+        let mut over = Vec::new();
+        self.0.retain(|task, give_up_at| {
+            let is_over = match tasks.stage_of(*task) {
+                Some(TaskStage::Leased { .. }) => *give_up_at <= now,
+                Some(TaskStage::Arriving { .. }) => false,
+                Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => true,
+            };
+            over.extend((is_over && state.open.contains_key(task)).then_some(*task));
+            !is_over
+        });
+        over
+    }
+}
+
+/// The time that the report of a task may take after its grace time.
+const REPORT_TIME_MAX: Span = Span::secs(10);

@@ -1,0 +1,204 @@
+//! Follows the attempts that were leased ahead: gives them slots when their site may start them,
+//! and withdraws those that follow a run which does not count.
+//!
+//! Nothing here decides whether a result counts. It only saves the time of runs that cannot.
+
+use std::collections::BTreeMap;
+
+use muster_proto::{AttemptId, AttemptNo, Span, TaskId, Time};
+use muster_sched::{ChildId, QueueEnd, RunClock};
+
+use crate::attempts::Attempts;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::recall::send_recall;
+use crate::journal::Journal;
+use crate::views::event_log::log_started;
+use crate::views::history::TaskEvent;
+use crate::{DurableState, Effect, LogEvent};
+
+impl Leases {
+    /// Returns the number of a new attempt at a task.
+    pub fn number_attempt(&mut self, state: &DurableState, task: TaskId) -> AttemptNo {
+        self.tasks.or_default(task).number_attempt(state.epoch)
+    }
+
+    /// Notes that a site holds an attempt ahead.
+    pub fn hold_ahead(
+        &mut self,
+        state: &DurableState,
+        task: TaskId,
+        attempt_no: AttemptNo,
+        child: ChildId,
+    ) {
+        self.ahead.add(state, task, child);
+        self.tasks.or_default(task).stage = TaskStage::Ahead { attempt_no, child };
+        self.children.hold_without_slot(child, state.key(task));
+        self.ahead.add_leader(task);
+        if self.tasks.have_reported(state, task) {
+            self.ahead.add_starting(task);
+        }
+    }
+
+    /// Notes that `child` has the run of a task that is to count, which has succeeded or may still.
+    pub(super) fn note_predecessor_at(
+        &mut self,
+        state: &DurableState,
+        task: TaskId,
+        child: ChildId,
+    ) {
+        for successor in Vec::from_iter(state.successors_of(task)) {
+            if self.tasks.holder_of(successor) == Some(child) {
+                self.ahead.add_starting(successor);
+            } else if self.withdraw(state, successor) {
+                self.withdraw_successors(state, successor);
+            }
+        }
+    }
+
+    /// Withdraws all attempts that follow a task whose own attempt has ended without counting.
+    pub fn withdraw_successors(&mut self, state: &DurableState, task: TaskId) {
+        if state.successors.is_empty() {
+            return;
+        }
+        let mut ended = vec![task];
+        while let Some(task) = ended.pop() {
+            let successors = Vec::from_iter(state.successors_of(task));
+            ended.extend(
+                successors
+                    .into_iter()
+                    .filter(|it| self.withdraw(state, *it)),
+            );
+        }
+    }
+
+    /// Cancels the attempt of a task, and keeps its counters. Returns whether it had one.
+    fn withdraw(&mut self, state: &DurableState, task: TaskId) -> bool {
+        let key = state.key(task);
+        self.end_speculative_run(key);
+        let stage = self
+            .tasks
+            .get_mut(task)
+            .map(|live| std::mem::take(&mut live.stage));
+        let Some((attempt_no, child)) = stage.and_then(|stage| self.end_stage(state, task, stage))
+        else {
+            return false;
+        };
+        self.sched.forget(key);
+        if let Some(link) = self.children.link_of(child) {
+            self.refuse(state, link, AttemptId { key, attempt_no });
+        }
+        true
+    }
+}
+
+impl Attempts {
+    /// Gives slots to the leases ahead that their sites may have started. A site that has too many
+    /// tasks then returns the successors that have not begun.
+    pub fn start_successors(&mut self, now: Time, journal: &Journal, out: &mut Vec<Effect>) {
+        let state = journal.state();
+        let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();
+        for task in self.leases.ahead.take_starting() {
+            if self.leases.tasks.have_reported(state, task)
+                && let Some(child) = self.give_slot(now, journal, task, out)
+                && self.leases.sched.is_oversubscribed(child)
+            {
+                surplus.entry(child).or_default().push(task);
+            }
+        }
+        let leases = &mut self.leases;
+        if surplus.is_empty() || !leases.ahead.begin_recall(now) {
+            return;
+        }
+        for (child, tasks) in surplus {
+            // A recall helps only if another task wants the slot, or another slot is free.
+            let is_wanted = leases.sched.waiting_priority(child).is_some()
+                || leases.sched.has_free_slot_for(state.key(tasks[0]));
+            for tasks in tasks.chunks(RECALLED_MAX).filter(|_| is_wanted) {
+                send_recall(journal, leases, child, tasks, out);
+            }
+        }
+    }
+
+    /// Makes a lease ahead an ordinary lease. Returns its child, if the task had such a lease.
+    pub fn give_slot(
+        &mut self,
+        now: Time,
+        journal: &Journal,
+        task: TaskId,
+        out: &mut Vec<Effect>,
+    ) -> Option<ChildId> {
+        let (state, leases) = (journal.state(), &mut self.leases);
+        let TaskStage::Ahead { attempt_no, child } = *leases.tasks.stage_of(task)? else {
+            return None;
+        };
+        let (class, key) = (self.queues.class_for(state, leases, task)?, state.key(task));
+        let live = leases.tasks.or_default(task);
+        live.stage = TaskStage::Leased { attempt_no, child };
+        live.clock = RunClock::start(now, Span::ZERO);
+        leases.ahead.remove(task, child);
+        leases.ahead.add_leader(task);
+        leases.children.release_without_slot(child, key);
+        leases.sched.adopt(key, class, child);
+        leases.sched.note_start_ahead(child);
+        // Attempts of earlier epochs are not counted.
+        if attempt_no.epoch == state.epoch {
+            leases.counts.add_lease();
+        }
+        leases
+            .history
+            .add(now, task, TaskEvent::Leased(attempt_no, child));
+        log_started(journal, &leases.children, child, [task], out);
+        Some(child)
+    }
+
+    /// Drops the attempt of a task that has followed a run which does not count. It runs again.
+    pub fn discard_attempt(
+        &mut self,
+        now: Time,
+        journal: &Journal,
+        attempt: AttemptId,
+        out: &mut Vec<Effect>,
+    ) {
+        let (state, leases) = (journal.state(), &mut self.leases);
+        let task = attempt.key.task;
+        leases.withdraw(state, task);
+        leases.tasks.or_default(task).closed = Some(attempt.attempt_no);
+        leases
+            .history
+            .add(now, task, TaskEvent::Discarded(attempt.attempt_no));
+        let cause = "predecessor";
+        journal.log(LogEvent::Repeated { task, cause }, out);
+        self.queues.requeue(state, leases, task, None);
+    }
+
+    /// Takes back an attempt that was leased ahead and has not begun.
+    pub(super) fn take_back_successor(&mut self, now: Time, state: &DurableState, task: TaskId) {
+        let leases = &mut self.leases;
+        let Some(live) = leases.tasks.get_mut(task) else {
+            return;
+        };
+        let stage = std::mem::take(&mut live.stage);
+        let had_slot = matches!(stage, TaskStage::Leased { .. });
+        let Some((attempt_no, _)) = leases.end_stage(state, task, stage) else {
+            return;
+        };
+        if had_slot && attempt_no.epoch == state.epoch {
+            leases.tasks.or_default(task).returned += 1;
+            leases.counts.undo_lease();
+        }
+        leases.sched.forget(state.key(task));
+        leases
+            .history
+            .add(now, task, TaskEvent::Returned(attempt_no));
+        leases.withdraw_successors(state, task);
+        // At the back, where it would be without a lease ahead.
+        if !self.queues.is_recovering(task) && !state.is_dependent(task) {
+            self.queues
+                .enqueue(state, leases, task, QueueEnd::Back, None);
+        }
+    }
+}
+
+/// Successors that are recalled in one frame.
+const RECALLED_MAX: usize = 1_000;

@@ -1,0 +1,125 @@
+//! The one way to change the durable state: a record is applied, and handed to the driver.
+//!
+//! A function that takes `&DurableState` records nothing. One that takes `&mut Journal` may.
+
+use std::collections::VecDeque;
+
+use muster_proto::machine::Output;
+use muster_proto::{Digest, Lsn, TemplateId};
+use muster_sched::JournalPosition;
+
+use crate::{DurableState, Effect, LogEntry, LogEvent, LogRequest, MasterConfig, MasterEvent};
+
+/// The durable state, with the position of the journal that it is the fold of.
+#[derive(Debug)]
+pub(crate) struct Journal {
+    state: DurableState,
+    /// Assignments wait for the records of the epoch and of the tasks that they refer to.
+    position: JournalPosition,
+    /// Whether the driver keeps an event log.
+    has_event_log: bool,
+    /// Entries that the log lacks, because the last process was killed before it wrote them.
+    unlogged: VecDeque<LogEntry>,
+}
+
+impl Journal {
+    /// Folds the records of earlier processes.
+    pub fn replay(config: &MasterConfig, events: impl IntoIterator<Item = MasterEvent>) -> Journal {
+        let mut state = DurableState::default();
+        let mut lsn = config.compacted;
+        let mut unlogged = VecDeque::new();
+        for event in events {
+            lsn.0 += 1;
+            if config.logged.is_some_and(|logged| lsn > logged) {
+                unlogged.extend(LogEntry::of(&state, lsn, &event));
+                if unlogged.len() > UNLOGGED_MAX {
+                    unlogged.pop_front();
+                }
+            }
+            state.apply(&event);
+        }
+        state.take_unused_templates();
+        Journal {
+            state,
+            position: JournalPosition::new(lsn),
+            has_event_log: config.logged.is_some(),
+            unlogged,
+        }
+    }
+
+    pub fn state(&self) -> &DurableState {
+        &self.state
+    }
+
+    pub fn position(&self) -> &JournalPosition {
+        &self.position
+    }
+
+    /// Returns the last record. An answer that follows from the state waits until it is durable.
+    pub fn last(&self) -> Lsn {
+        self.position.last()
+    }
+
+    /// Applies an event to the durable state and appends it to the journal.
+    pub fn record(&mut self, event: MasterEvent, out: &mut Vec<Effect>) {
+        let lsn = self.position.advance();
+        if self.has_event_log {
+            // First, because the entry of an outcome needs the open task that the event removes.
+            let entry = LogEntry::of(&self.state, lsn, &event);
+            out.extend(entry.map(|entry| Output::Local(LogRequest::Add(entry))));
+        }
+        self.state.apply(&event);
+        out.push(Output::Record(event));
+    }
+
+    /// Records an event that must be durable before the next assignment leaves.
+    pub fn record_before_assignments(&mut self, event: MasterEvent, out: &mut Vec<Effect>) {
+        self.record(event, out);
+        self.position.hold_assignments();
+    }
+
+    pub fn has_event_log(&self) -> bool {
+        self.has_event_log
+    }
+
+    /// Adds an event that is no record to the event log.
+    pub fn log(&self, event: LogEvent, out: &mut Vec<Effect>) {
+        if self.has_event_log {
+            out.push(Output::Local(LogRequest::Add(LogEntry {
+                lsn: self.last(),
+                event,
+                is_replayed: false,
+            })));
+        }
+    }
+
+    /// Logs the entries that the last process did not write.
+    pub fn log_replayed(&mut self, out: &mut Vec<Effect>) {
+        let unlogged = std::mem::take(&mut self.unlogged).into_iter();
+        out.extend(unlogged.map(|entry| {
+            Output::Local(LogRequest::Add(LogEntry {
+                is_replayed: true,
+                ..entry
+            }))
+        }));
+    }
+
+    /// Takes the files that have lost their last reference.
+    pub fn take_unreferenced(&mut self) -> Vec<Digest> {
+        self.state.take_unreferenced()
+    }
+
+    /// Takes the files that no recomputation needs any more.
+    pub fn take_unneeded(&mut self) -> Vec<Digest> {
+        self.state.lineage.take_unneeded()
+    }
+
+    /// Takes the templates that have lost their last user.
+    pub fn take_unused_templates(&mut self) -> Vec<TemplateId> {
+        self.state.take_unused_templates()
+    }
+}
+
+/// Records of the journal whose outcomes are logged after a start. An event log that lacks more was
+/// removed.
+const UNLOGGED_MAX: usize = 10_000;

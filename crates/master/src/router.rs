@@ -1,0 +1,184 @@
+//! The [`Master`]: holds the parts, passes each input to those that it concerns, and orders steps.
+//!
+//! Its fields are private to this folder, so a part reaches only what it is given. Where one part
+//! needs something of another to happen, it returns a value, and the router acts on that.
+//!
+//! | file | routes |
+//! |---|---|
+//! | `inputs` | each input and frame to its handler |
+//! | `turn` | the tick at the end of a turn |
+//! | `links` | connections, offers and inventories of children |
+//! | `submits` | new tasks, keys and retries |
+//! | `reports` | reports of attempts, and the files of results |
+//! | `outcomes` | the ends of tasks, to all parts that must hear of them |
+//! | `site_files` | site outputs that are wanted, found or lost |
+//! | `questions` | questions of users, to the views |
+
+mod inputs;
+mod links;
+mod outcomes;
+mod questions;
+mod reports;
+mod site_files;
+mod submits;
+mod turn;
+
+use muster_proto::counted::Counted;
+use muster_proto::task::FileRef;
+use muster_proto::{Epoch, MasterId, Time};
+use muster_sched::{Scheduler, SiteGrace};
+
+use crate::attempts::Attempts;
+use crate::attempts::leases::Leases;
+use crate::attempts::queues::Queues;
+use crate::attempts::starts::Start;
+use crate::attempts::template_numbers::TemplateNumbers;
+use crate::chains::Chains;
+use crate::chains::awaited_outputs::AwaitedOutputs;
+use crate::chains::dependents::Dependents;
+use crate::files::Files;
+use crate::journal::Journal;
+use crate::users::Users;
+use crate::users::project::Project;
+use crate::views::Views;
+use crate::{DurableState, MasterConfig, MasterEvent};
+
+/// The state machine of a master.
+#[derive(Debug)]
+pub struct Master {
+    config: MasterConfig,
+    start: Start,
+    project: Option<Project>,
+    journal: Journal,
+    users: Users,
+    chains: Chains,
+    attempts: Attempts,
+    files: Files,
+    views: Views,
+    is_draining: bool,
+    /// Whether the next tick has effects to hand out.
+    needs_tick: bool,
+}
+
+impl Master {
+    /// Creates a master from the events of its journal; `replay` is empty for a new one.
+    ///
+    /// Of the `files` in its store, it deletes those that stay unreferenced for a while.
+    pub fn new(
+        now: Time,
+        config: MasterConfig,
+        files: impl IntoIterator<Item = FileRef>,
+        replay: impl IntoIterator<Item = MasterEvent>,
+    ) -> Self {
+        let journal = Journal::replay(&config, replay);
+        let state = journal.state();
+        let start = Start::new(now, &config, state);
+        let stored: Vec<FileRef> = files.into_iter().collect();
+        let mut sched = Scheduler::new(config.seed);
+        sched.set_drains(start.opened.master, &state.drains, config.wall);
+        let leases = Leases::new(sched);
+        let mut queues = Queues::new(TemplateNumbers(start.incarnation.template_count));
+        queues.begin_recovery(now, state, &leases.children);
+        Self {
+            config,
+            start,
+            project: None,
+            users: Users::new(now, state, &stored),
+            chains: Chains {
+                dependents: Dependents::of(state),
+                awaited_outputs: AwaitedOutputs::default(),
+            },
+            attempts: Attempts { leases, queues },
+            files: Files::new(now, state, &stored),
+            views: Views::default(),
+            journal,
+            is_draining: false,
+            needs_tick: true,
+        }
+    }
+
+    /// Sets how long the tasks of a disconnected site stay there. `now` is the time of the start.
+    #[must_use]
+    pub fn with_site_grace(mut self, now: Time, grace: SiteGrace) -> Self {
+        let Attempts { leases, queues } = &mut self.attempts;
+        leases.children.set_site_grace(grace);
+        queues.begin_recovery(now, self.journal.state(), &leases.children);
+        self
+    }
+
+    /// Sets the disk space for delivered outputs that later tasks may need.
+    #[must_use]
+    pub fn with_output_cache(mut self, bytes_max: u64) -> Self {
+        self.files.eviction.bytes_max = bytes_max;
+        self
+    }
+
+    /// Sets the counted resources that all tasks of the project share, such as licences.
+    #[must_use]
+    pub fn with_resources(mut self, total: Counted) -> Self {
+        self.attempts.leases.sched.set_project_resources(total);
+        self
+    }
+
+    /// Sets the name of its project, and the person who has created that.
+    #[must_use]
+    pub fn with_project(mut self, name: String, owner: String) -> Self {
+        self.project = Some(Project { name, owner });
+        self
+    }
+
+    /// Sets the bytes of unsent streams from which they go to the store.
+    #[must_use]
+    pub fn with_unsent_streams(mut self, bytes_max: usize) -> Self {
+        self.users.streams.set_bytes_max(bytes_max);
+        self
+    }
+
+    /// Makes it count workers by pool, for its status and its event log.
+    #[must_use]
+    pub fn with_pool_table(mut self) -> Self {
+        self.views.pools.enable_table();
+        self
+    }
+
+    /// Makes it keep what its children report, for its views and its event log.
+    #[must_use]
+    pub fn with_activity(mut self) -> Self {
+        self.views.activity = Some(Box::default());
+        self
+    }
+
+    /// The fold of the journal.
+    pub fn state(&self) -> &DurableState {
+        self.journal.state()
+    }
+
+    /// Whether a draining master has handed out all effects.
+    pub fn is_drained(&self) -> bool {
+        self.is_draining && !self.needs_tick
+    }
+
+    /// Returns the id, also before the start is recorded.
+    pub fn id(&self) -> MasterId {
+        self.start.opened.master
+    }
+
+    /// Returns the epoch of the last start on a copy, which may be this one.
+    pub fn copy_epoch(&self) -> Epoch {
+        if self.skipped_tasks() > 0 {
+            self.start.opened.epoch
+        } else {
+            self.state().starts.copy_epoch
+        }
+    }
+
+    /// Returns the epoch, also before the start is recorded.
+    pub fn epoch(&self) -> Epoch {
+        self.state().epoch.max(self.start.opened.epoch)
+    }
+
+    /// Returns how many task numbers this start skips, because the state may be a copy.
+    pub fn skipped_tasks(&self) -> u64 {
+        self.start.incarnation.skipped_tasks
+    }
+}

@@ -1,0 +1,250 @@
+//! Passes each input and each frame to its handler.
+
+use muster_proto::machine::{Deadline, Input, Machine, Output, Relation, StoreEvent};
+use muster_proto::wire::{CancelTasks, CancelWaiting, CloseCode, Frame, KeysReleased, StopTasks};
+use muster_proto::{LinkId, Time};
+use muster_sched::{send_after, send_now};
+
+use crate::attempts::Attempts;
+use crate::attempts::leases::Leases;
+use crate::users::accept_submit::end_sessions;
+use crate::users::cancellation::RunningTasks;
+use crate::users::drains::change_drains;
+use crate::users::keys::release_keys;
+use crate::users::ownership::{Person, limit_to_own};
+use crate::users::submit_table::send_submit;
+use crate::views::demand::answer_demand;
+use crate::views::task_states::{describe_queue, send_states};
+use crate::{Effect, LogReply, Master};
+
+impl Machine for Master {
+    type Input = Input<LogReply>;
+    type Output = Effect;
+
+    fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
+        if self.start.record_once(&mut self.journal, out) {
+            self.finish_start(now, out);
+        }
+        // The end of a lease or of a link may begin an interval of `--delay`.
+        self.attempts.leases.sched.advance_drains(now);
+        match input {
+            Input::Tick => return self.finish_turn(now, out),
+            Input::LinkUp {
+                link,
+                peer,
+                relation,
+            } => match relation {
+                Relation::Child => self.connect_child(now, link, peer, out),
+                Relation::User => self.users.watchers.connect(link, Person::of(&peer)),
+                Relation::Parent => out.push(Output::Close {
+                    link,
+                    code: CloseCode::WrongRole,
+                }),
+            },
+            Input::LinkDown { link } => self.disconnect(now, link, out),
+            Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
+            Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
+            Input::Missed { digest } => self.fetch_from_site(now, digest, out),
+            // An outcome is recorded when its files are stored as a whole.
+            Input::Arriving { .. } => {}
+            Input::Announced { digest, sender } => {
+                self.files.collector.keep_for_submit(now, digest, sender)
+            }
+            Input::Store(event) => self.handle_store_event(now, event, out),
+            Input::Drain => self.is_draining = true,
+            Input::Local(LogReply { link, frame }) => out.push(send_now(link, frame)),
+        }
+        self.needs_tick = true;
+    }
+
+    fn deadline(&self) -> Option<Deadline> {
+        let Attempts { leases, queues } = &self.attempts;
+        let tick = self.needs_tick.then_some(Deadline {
+            at: Time(0),
+            why: "a turn has something to hand out",
+        });
+        [
+            tick,
+            // A draining master places and recalls nothing, so this would stay due.
+            leases.placement_deadline().filter(|_| !self.is_draining),
+            leases.stopping().deadline(leases.tasks()),
+            leases.children.deadline(),
+            queues.deadline(),
+            self.chains.awaited_outputs.deadline(),
+            self.users.deadline(),
+            self.files.deadline(),
+            self.views.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    fn check(&self) {
+        self.state().check();
+        self.attempts.leases.sched.check();
+        self.attempts.leases.check(self.state());
+    }
+}
+
+impl Master {
+    /// Clears up after the last process, before the first input.
+    fn finish_start(&mut self, now: Time, out: &mut Vec<Effect>) {
+        // No link has survived.
+        let sessions = self.state().sessions.keys().copied().collect();
+        end_sessions(&mut self.journal, sessions, out);
+        self.journal.log_replayed(out);
+        // Before any task gets outputs that the store lacks.
+        let arrivals = &self.attempts.leases.arrivals;
+        self.files
+            .evict_outputs(now, &mut self.journal, arrivals, out);
+    }
+
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
+    fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
+        let Master {
+            journal,
+            users,
+            views,
+            ..
+        } = self;
+        let (state, leases) = (journal.state(), &mut self.attempts.leases);
+        let (person, name) = (users.watchers.person(link), users.watchers.name(link));
+        match limit_to_own(now, state, &mut leases.history, person, frame) {
+            Frame::Offer(offer) => self.accept_offer(now, link, &offer),
+            Frame::Activity(it) => {
+                views.note_activity(now, |table| table.set_report(now, link, it))
+            }
+            Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
+            Frame::InspectReply(reply) => views.queries.add_workers(link, reply),
+            Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
+            Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
+            Frame::Started(started) => leases.mark_started(now, state, link, &started),
+            Frame::Speculate(frame) => leases.permit_speculation(state, link, &frame),
+            Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
+            Frame::PoolCapacity(room) => {
+                let Leases {
+                    sched, children, ..
+                } = leases;
+                answer_demand(&mut views.pools, sched, children, link, room.workers, out);
+            }
+            Frame::Submit(submit) => self.submit(now, link, submit, out),
+            Frame::Watch(watch) => users.watchers.watch(state, link, watch, out),
+            Frame::Follow(follow) => users.watchers.follow(state, link, follow.task),
+            Frame::DescribeQueue(_) => {
+                describe_queue(self.state(), self.config.open_max, self.owner(), link, out)
+            }
+            Frame::QueryStates(query) => send_states(journal, link, name, query.range, out),
+            Frame::QuerySubmit(query) => send_submit(journal, link, name, query, out),
+            Frame::RaiseEpoch(raise) => {
+                self.start
+                    .raise_epoch(journal, &leases.children, link, raise, out)
+            }
+            Frame::Delivered(frame) => {
+                let tasks = users.watchers.acknowledge(state, link, frame.tasks);
+                self.record_delivery(now, tasks, out);
+            }
+            Frame::CancelTasks(CancelTasks { ranges }) => {
+                users
+                    .cancellations
+                    .push(link, ranges, RunningTasks::Dropped)
+            }
+            Frame::StopTasks(StopTasks { ranges }) => {
+                users
+                    .cancellations
+                    .push(link, ranges, RunningTasks::Stopped)
+            }
+            Frame::CancelWaiting(CancelWaiting { ranges }) => {
+                users.cancellations.push(link, ranges, RunningTasks::Kept)
+            }
+            Frame::RetryTasks(frame) => self.retry_tasks(now, link, frame.into(), out),
+            Frame::RetryChanged(frame) => self.retry_tasks(now, link, frame, out),
+            Frame::ReleaseKeys(frame) => {
+                let undelivered = release_keys(journal, name, frame, out);
+                self.record_delivery(now, undelivered, out);
+                out.push(send_after(self.journal.last(), link, KeysReleased {}));
+            }
+            Frame::Drains(drains) => {
+                let (sched, children) = (&mut leases.sched, &leases.children);
+                let wall = self.config.wall;
+                change_drains(journal, sched, children, wall, link, &drains, out);
+            }
+            Frame::Pools(frame) => {
+                views.note_activity(now, |table| table.set_paused(link, &frame));
+                views.pools.set_reported(link, frame, &leases.children);
+            }
+            Frame::Status(_) => views.queries.ask_status(now, link, &leases.children, out),
+            Frame::StatusReply(reply) => views.queries.add_status(link, reply, &leases.children),
+            Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
+            Frame::ExplainReply(reply) => views.queries.add_file(link, reply, &leases.children),
+            Frame::FindData(find) => {
+                let requests = &mut self.files.data_requests;
+                requests.find(state, &leases.children, link, find, out);
+            }
+            Frame::FoundData(found) => self.answer_data(now, link, found, out),
+            Frame::ReadOutput(read) => self.read_output(link, read, out),
+            Frame::ReadOutputReply(reply) => self.forward_output(now, link, reply, out),
+            Frame::Hello(_)
+            | Frame::Demand(_)
+            | Frame::Assign(_)
+            | Frame::Ack(_)
+            | Frame::Cancel(_)
+            | Frame::Stop(_)
+            | Frame::Vacate(_)
+            | Frame::Recall(_)
+            | Frame::RetireTemplates(_)
+            | Frame::RetainFiles(_)
+            | Frame::CatalogRequest(_)
+            | Frame::CatalogCancel(_)
+            | Frame::Trust(_)
+            | Frame::MasterProcess(_)
+            | Frame::ProjectInfo(_)
+            | Frame::CopyStarted(_)
+            | Frame::QueueInfo(_)
+            | Frame::TaskStates(_)
+            | Frame::SubmitInfo(_)
+            | Frame::KeyedTasks(_)
+            | Frame::KeysReleased(_)
+            | Frame::CatalogResponse(_)
+            | Frame::ReplicaHello(_)
+            | Frame::RaftMessage(_)
+            | Frame::Submitted(_)
+            | Frame::Outcomes(_)
+            | Frame::Cancelled(_)
+            | Frame::Retried(_) => out.push(Output::Close {
+                link,
+                code: CloseCode::Protocol,
+            }),
+        }
+    }
+
+    fn handle_store_event(&mut self, now: Time, event: StoreEvent, out: &mut Vec<Effect>) {
+        let Master {
+            journal,
+            users,
+            files,
+            ..
+        } = self;
+        match event {
+            StoreEvent::Measured(space) => {
+                files.disk.set_space(now, journal.state(), space);
+                files.full_sites.mark_stale();
+            }
+            // A master can fetch nothing again.
+            StoreEvent::CleanRequested => {}
+            StoreEvent::SenderGone { sender, may_return } => {
+                files.collector.end_sender(sender, may_return)
+            }
+            StoreEvent::Saved(pack) => {
+                // All its outcomes may have been delivered meanwhile.
+                files.collector.add_candidates(pack.map(|it| it.digest));
+                users.streams.record_pack(now, journal, pack, out);
+            }
+            StoreEvent::Loaded(digest, bytes) => {
+                users
+                    .streams
+                    .unpack(&mut users.watchers, digest, bytes.as_deref())
+            }
+        }
+    }
+}

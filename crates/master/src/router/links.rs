@@ -1,0 +1,160 @@
+//! Links that come and go, and what children say of themselves: offers and inventories.
+
+use muster_proto::outcome::Loss;
+use muster_proto::wire::{Inventory, Offer};
+use muster_proto::{LinkId, Peer, Role, Span, Time};
+
+use crate::attempts::children::{clear_lessee, disconnect_child};
+use crate::attempts::leases::Leases;
+use crate::files::full_sites::free_unknown_outputs;
+use crate::files::site_data::READ_AGAIN_AFTER;
+use crate::files::site_outputs::foreman_peer;
+use crate::users::accept_submit::end_sessions;
+use crate::users::drains::tell_drains;
+use crate::{Effect, Master};
+
+impl Master {
+    pub(super) fn connect_child(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        peer: Peer,
+        out: &mut Vec<Effect>,
+    ) {
+        let Leases {
+            sched, children, ..
+        } = &mut self.attempts.leases;
+        self.start
+            .announce(now, &self.journal, link, peer.role, out);
+        if let Some(project) = self.project.as_ref().filter(|_| peer.role == Role::Foreman) {
+            project.announce(&self.journal, link, out);
+        }
+        let child = children.connect(link, peer.clone(), sched);
+        self.views
+            .note_activity(now, |table| table.connect(link, child, peer));
+        tell_drains(&self.journal, children, link, out);
+    }
+
+    /// Handles a lost link, of a child or a user.
+    pub(super) fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
+        let Master { files, views, .. } = self;
+        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let awaited_outputs = &mut self.chains.awaited_outputs;
+        for digest in files.data_requests.disconnect(link, out) {
+            awaited_outputs.start_timeout(now + READ_AGAIN_AFTER, digest);
+        }
+        let child = disconnect_child(now, state, leases, link);
+        if let Some(peer) = child.and_then(|child| foreman_peer(&leases.children, child)) {
+            awaited_outputs.absent_since(peer.clone(), now);
+        }
+        // Tasks that waited for a file from this site wait for the site now.
+        for digest in awaited_outputs.digests() {
+            awaited_outputs.await_site(now, state, &leases.children, digest);
+        }
+        leases.arrivals.fetches.disconnect(link);
+        leases.outbox.disconnect(link);
+        files.full_sites.disconnect(link);
+        views.logged_slots.mark_changed(child);
+        views.note_activity(now, |table| table.disconnect(link));
+        views.queries.disconnect(link);
+        views.pools.disconnect(link);
+        if let Some(session) = self.users.watchers.disconnect(link) {
+            end_sessions(&mut self.journal, vec![session], out);
+        }
+    }
+
+    /// Takes over what a child offers.
+    pub(super) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
+        let Master { files, views, .. } = self;
+        let Leases {
+            sched, children, ..
+        } = &mut self.attempts.leases;
+        views.note_activity(now, |table| table.set_offer(link, offer));
+        children.set_offer(link, offer, sched);
+        self.attempts.queues.note_workers_changed();
+        let child = children.child_at(link);
+        if let Some(peer) = child.and_then(|child| children.peer_of(child)) {
+            files
+                .intermediate_outputs
+                .set_disk_full(peer, offer.is_disk_full);
+            if offer.is_disk_full {
+                files.full_sites.mark_stale();
+            }
+        }
+        views.logged_slots.mark_changed(child);
+        views.pools.set_offer(link, offer, children);
+        views.pools.add_sample(link, offer, children, sched);
+    }
+
+    /// Notes the time after which a worker ends by itself.
+    pub(super) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
+        let Leases {
+            sched, children, ..
+        } = &mut self.attempts.leases;
+        children.set_time_left(now, link, left, sched);
+        self.views
+            .note_activity(now, |table| table.set_end(link, now + left));
+    }
+
+    /// Reconciles the attempts that a child lists with those that it should hold.
+    pub(super) fn reconcile_inventory(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        inventory: &Inventory,
+        out: &mut Vec<Effect>,
+    ) {
+        let Master {
+            journal, attempts, ..
+        } = self;
+        let Some(child) = attempts.leases.children.child_at(link) else {
+            return;
+        };
+        for held in &inventory.held {
+            if held.attempt.key.master == journal.state().master {
+                attempts.reconcile_attempt(now, journal, link, child, held, out);
+            }
+        }
+        let sites = &mut attempts.leases.sites();
+        free_unknown_outputs(journal.state(), sites, link, &inventory.retained);
+        // Only the last frame shows what the child does not hold.
+        if !inventory.last {
+            return;
+        }
+        let Leases {
+            sched, children, ..
+        } = &mut attempts.leases;
+        let missing = children.finish_inventory(child, inventory.settled, sched);
+        if foreman_peer(children, child).is_none() {
+            attempts.note_worker_end(missing.iter().map(|key| key.task));
+        }
+        for key in missing {
+            self.lose_attempt(now, key.task, Loss::Forgotten, out);
+        }
+        self.restore_site_outputs(child, out);
+        if inventory.settled {
+            self.attempts.note_settled(child);
+        }
+    }
+
+    /// Gives up the leases of children whose grace is over.
+    pub(super) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Leases {
+            sched, children, ..
+        } = &mut self.attempts.leases;
+        for expired in children.expire(now, sched) {
+            self.attempts.queues.note_workers_changed();
+            if expired.peer.role == Role::Worker {
+                self.attempts
+                    .note_worker_end(expired.held.iter().map(|key| key.task));
+            }
+            for key in expired.held {
+                self.lose_attempt(now, key.task, Loss::LinkLost, out);
+            }
+            if expired.is_removed {
+                let recovery = self.attempts.queues.recovery();
+                clear_lessee(&mut self.journal, recovery, expired.peer, out);
+            }
+        }
+    }
+}

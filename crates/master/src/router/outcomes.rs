@@ -1,0 +1,130 @@
+//! The ends of tasks. Each outcome passes [`Master::account`], which tells all parts.
+
+use std::collections::BTreeSet;
+
+use muster_proto::batch::cut;
+use muster_proto::outcome::{Loss, Outcome};
+use muster_proto::{Digest, TaskId, Time};
+
+use crate::attempts::Attempts;
+use crate::attempts::checkpoints::finalize_checkpoint;
+use crate::chains::recompute::mark_mixed_inputs;
+use crate::users::cancellation::cancel_tasks;
+use crate::{Effect, Master, MasterEvent};
+
+impl Master {
+    /// Records outcomes, and tells the users that watch the tasks.
+    pub(super) fn account(&mut self, now: Time, mut outcomes: Vec<Outcome>, out: &mut Vec<Effect>) {
+        if outcomes.is_empty() {
+            return;
+        }
+        // One frame may report two attempts at a task. The first counts.
+        let mut accounted = BTreeSet::new();
+        outcomes.retain(|outcome| accounted.insert(outcome.task));
+        // Before the outcomes: their lineage has only those outputs that a site is known to keep.
+        self.record_site_outputs(out);
+        let state = self.journal.state();
+        mark_mixed_inputs(state, &mut outcomes);
+        // Read first: the record of an outcome ends its recomputation.
+        let recomputed = outcomes
+            .iter()
+            .flat_map(|it| state.lineage.recomputed_by(it.task));
+        let recomputed: Vec<Digest> = recomputed.copied().collect();
+        for outcomes in cut(outcomes, Outcome::weight) {
+            for outcome in &outcomes {
+                self.end_task(now, outcome, out);
+            }
+            // No user waits for a replaced task, or for a batch job.
+            let (state, keys) = (self.journal.state(), &mut self.users.keys);
+            let is_unwanted =
+                |task: &TaskId| keys.take_replaced(*task) || state.batch_job(*task).is_some();
+            let unwanted = Vec::from_iter(outcomes.iter().map(|it| it.task).filter(is_unwanted));
+            self.journal.record(MasterEvent::Accounted(outcomes), out);
+            self.record_delivery(now, unwanted, out);
+        }
+        // Also if the recomputation has failed: the tasks find out when they run.
+        for digest in recomputed {
+            self.requeue_waiting(digest);
+        }
+    }
+
+    /// Tells the parts of an outcome that is about to be recorded.
+    fn end_task(&mut self, now: Time, outcome: &Outcome, out: &mut Vec<Effect>) {
+        let task = outcome.task;
+        self.attempts.end_task(now, outcome);
+        self.chains.dependents.note_end(task);
+        self.users.streams.add(outcome);
+        self.users.watchers.add_outcome(task);
+        if !outcome.is_done() {
+            let has_checkpoint = finalize_checkpoint(&mut self.journal, task, out);
+            if has_checkpoint || !outcome.is_cancelled() {
+                self.users.failed_timers.add(now, task);
+            }
+        }
+    }
+
+    /// Records that a user has these outcomes, and starts the times of their keys and outputs.
+    pub(super) fn record_delivery(&mut self, now: Time, tasks: Vec<TaskId>, out: &mut Vec<Effect>) {
+        if tasks.is_empty() {
+            return;
+        }
+        self.journal
+            .record(MasterEvent::Delivered(tasks.clone()), out);
+        let state = self.journal.state();
+        for task in tasks {
+            if state.keys.get(task).is_some() {
+                self.users.keys.add(now, task);
+            }
+            self.files.eviction.add(now, state, task);
+        }
+    }
+
+    /// Ends the current attempt of a task, and the task too after too many losses.
+    pub(super) fn lose_attempt(
+        &mut self,
+        now: Time,
+        task: TaskId,
+        loss: Loss,
+        out: &mut Vec<Effect>,
+    ) {
+        let given_up = self
+            .attempts
+            .lose_attempt(now, &self.journal, task, loss, out);
+        self.give_up(now, given_up, out);
+    }
+
+    /// Records the outcome of a task that a loss has ended, if there is one.
+    pub(super) fn give_up(&mut self, now: Time, outcome: Option<Outcome>, out: &mut Vec<Effect>) {
+        self.account(now, Vec::from_iter(outcome), out);
+    }
+
+    pub(super) fn fail_too_large(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Attempts { leases, queues } = &mut self.attempts;
+        let outcomes = queues.fail_too_large(now, self.journal.state(), leases);
+        self.account(now, outcomes, out);
+    }
+
+    /// Carries out a bounded part of the oldest cancellation.
+    pub(super) fn cancel_some(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        if let Some(tasks) = self.users.cancellations.take_next(now, state, leases) {
+            self.cancel_tasks(now, &tasks, out);
+            self.needs_tick = true;
+        }
+    }
+
+    /// Cancels tasks that were told to exit and whose attempts are lost or late, and answers
+    /// cancellations when all their tasks have outcomes.
+    pub(super) fn finish_stopping(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let stopped = self.attempts.leases.take_stopped(now, self.journal.state());
+        self.cancel_tasks(now, &stopped, out);
+        let (stopping, lsn) = (self.attempts.leases.stopping(), self.journal.last());
+        self.users.cancellations.answer_finished(stopping, lsn, out);
+    }
+
+    /// Cancels open tasks at once.
+    pub(super) fn cancel_tasks(&mut self, now: Time, tasks: &[TaskId], out: &mut Vec<Effect>) {
+        let outcomes = cancel_tasks(now, self.journal.state(), &mut self.attempts.leases, tasks);
+        self.account(now, outcomes, out);
+    }
+}

@@ -1,0 +1,185 @@
+//! Questions of users and of the driver: gives each view what it reads.
+
+use muster_proto::machine::Output;
+use muster_proto::wire::{
+    Answer, ExplainSubject, Inspect, InspectReply, Question, ReadOutput, TaskCounts,
+};
+use muster_proto::{LinkId, TaskId, Time};
+use muster_sched::send_now;
+
+use crate::attempts::leases::Leases;
+use crate::views::event_log::log_pools;
+use crate::views::explain::Explainer;
+use crate::views::inspect::{overview, records_in, records_queued_with};
+use crate::views::phases::PhaseView;
+use crate::views::status::{StatusView, count_tasks, link_to_task};
+use crate::views::task_list::list_tasks;
+use crate::{Effect, LogEvent, LogQuestion, LogRequest, Master};
+
+impl Master {
+    /// Returns the number of one-core tasks that the connected children can run at once. Costs
+    /// O(children).
+    pub fn slots(&self) -> u64 {
+        let Leases {
+            sched, children, ..
+        } = &self.attempts.leases;
+        let slots = children
+            .connected()
+            .map(|(child, ..)| sched.slot_count(child));
+        slots.map(u64::from).sum()
+    }
+
+    /// Returns the number of tasks in each state. Costs O(1).
+    pub fn counts(&self) -> TaskCounts {
+        count_tasks(self.state(), &self.attempts.leases)
+    }
+
+    /// Returns the number of tasks that run, as their workers report it. Costs O(children).
+    pub fn running_count(&self) -> u64 {
+        self.phase_view().running_count()
+    }
+
+    /// Says where a task is, or why it waits (M14).
+    pub fn describe_state(&self, now: Time, task: TaskId) -> String {
+        self.explainer().describe_state(now, task)
+    }
+
+    pub(super) fn explain(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        subject: ExplainSubject,
+        out: &mut Vec<Effect>,
+    ) {
+        match subject {
+            ExplainSubject::Task(task) => {
+                out.push(send_now(link, self.explainer().explain_task(now, task)));
+            }
+            ExplainSubject::Tasks(first, last) => {
+                list_tasks(self.phase_view(), link, first, last, out)
+            }
+            ExplainSubject::File(digest) => {
+                let own = self.explainer().explain_file(digest);
+                let (queries, children) = (&mut self.views.queries, &self.attempts.leases.children);
+                queries.ask_about_file(now, link, digest, own, children, out);
+            }
+        }
+    }
+
+    /// Answers the question of a view, or passes it to the foremen or to the event log.
+    pub(super) fn inspect(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        inspect: Inspect,
+        out: &mut Vec<Effect>,
+    ) {
+        let ask = inspect.ask;
+        let mut answer = |answer| out.push(send_now(link, InspectReply { ask, answer }));
+        let question = match inspect.question {
+            Question::Overview => {
+                let overview = overview(now, &self.status_view(), &self.explainer());
+                return answer(Answer::Overview(Box::new(overview)));
+            }
+            Question::Workers { after, .. } => {
+                let Some(table) = self.views.activity_table() else {
+                    return answer(Answer::Unavailable);
+                };
+                let (master, leases) = (Some(self.state().master), &self.attempts.leases);
+                let own = table.workers(now, master, after.as_ref(), &leases.sched);
+                let question = Question::Workers { master, after };
+                let inspect = Inspect { ask, question };
+                let queries = &mut self.views.queries;
+                return queries.ask_workers(now, link, inspect, own, &leases.children, out);
+            }
+            Question::Tasks(range, phase) => {
+                LogQuestion::Tasks(records_in(self.phase_view(), range, phase))
+            }
+            Question::TasksQueuedWith(range, other) => {
+                LogQuestion::Tasks(records_queued_with(self.phase_view(), range, other))
+            }
+            Question::Failures => LogQuestion::Failures,
+            Question::History(after_ms) => LogQuestion::History(after_ms),
+            Question::Events(position) => LogQuestion::Events(position),
+        };
+        out.push(Output::Local(LogRequest::Answer {
+            link,
+            ask,
+            question,
+        }));
+    }
+
+    /// Forwards a request for a task's live output to the child that has the task.
+    pub(super) fn read_output(&mut self, link: LinkId, read: ReadOutput, out: &mut Vec<Effect>) {
+        let child = link_to_task(self.state(), &self.attempts.leases, read.task);
+        let read = ReadOutput {
+            master: Some(self.state().master),
+            ..read
+        };
+        self.views.queries.read_output(link, read, child, out);
+    }
+
+    /// Sends the answers for which the sites have replied, or are too late.
+    pub(super) fn send_answers(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let children = &self.attempts.leases.children;
+        for (link, answer) in self.views.queries.take_answers(now, children) {
+            let frame = self.status_view().complete_answer(now, answer);
+            out.push(send_now(link, frame));
+        }
+    }
+
+    /// Tells the event log of changed slots and pools.
+    pub(super) fn log_capacity(&mut self, out: &mut Vec<Effect>) {
+        let Leases {
+            sched, children, ..
+        } = &self.attempts.leases;
+        self.views
+            .logged_slots
+            .log_changes(&self.journal, sched, children, out);
+        log_pools(&self.journal, &mut self.views.pools, out);
+    }
+
+    pub(super) fn sample_load(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let (state, leases) = (self.journal.state(), &self.attempts.leases);
+        let (wall, dependents) = (self.config.wall, &self.chains.dependents);
+        if let Some(activity) = &mut self.views.activity
+            && let Some(sample) = activity.sample_load(now, wall, state, leases, dependents)
+        {
+            self.journal.log(LogEvent::Sampled(sample), out);
+        }
+    }
+
+    pub(super) fn owner(&self) -> Option<&str> {
+        self.project.as_ref().map(|project| &*project.owner)
+    }
+
+    fn explainer(&self) -> Explainer<'_> {
+        Explainer {
+            state: self.state(),
+            leases: &self.attempts.leases,
+            queues: &self.attempts.queues,
+            awaited_outputs: &self.chains.awaited_outputs,
+            pools: &self.views.pools,
+            wall: self.config.wall,
+        }
+    }
+
+    fn phase_view(&self) -> PhaseView<'_> {
+        PhaseView {
+            state: self.state(),
+            leases: &self.attempts.leases,
+            dependents: &self.chains.dependents,
+            activity: self.views.activity_table(),
+        }
+    }
+
+    fn status_view(&self) -> StatusView<'_> {
+        StatusView {
+            phases: self.phase_view(),
+            recovery: self.attempts.queues.recovery(),
+            pools: &self.views.pools,
+            owner: self.owner(),
+            wall: self.config.wall,
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Reports of children, and the fetches of their results' files.
+
+use muster_proto::machine::FetchResult;
+use muster_proto::outcome::{AttemptEnd, Loss, Outcome};
+use muster_proto::wire::Reports;
+use muster_proto::{Digest, LinkId, TaskId, Time};
+use muster_sched::ResultFetchEnd;
+
+use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::losses::suspend_for_output;
+use crate::attempts::results::ReportedRun;
+use crate::attempts::verdict::Verdict;
+use crate::chains::recompute::update_inputs;
+use crate::{Effect, Master};
+
+impl Master {
+    pub(super) fn accept_reports(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        frame: Reports,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some(child) = self.attempts.leases.children.child_at(link) else {
+            return;
+        };
+        if frame.master != self.state().master {
+            return;
+        }
+        // First, while the leases still show which tasks the worker had.
+        self.attempts
+            .note_lost_workers(self.journal.state(), child, &frame.reports);
+        // The outcomes of a frame share one record.
+        let mut outcomes = Vec::new();
+        for report in frame.reports {
+            let (state, task, end) = (self.state(), report.task, report.end);
+            let attempt = state.attempt(task, report.attempt_no);
+            if !state.successors.is_empty() && !state.awaited_by(task).is_empty() {
+                // Its predecessors may be among these.
+                self.account(now, std::mem::take(&mut outcomes), out);
+            }
+            // Its site has started it, so it ends like an ordinary lease.
+            if self.attempts.leases.tasks().is_leased_ahead(attempt, child)
+                && end != AttemptEnd::Lost(Loss::Returned)
+            {
+                self.attempts.give_slot(now, &self.journal, task, out);
+            }
+            let loss = match end {
+                AttemptEnd::Ran(ran) => {
+                    let run = ReportedRun {
+                        link,
+                        child,
+                        attempt,
+                        ran,
+                    };
+                    outcomes.extend(self.accept_run(now, run, out));
+                    continue;
+                }
+                AttemptEnd::Lost(loss) => loss,
+                AttemptEnd::TooLarge(bytes) => {
+                    self.attempts.note_too_large(now, child, attempt, bytes);
+                    Loss::DiskFull
+                }
+            };
+            let given_up = self
+                .attempts
+                .accept_loss(now, &self.journal, child, attempt, loss, out);
+            self.give_up(now, given_up, out);
+        }
+        self.account(now, outcomes, out);
+    }
+
+    /// Performs the verdict on a run. Returns the outcome if no files have to be fetched first.
+    fn accept_run(
+        &mut self,
+        now: Time,
+        run: ReportedRun,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let (attempt, task) = (run.attempt, run.task());
+        match leases.judge_run(now, state, &run) {
+            // It is acknowledged only when its files are here.
+            verdict @ (Verdict::Accept | Verdict::AcceptLate) => {
+                let run = leases.take_run(now, state, run, verdict, out)?;
+                return self.accept_result(now, run, out);
+            }
+            Verdict::Ignore => {
+                leases.sites().repeat_retention(state, &run);
+                leases.ignore_run(state, &run);
+            }
+            Verdict::Discard => {
+                let current = leases.tasks().stage_of(task).and_then(TaskStage::attempt);
+                if current == Some((attempt.attempt_no, run.child)) {
+                    self.attempts
+                        .discard_attempt(now, &self.journal, attempt, out);
+                }
+            }
+            Verdict::AwaitOutput(file) => {
+                suspend_for_output(now, leases, &run, file);
+                self.wait_for_output(now, task, file.digest, out);
+            }
+            Verdict::Restage => {
+                update_inputs(&mut self.journal, leases.tasks(), task, out);
+                self.lose_attempt(now, task, Loss::NotStaged, out);
+            }
+        }
+        self.attempts.leases.outbox.acknowledge(run.link, attempt);
+        None
+    }
+
+    /// Accepts the arriving result of a task, if it waits for nothing any more.
+    pub(super) fn accept_arrived(
+        &mut self,
+        now: Time,
+        task: TaskId,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let run = self.attempts.take_arrived(now, &self.journal, task, out)?;
+        self.accept_result(now, run, out)
+    }
+
+    /// Accepts a result whose files are all here: it becomes the outcome, unless the task goes on.
+    /// The caller accounts the outcome, which records the site outputs too.
+    fn accept_result(
+        &mut self,
+        now: Time,
+        mut run: ReportedRun,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let attempts = self
+            .attempts
+            .settle_run(now, &mut self.journal, &mut run, out)?;
+        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        self.files
+            .unrecorded
+            .add_run(state, &mut leases.sites(), &run);
+        Some(leases.conclude(state, run, attempts))
+    }
+
+    pub(super) fn finish_fetch(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        digest: Digest,
+        result: FetchResult,
+        out: &mut Vec<Effect>,
+    ) {
+        let Master { journal, files, .. } = self;
+        let leases = &mut self.attempts.leases;
+        let sites = &mut leases.sites();
+        match sites.arrivals.fetches.finish(link, digest, result, out) {
+            ResultFetchEnd::Stored(file, waiting) => {
+                files
+                    .full_sites
+                    .end_move(journal, sites, link, digest, Some(file), out);
+                // Its result may have been dropped meanwhile.
+                files.collector.add_candidates([digest]);
+                let mut complete = Vec::new();
+                for task in waiting {
+                    if self.attempts.leases.add_arrived_file(link, digest, task) {
+                        complete.extend(self.accept_arrived(now, task, out));
+                    }
+                }
+                self.account(now, complete, out);
+                self.requeue_waiting(digest);
+            }
+            ResultFetchEnd::Failed(waiting) => {
+                files
+                    .full_sites
+                    .end_move(journal, sites, link, digest, None, out);
+                if result == FetchResult::Absent {
+                    self.handle_absent_output(now, link, digest, out);
+                } else {
+                    self.requeue_waiting(digest);
+                }
+                for task in waiting {
+                    let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+                    if leases.give_up_result(state, link, digest, task) {
+                        self.lose_attempt(now, task, Loss::NotStaged, out);
+                    }
+                }
+            }
+            ResultFetchEnd::Retried => {
+                let deferred = leases.defer_stuck_results();
+                files.delete_deferred(journal, &leases.arrivals, deferred, out);
+            }
+            ResultFetchEnd::Ignored => {}
+        }
+    }
+}

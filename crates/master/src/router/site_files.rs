@@ -1,0 +1,201 @@
+//! Files at sites that are made, wanted, found or lost, and the tasks that wait for them.
+
+use muster_proto::wire::{DataUnavailable, FoundData, ReadOutputReply};
+use muster_proto::{Digest, LinkId, TaskId, Time};
+use muster_sched::{ChildId, QueueEnd, send_after};
+
+use crate::chains::recompute::plan_recomputation;
+use crate::files::site_data::{Asker, FIRST_DATA_REQUEST, READ_AGAIN_AFTER, record_data_path};
+use crate::files::site_outputs::{
+    foreman_peer, is_kept_here, is_site_disconnected, link_to_holder, outputs_at,
+};
+use crate::{Effect, Master, MasterEvent};
+
+impl Master {
+    /// Records the site outputs that were noted, and queues the tasks that have waited for them.
+    pub(super) fn record_site_outputs(&mut self, out: &mut Vec<Effect>) {
+        for (peer, made) in self.files.unrecorded.take() {
+            let (journal, sites) = (&mut self.journal, &mut self.attempts.leases.sites());
+            for digest in self
+                .files
+                .record_site_outputs(journal, sites, peer, made, out)
+            {
+                self.requeue_waiting(digest);
+            }
+        }
+    }
+
+    /// Queues the tasks that wait for an output: it is available again, or lost for good.
+    pub(super) fn requeue_waiting(&mut self, digest: Digest) {
+        let awaited_outputs = &mut self.chains.awaited_outputs;
+        awaited_outputs.requeue(self.journal.state(), &mut self.attempts, digest);
+    }
+
+    /// Handles the reconnect of a child. A foreman has its outputs again, and may read the data
+    /// files of another at its site.
+    pub(super) fn restore_site_outputs(&mut self, child: ChildId, out: &mut Vec<Effect>) {
+        let (state, attempts) = (self.journal.state(), &mut self.attempts);
+        let awaited_outputs = &mut self.chains.awaited_outputs;
+        if let Some(peer) = &foreman_peer(&attempts.leases.children, child).cloned() {
+            awaited_outputs.note_return(peer);
+            for file in outputs_at(state, peer) {
+                attempts.leases.sched.add_file(child, file);
+                awaited_outputs.requeue(state, attempts, file.digest);
+            }
+            attempts.leases.sites().end_surplus(state, child, peer);
+        }
+        for digest in awaited_outputs.digests() {
+            let requests = &mut self.files.data_requests;
+            requests.read_elsewhere(state, &attempts.leases.children, digest, out);
+        }
+    }
+
+    /// Makes a task wait for a site output that its child could not get.
+    pub(super) fn wait_for_output(
+        &mut self,
+        now: Time,
+        task: TaskId,
+        digest: Digest,
+        out: &mut Vec<Effect>,
+    ) {
+        self.chains.awaited_outputs.add(digest, task);
+        // If the site is connected, the fetch shows whether it still has the file.
+        self.fetch_from_site(now, digest, out);
+        let Master { chains, files, .. } = self;
+        let (state, children) = (self.journal.state(), &self.attempts.leases.children);
+        chains
+            .awaited_outputs
+            .await_site(now, state, children, digest);
+        files
+            .data_requests
+            .read_elsewhere(state, children, digest, out);
+        if !state.site_outputs.contains_key(&digest) {
+            self.recompute(now, digest, out);
+        }
+    }
+
+    /// Fetches a file that was requested here and is not stored, if it stays at a connected site.
+    pub(super) fn fetch_from_site(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
+        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        if is_kept_here(state, digest) {
+            // This store had the only copy.
+            self.replace_lost_output(now, digest, out);
+        } else {
+            leases.sites().fetch_output(state, digest, out);
+        }
+    }
+
+    /// Handles the reply of a site that it does not have an output which stays there.
+    pub(super) fn handle_absent_output(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        digest: Digest,
+        out: &mut Vec<Effect>,
+    ) {
+        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let requests = &mut self.files.data_requests;
+        if link_to_holder(state, &leases.children, digest) == Some(link)
+            && !requests.read_again(state, &leases.children, digest, out)
+        {
+            leases.sites().end_retention(state, link, [digest]);
+            self.replace_lost_output(now, digest, out);
+        }
+    }
+
+    /// Recomputes outputs whose site has been disconnected for too long, if a task still waits for
+    /// them. A data file is requested again instead.
+    pub(super) fn recompute_absent(&mut self, now: Time, out: &mut Vec<Effect>) {
+        while let Some(digest) = self.chains.awaited_outputs.pop_timed_out(now) {
+            let (state, children) = (self.journal.state(), &self.attempts.leases.children);
+            let requests = &mut self.files.data_requests;
+            if !requests.read_again(state, children, digest, out)
+                && is_site_disconnected(state, children, digest)
+            {
+                self.recompute(now, digest, out);
+            }
+        }
+    }
+
+    /// Recomputes an output that no site has any more. If that is impossible, the tasks that need it
+    /// find out when they run.
+    fn replace_lost_output(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
+        // First: the lineage forgets the maker of a freed output, unless it is being recomputed.
+        let may_come = self.recompute(now, digest, out);
+        self.journal.record(MasterEvent::Freed(vec![digest]), out);
+        if !may_come {
+            self.requeue_waiting(digest);
+        }
+    }
+
+    /// Runs the task that made an output again, unless that is under way. Returns whether the output
+    /// may come back.
+    fn recompute(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) -> bool {
+        let (state, variants) = (self.journal.state(), &mut self.attempts.queues.variants);
+        if state.lineage.is_pending(digest) {
+            return true;
+        }
+        let Some(submitted) = plan_recomputation(state, variants, digest) else {
+            return false;
+        };
+        // The tasks that need the output have waited already.
+        self.accept_tasks(now, submitted, QueueEnd::Front, out);
+        true
+    }
+
+    /// Records what a foreman has found in its data directories, and tells who has asked.
+    pub(super) fn answer_data(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        reply: FoundData,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some(request) = self.files.data_requests.take_answered(link, reply.ask) else {
+            return;
+        };
+        let (found, sites) = (reply.found, &mut self.attempts.leases.sites());
+        if let Ok(file) = found
+            && self.files.unrecorded.add_data(sites, link, file)
+        {
+            self.record_site_outputs(out);
+            let (journal, children) = (&mut self.journal, &self.attempts.leases.children);
+            record_data_path(journal, children, link, file.digest, request.path, out);
+        }
+        match request.asker {
+            Asker::User(user, ask) => {
+                let answer = FoundData { ask, found };
+                out.push(send_after(self.journal.last(), user, answer));
+            }
+            Asker::Lost(digest) if found == Err(DataUnavailable::NoSite) => {
+                let due = now + READ_AGAIN_AFTER;
+                self.chains.awaited_outputs.start_timeout(due, digest);
+            }
+            Asker::Lost(digest) => {
+                if !found.is_ok_and(|file| file.digest == digest) {
+                    // The file has changed or is gone. Its tasks fail, and name it.
+                    let mut sites = self.attempts.leases.sites();
+                    sites.end_retention(self.journal.state(), link, [digest]);
+                    self.journal.record(MasterEvent::Freed(vec![digest]), out);
+                }
+                self.requeue_waiting(digest);
+            }
+        }
+    }
+
+    /// Passes on what a foreman says of a task's output. A foreman of an earlier release answers
+    /// requests for data like this, too.
+    pub(super) fn forward_output(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        reply: ReadOutputReply,
+        out: &mut Vec<Effect>,
+    ) {
+        if reply.ask < FIRST_DATA_REQUEST {
+            return self.views.queries.forward_output(link, reply, out);
+        }
+        let (ask, found) = (reply.ask, Err(DataUnavailable::NotOffered));
+        self.answer_data(now, link, FoundData { ask, found }, out);
+    }
+}

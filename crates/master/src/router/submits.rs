@@ -1,0 +1,215 @@
+//! New tasks: submits, submits with keys, and retries.
+
+use std::collections::BTreeSet;
+
+use muster_proto::limits::BATCH_MAX;
+use muster_proto::machine::Output;
+use muster_proto::task::TaskBody;
+use muster_proto::wire::{
+    self, CloseCode, Frame, KeyedTasks, Retried, RetryChanged, Submit, SubmitRefusal, TaskGroup,
+};
+use muster_proto::{LinkId, TaskId, Time};
+use muster_sched::{QueueEnd, send_after, send_now};
+
+use crate::users::accept_submit::{
+    Sender, accept_tasks, answer_known_session, check_submit, number_group,
+};
+use crate::users::amend::{amend_tasks, change_options};
+use crate::users::keys::reclaim_keys;
+use crate::users::retry::{Retries, number_retries, record_retried};
+use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted, wall_ms};
+
+impl Master {
+    /// Accepts the tasks of a submit, or repeats the answer if the session has sent it before.
+    pub(super) fn submit(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        submit: Submit,
+        out: &mut Vec<Effect>,
+    ) {
+        let (session, sequence, has_keys) = (submit.session, submit.sequence, submit.has_keys());
+        self.users.watchers.set_session(link, session);
+        // Before the checks: a submit that was accepted is not refused when it is repeated.
+        if let Some(answer) = answer_known_session(&self.journal, link, &submit) {
+            return out.push(answer);
+        }
+        let reply = |result| wire::Submitted { sequence, result };
+        if self.is_draining {
+            return out.push(send_now(link, reply(Err(SubmitRefusal::Leaving))));
+        }
+        if let Err(refusal) = check_submit(self.state(), &submit, self.config.open_max) {
+            return out.push(send_now(link, reply(Err(refusal))));
+        }
+        for input in submit.files() {
+            self.files.collector.mark_submitted(now, input.file.digest);
+        }
+        let first = self.state().numbering.next_task();
+        let sender = Sender {
+            link,
+            person: self.users.watchers.name(link).map(str::to_owned),
+            session,
+            sequence,
+            part: SubmitPart {
+                at_ms: wall_ms(now, self.config.wall),
+                begins: submit.begins,
+                rows: submit.rows,
+            },
+        };
+        let (template, tasks, mut groups) = (submit.template, submit.tasks, submit.groups);
+        if !submit.amends.is_empty() {
+            let (journal, variants) = (&mut self.journal, &mut self.attempts.queues.variants);
+            let (person, tasks) = (
+                sender.person.as_deref(),
+                submit.amends.into_iter().zip(tasks),
+            );
+            amend_tasks(journal, variants, person, &template, tasks, out);
+        } else if groups.is_empty() {
+            groups.push(TaskGroup {
+                template,
+                tasks,
+                keys: Vec::new(),
+            });
+        }
+        let (mut count, mut keyed) = (0, Vec::new());
+        for group in groups {
+            count += u32::try_from(group.tasks.len()).unwrap_or(u32::MAX);
+            if has_keys {
+                keyed.extend(self.submit_keyed(now, &sender, group, out));
+            } else {
+                self.add_group(now, &sender, group, out);
+            }
+        }
+        let answer = if has_keys {
+            Frame::from(KeyedTasks {
+                sequence,
+                tasks: keyed,
+            })
+        } else {
+            reply(Ok((first, count))).into()
+        };
+        out.push(send_after(self.journal.last(), link, answer));
+    }
+
+    /// Adds new tasks of one template.
+    fn add_group(&mut self, now: Time, sender: &Sender, group: TaskGroup, out: &mut Vec<Effect>) {
+        let variants = &mut self.attempts.queues.variants;
+        let submitted = number_group(&mut self.journal, variants, sender, group, out);
+        let first = submitted.first;
+        self.accept_tasks(now, submitted, QueueEnd::Back, out);
+        self.users
+            .watchers
+            .watch_new_tasks(self.journal.state(), first);
+    }
+
+    /// Records tasks and puts them into their queue.
+    pub(super) fn accept_tasks(
+        &mut self,
+        now: Time,
+        submitted: Submitted,
+        end: QueueEnd,
+        out: &mut Vec<Effect>,
+    ) {
+        let (journal, attempts) = (&mut self.journal, &mut self.attempts);
+        let dependents = &mut self.chains.dependents;
+        accept_tasks(now, journal, attempts, dependents, submitted, end, out);
+    }
+
+    /// Submits those tasks of a group that continue no earlier one. Returns the task of each key.
+    fn submit_keyed(
+        &mut self,
+        now: Time,
+        sender: &Sender,
+        group: TaskGroup,
+        out: &mut Vec<Effect>,
+    ) -> Vec<TaskId> {
+        let mut new = TaskGroup {
+            template: group.template,
+            ..TaskGroup::default()
+        };
+        let (mut tasks, mut continued) = (Vec::new(), Vec::new());
+        for (key, mut body) in group.keys.into_iter().zip(group.tasks) {
+            let (state, stopping) = (self.state(), self.attempts.leases.stopping());
+            if let Some((earlier, _)) = state.keys.find(sender.person.as_deref(), &key) {
+                if !stopping.contains(earlier)
+                    && state.continues_key(earlier, &key, &new.template, &body)
+                {
+                    tasks.push(earlier);
+                    continued.push(earlier);
+                    continue;
+                }
+                self.replace_keyed(now, earlier, &mut body, out);
+            }
+            let first_new = self.state().numbering.next_task();
+            tasks.push(TaskId(first_new.0 + new.tasks.len() as u64));
+            new.keys.push(key);
+            new.tasks.push(body);
+        }
+        let watchers = &mut self.users.watchers;
+        reclaim_keys(&mut self.journal, watchers, sender.link, continued, out);
+        if !new.tasks.is_empty() {
+            self.add_group(now, sender, new, out);
+        }
+        tasks
+    }
+
+    /// Ends the earlier task of a key, and drops its outcome. `body` is its replacement.
+    fn replace_keyed(
+        &mut self,
+        now: Time,
+        earlier: TaskId,
+        body: &mut TaskBody,
+        out: &mut Vec<Effect>,
+    ) {
+        let described = self.state().described(earlier);
+        let is_in_place = described.is_some_and(|(template, _)| template.in_place.is_some());
+        self.journal
+            .record(MasterEvent::KeysReleased(vec![earlier]), out);
+        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        if is_in_place
+            && (leases.stopping().contains(earlier) || leases.stop_attempt(now, state, earlier))
+        {
+            return self.users.keys.await_exit(earlier, body);
+        }
+        // Each step leads to the next: a cancelled task is undelivered, and kept if it has saved.
+        if self.state().open.contains_key(&earlier) {
+            self.cancel_tasks(now, &[earlier], out);
+        }
+        if self.state().undelivered.contains_key(&earlier) {
+            self.record_delivery(now, vec![earlier], out);
+        }
+        if self.state().failed.contains(earlier) {
+            self.journal
+                .record(MasterEvent::Dropped(vec![earlier]), out);
+        }
+    }
+
+    /// Runs tasks again, and notes which ones the user has submitted again.
+    pub(super) fn retry_tasks(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        frame: RetryChanged,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.is_draining {
+            let code = CloseCode::Leaving;
+            return out.push(Output::Close { link, code });
+        }
+        let (journal, attempts) = (&mut self.journal, &mut self.attempts);
+        let (variants, dependents) = (&mut attempts.queues.variants, &mut self.chains.dependents);
+        change_options(journal, variants, &frame.changed, &frame.changes, out);
+        let changed = frame.changed.into_iter();
+        let continued = BTreeSet::from_iter(changed.filter(|_| frame.changes.continues));
+        let Retries { known, new } = number_retries(journal.state(), frame.tasks);
+        for tasks in new.chunks(BATCH_MAX) {
+            let first = journal.state().numbering.next_task();
+            record_retried(now, journal, attempts, dependents, tasks, &continued, out);
+            self.users.watchers.watch_new_tasks(journal.state(), first);
+        }
+        self.files.eviction.unpin(journal.state());
+        // Clients name the followers too if there are more.
+        let tasks = known.into_iter().chain(new).take(BATCH_MAX).collect();
+        out.push(send_after(journal.last(), link, Retried { tasks }));
+    }
+}

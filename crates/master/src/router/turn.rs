@@ -1,0 +1,192 @@
+//! The end of a turn: hands out the effects that its inputs called for.
+
+use muster_proto::limits::BATCH_MAX;
+use muster_proto::{TaskId, Time};
+use muster_sched::{PlacementProgress, QueueEnd};
+
+use crate::attempts::Attempts;
+use crate::attempts::recall::recall_tasks;
+use crate::chains::dependents::{Released, fail_dependents, give_outputs};
+use crate::chains::leases_ahead::lease_ahead;
+use crate::{Effect, Master, MasterEvent};
+
+impl Master {
+    /// Ends a turn.
+    ///
+    /// Each step comes after those that give it work, so that a task needs one turn from the end of
+    /// its predecessor to its lease. A step that leaves work asks for another tick.
+    pub(super) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
+        self.needs_tick = false;
+        self.log_capacity(out);
+
+        // 1. Timers return tasks to their queues.
+        self.expire_children(now, out);
+        self.release_held_tasks(now, out);
+
+        // 2. Tasks end without a run. A cancelled task must not be leased below.
+        self.cancel_some(now, out);
+        self.finish_stopping(now, out);
+        self.fail_too_large(now, out);
+        self.needs_tick |= self.attempts.leases.resume_deferred(out);
+
+        // 3. The ends so far release or fail successors. These may need lost outputs again.
+        let Attempts { leases, queues } = &mut self.attempts;
+        leases
+            .sched
+            .set_has_unknown_leases(queues.recovery().is_some());
+        self.start_successors(now, out);
+        self.release_dependents(now, out);
+        self.recompute_absent(now, out);
+        // What waits for the tasks that have ended in this step is looked at in the next turn.
+        self.needs_tick |= self.chains.dependents.has_due();
+
+        // 4. Kept files expire. Successors have taken theirs by now.
+        self.expire_kept_files(now, out);
+
+        // 5. Ready tasks get slots. A lease ahead needs the site of its predecessors.
+        if !self.is_draining {
+            self.place_tasks(now, out);
+            self.lease_ahead(now, out);
+            // Slots that are free now are free for long runs, too.
+            self.handle_stragglers(now, out);
+            recall_tasks(now, &self.journal, &mut self.attempts.leases, out);
+        }
+
+        // 6. Frames leave, behind the records above. Only streams that no user took are packed.
+        let Master {
+            journal,
+            users,
+            files,
+            ..
+        } = self;
+        let Attempts { leases, queues } = &mut self.attempts;
+        users
+            .watchers
+            .push_outcomes(journal, &mut users.streams, out);
+        users.streams.pack(now, journal.state(), out);
+        queues.retire_templates(journal, leases);
+        leases.outbox.flush(journal.position().gates(), out);
+
+        // 7. Files are deleted when no step can add a reference any more.
+        let sites = &mut leases.sites();
+        self.needs_tick |= files.delete_unreferenced(now, journal, sites, out);
+        self.needs_tick |= files.bring_outputs_home(now, journal.state(), sites, out);
+
+        // 8. Views see the state at the end of the turn.
+        self.sample_load(now, out);
+        self.send_answers(now, out);
+    }
+
+    fn release_held_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Attempts { leases, queues } = &mut self.attempts;
+        let (journal, awaited_outputs) = (&mut self.journal, &self.chains.awaited_outputs);
+        leases.sched.end_quarantines(now);
+        self.needs_tick |= queues.release_recovered(now, journal, leases, awaited_outputs, out);
+        queues.release_suspect(journal.state(), leases);
+        queues.release_delayed(now, journal.state(), leases);
+        queues.refit_second_tries(journal.state(), leases);
+    }
+
+    fn start_successors(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if !self.attempts.leases.ahead.has_starting() {
+            return;
+        }
+        // Tasks that wait get the free slots first, so that chains do not keep a site to themselves.
+        if !self.is_draining {
+            self.place_tasks(now, out);
+        }
+        self.attempts.start_successors(now, &self.journal, out);
+    }
+
+    /// Queues the tasks that need not wait any more, and fails those that would wait for ever.
+    fn release_dependents(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Attempts { leases, queues } = &mut self.attempts;
+        let (journal, dependents) = (&mut self.journal, &mut self.chains.dependents);
+        let Released {
+            mut ready,
+            mut failed,
+            made,
+        } = dependents.take_released(journal.state(), leases);
+        let (classes, intermediate) = (&mut queues.classes, &mut self.files.intermediate_outputs);
+        for (task, met) in made {
+            if !failed.contains_key(&task)
+                && let Err(failure) = give_outputs(journal, classes, intermediate, task, &met, out)
+            {
+                failed.insert(task, failure);
+            }
+        }
+        ready.retain(|task| !failed.contains_key(task));
+        self.enqueue_ready(now, &ready, out);
+        let outcomes = fail_dependents(self.journal.state(), &mut self.attempts.leases, failed);
+        self.account(now, outcomes, out);
+    }
+
+    fn enqueue_ready(&mut self, now: Time, ready: &[TaskId], out: &mut Vec<Effect>) {
+        let mut outcomes = Vec::new();
+        for tasks in ready.chunks(BATCH_MAX) {
+            let event = MasterEvent::Ready(tasks.iter().map(|task| (*task, Vec::new())).collect());
+            self.journal.record_before_assignments(event, out);
+            for &task in tasks {
+                self.chains.dependents.note_ready(task);
+                let Attempts { leases, queues } = &mut self.attempts;
+                if leases.tasks().holder_of(task).is_some() {
+                    // It was leased ahead, and its result may be here already.
+                    self.attempts.give_slot(now, &self.journal, task, out);
+                    outcomes.extend(self.accept_arrived(now, task, out));
+                } else if !queues.is_recovering(task) {
+                    // One of an earlier epoch is released by the recovery.
+                    queues.enqueue(self.journal.state(), leases, task, QueueEnd::Back, None);
+                }
+            }
+        }
+        self.account(now, outcomes, out);
+    }
+
+    fn expire_kept_files(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Master {
+            journal,
+            users,
+            files,
+            ..
+        } = self;
+        let arrivals = &self.attempts.leases.arrivals;
+        if users.failed_timers.drop_due(now, journal, arrivals, out) {
+            files.eviction.unpin(journal.state());
+        }
+        users
+            .keys
+            .expire(now, journal, &users.watchers, arrivals, out);
+        files.evict_outputs(now, journal, arrivals, out);
+    }
+
+    fn place_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Attempts { leases, queues } = &mut self.attempts;
+        let (journal, dependents) = (&mut self.journal, &self.chains.dependents);
+        let progress = leases.place_tasks(now, journal, &queues.variants, dependents, out);
+        self.needs_tick |= progress == PlacementProgress::BudgetSpent;
+    }
+
+    fn lease_ahead(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Attempts { leases, queues } = &mut self.attempts;
+        let (journal, dependents) = (&mut self.journal, &self.chains.dependents);
+        lease_ahead(now, journal, leases, queues, dependents, out);
+        self.needs_tick |= leases.ahead.has_work();
+    }
+
+    /// Aborts slow attempts, or starts them at another child, too.
+    fn handle_stragglers(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let stragglers = self.attempts.leases.sched.take_stragglers(now);
+        // They are placed in the next turn.
+        self.needs_tick |= !stragglers.aborted.is_empty();
+        for straggler in stragglers.aborted {
+            let given_up = self
+                .attempts
+                .abort(now, &self.journal, straggler.key.task, out);
+            self.give_up(now, given_up, out);
+        }
+        let Attempts { leases, queues } = &mut self.attempts;
+        for second in stragglers.speculative_runs {
+            leases.assign_speculative_run(now, &mut self.journal, &queues.variants, second, out);
+        }
+    }
+}
