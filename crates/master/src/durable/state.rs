@@ -274,6 +274,7 @@ impl DurableState {
     pub fn take_unreferenced(&mut self) -> Vec<Digest> {
         let references = &self.references;
         let mut unreferenced = std::mem::take(&mut self.unreferenced);
+        // A later event may have referred to a file again.
         unreferenced.retain(|digest| !references.contains_key(digest));
         unreferenced
     }
@@ -344,6 +345,7 @@ impl DurableState {
             self.add_users(*template, tasks.len() as u64);
             return self.lineage.begin(*first, TaskId(*sequence), tasks);
         }
+        // The session is one more user. It counts before its last submit releases the same template.
         self.add_users(*template, tasks.len() as u64 + 1);
         // Each group of a submit has a record of its own.
         let before = self
@@ -503,6 +505,7 @@ impl DurableState {
                 self.deliver(outcome.task);
             }
         }
+        // Last, because a failed task that is kept needs the template.
         self.remove_user(task.template);
     }
 
@@ -543,6 +546,7 @@ impl DurableState {
     /// Runs a failed task again as `new`, unless a user has submitted `new` for it.
     fn retry(&mut self, task: TaskId, new: TaskId) {
         match self.failed.take(task, Some(new)) {
+            // The new task takes over the references of the failed one.
             Some(failed) if new > self.numbering.last_used => {
                 if let Some(name) = self.submitters.of(task).map(str::to_owned) {
                     self.submitters.add(new, new, &name);
