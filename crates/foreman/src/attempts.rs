@@ -1,16 +1,20 @@
 //! The leases of the site: from their assignment to their spooled result.
 //!
-//! It owns the stage of each lease and the arriving results. It drives the scheduler, pins files in
-//! the cache, and records results. Leases are not durable.
+//! It owns `SiteLeases`: the stage of each lease, the scheduler and the arriving results. It pins
+//! files in the cache, sends over the links, and records results. Leases are not durable.
 //!
-//! `leases` takes a task, waits for its inputs and places it at a child. `leases_ahead` first holds
-//! it until its predecessors have succeeded. `recall`, `stragglers` and `long_runs` may move it.
-//! `results` takes its report, which waits in `arrivals` until its files are here.
+//! A task enters `leases`, waits for its inputs, and gets a child in `placement`. `leases_ahead`
+//! first holds it until its predecessors have succeeded. `recall`, `stragglers` and `long_runs` may
+//! move it. `results` orders the steps for its report: a result waits in `arrivals` until its files
+//! are here, anything else goes to `losses`. `releases` drops what its parent needs no longer.
 
 pub(crate) mod arrivals;
 pub(crate) mod leases;
 pub(crate) mod leases_ahead;
 pub(crate) mod long_runs;
+pub(crate) mod losses;
+pub(crate) mod placement;
 pub(crate) mod recall;
+pub(crate) mod releases;
 pub(crate) mod results;
 pub(crate) mod stragglers;

@@ -3,10 +3,12 @@
 //! It owns what waits for space. It fetches and evicts files, and parks or returns the leases that
 //! need them.
 //!
-//! `staging` requests the inputs of a lease, and `inputs` makes the lease ready when they arrive.
-//! `site_data` reads those that the site has itself. `retention` keeps outputs until their master
-//! frees them. `full_disk` frees space when a fetch has found none.
+//! `staging` requests the inputs of a lease. `fetches` orders the steps at the end of each fetch,
+//! and `inputs` makes the lease ready with the last one. `site_data` reads those that the site has
+//! itself. `retention` keeps outputs until their master frees them. `full_disk` frees space when a
+//! fetch has found none.
 
+pub(crate) mod fetches;
 pub(crate) mod full_disk;
 pub(crate) mod inputs;
 pub(crate) mod retention;

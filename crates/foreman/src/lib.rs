@@ -19,11 +19,17 @@
 //! without a link to its masters goes on working.
 //!
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a master.
+//!
+//! [`Foreman`] is a set of parts that own their state. Its own methods only route an input to them
+//! (`routing`) and order their steps (`turn`). Every other function names the parts that it may
+//! touch in its parameters.
 
 mod attempts;
 mod durable;
 mod files;
 mod links;
+mod routing;
+mod turn;
 mod views;
 
 pub use durable::event::{SpoolEvent, SpooledResult};
@@ -33,26 +39,22 @@ pub use links::site_rules::{ServedProjects, SiteRules, SiteState};
 pub use views::status::SiteCapacity;
 pub use views::task_log::LocalRequest;
 
-use std::collections::BTreeMap;
-
 use muster_proto::limits::SETTLE;
-use muster_proto::machine::StoreEvent;
-use muster_proto::machine::{Deadline, Input, Machine, Output, Relation};
+use muster_proto::machine::{Deadline, Input, Machine, Output};
 use muster_proto::task::FileRef;
-use muster_proto::wire::{CloseCode, ExplainSubject, Frame};
-use muster_proto::{AttemptId, LinkId, Lsn, MasterId, Role, Span, TaskKey, Time, WallStart};
-use muster_sched::{
-    Admission, AttemptCounts, AwaitedInventories, Cache, ChildRegistry, JournalPosition, Outbox,
-    PoolTracker, RecallTimer, Scheduler, UserQueries, send_now,
-};
+use muster_proto::{Lsn, Peer, TaskKey, Time, WallStart};
+use muster_sched::{AwaitedInventories, Cache, PoolTracker, UserQueries};
 
-use crate::attempts::arrivals::Arrivals;
-use crate::attempts::leases::LeaseMap;
-use crate::attempts::leases_ahead::Successors;
+use crate::attempts::leases::SiteLeases;
+use crate::attempts::recall::PendingRecalls;
+use crate::durable::journal::SpoolJournal;
+use crate::files::full_disk::DiskPressure;
+use crate::files::site_data::ForwardedData;
 use crate::links::master_copies::MasterCopies;
 use crate::links::offers::ChildOffers;
-use crate::links::parent_links::ParentLinks;
-use crate::links::parents::KnownMaster;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
+use crate::views::activity::SiteReports;
 
 /// A request of a foreman to its driver.
 pub type Effect = Output<SpoolEvent, LocalRequest>;
@@ -78,51 +80,26 @@ pub struct ForemanConfig {
 #[derive(Debug)]
 pub struct Foreman {
     config: ForemanConfig,
-    /// What the site allows.
-    rules: SiteRules,
+    policy: SitePolicy,
+    journal: SpoolJournal,
 
-    spool: Spool,
-    /// Assignments wait for the records that say which parent brought the tasks, and which child
-    /// may hold them.
-    journal: JournalPosition,
-
-    parents: ParentLinks,
-    masters: BTreeMap<MasterId, KnownMaster>,
+    links: SiteLinks,
     copies: MasterCopies,
-
-    children: ChildRegistry,
     offers: ChildOffers,
-    /// Whether it has reported a task as not served since it last withdrew its refusals.
-    has_refused: bool,
     /// After a restart, the inventories of workers that may still run tasks.
     awaited: Option<AwaitedInventories>,
     pools: PoolTracker,
 
-    leases: LeaseMap,
-    successors: Successors,
-    /// Whether a lease may have lost its last child that could run it, or has become ready.
-    may_have_stranded: bool,
-    /// Whether a lease may be of a project that was replaced.
-    may_have_replaced: bool,
-    data_requests: files::site_data::ForwardedData,
-    /// The name of its site.
-    site: Option<String>,
-    sched: Scheduler,
-    recall_timer: RecallTimer,
-    /// The attempts that parents have recalled in this turn.
-    recalled: Vec<AttemptId>,
-    attempts: AttemptCounts,
-    arrivals: Arrivals,
+    leases: SiteLeases,
+    recalls: PendingRecalls,
 
     cache: Cache,
-    disk: files::full_disk::DiskPressure,
-    admission: Admission<TaskKey>,
+    disk: DiskPressure,
+    data_requests: ForwardedData,
 
-    outbox: Outbox,
     queries: UserQueries,
     /// `None` where no view reads it, as in simulations.
-    activity: Option<Box<views::activity::SiteReports>>,
-    is_draining: bool,
+    activity: Option<Box<SiteReports>>,
     /// Whether the next tick has effects to hand out.
     needs_tick: bool,
 }
@@ -151,35 +128,20 @@ impl Foreman {
         let lessees = spool.lessees.iter().cloned();
         let awaited = AwaitedInventories::new(lessees, now + SETTLE);
         Self {
-            rules: SiteRules::default(),
-            spool,
-            journal: JournalPosition::new(lsn),
-            parents: ParentLinks::default(),
-            masters: BTreeMap::new(),
-            copies: MasterCopies::default(),
-            children: ChildRegistry::default(),
+            policy: SitePolicy::default(),
+            journal: SpoolJournal::new(spool, lsn),
+            links: SiteLinks::default(),
+            copies: MasterCopies::new(config.wall.at),
             offers: ChildOffers::default(),
             awaited: (!awaited.is_over(now)).then_some(awaited),
             pools: PoolTracker::default(),
-            leases: LeaseMap::default(),
-            successors: Successors::default(),
-            may_have_stranded: false,
-            has_refused: false,
-            may_have_replaced: true,
-            data_requests: files::site_data::ForwardedData::default(),
-            site: None,
-            sched: Scheduler::new(config.seed),
-            recall_timer: RecallTimer::default(),
-            recalled: Vec::new(),
-            attempts: AttemptCounts::default(),
-            arrivals: Arrivals::default(),
+            leases: SiteLeases::new(config.seed),
+            recalls: PendingRecalls::default(),
             cache,
-            disk: files::full_disk::DiskPressure::default(),
-            admission: Admission::default(),
-            outbox: Outbox::default(),
+            disk: DiskPressure::default(),
+            data_requests: ForwardedData::default(),
             queries: UserQueries::default(),
             activity: None,
-            is_draining: false,
             needs_tick: true,
             config,
         }
@@ -188,31 +150,52 @@ impl Foreman {
     /// Sets how long the tasks of a disconnected site below this one stay there.
     #[must_use]
     pub fn with_site_grace(mut self, grace: muster_sched::SiteGrace) -> Self {
-        self.children.set_site_grace(grace);
+        self.links.children.set_site_grace(grace);
+        self
+    }
+
+    /// Sets the name of its site, by which it tells its own data and workers from those of sites below.
+    #[must_use]
+    pub fn with_site(mut self, site: String) -> Self {
+        self.links.site = Some(site);
+        self
+    }
+
+    /// Makes it count workers by pool, for its status and its parents.
+    #[must_use]
+    pub fn with_pool_table(mut self) -> Self {
+        self.pools.enable_table();
+        self
+    }
+
+    /// Makes it report its activity. `own` is its identity.
+    #[must_use]
+    pub fn with_activity(mut self, own: Peer) -> Self {
+        self.activity = Some(Box::new(SiteReports::new(own)));
         self
     }
 
     /// The fold of the journal.
     pub fn spool(&self) -> &Spool {
-        &self.spool
+        self.journal.spool()
     }
 
     /// Whether there is no lease, no result, and no needed file; retained files may be there.
     pub fn is_idle(&self) -> bool {
-        self.leases.is_empty()
-            && self.arrivals.is_empty()
-            && self.spool.results.is_empty()
+        self.leases.by_task.is_empty()
+            && self.leases.arrivals.is_empty()
+            && self.journal.spool().results.is_empty()
             && self.cache.pinned_count() == 0
     }
 
     /// Returns the tasks of which it holds a lease or a result.
     pub fn held_tasks(&self) -> Vec<TaskKey> {
-        let leased = self.leases.keys().copied();
-        let arriving = self.arrivals.iter().map(|(attempt, _)| attempt);
+        let leased = self.leases.by_task.keys().copied();
+        let arriving = self.leases.arrivals.iter().map(|(attempt, _)| attempt);
         leased
             .chain(
                 arriving
-                    .chain(self.spool.results.keys())
+                    .chain(self.journal.spool().results.keys())
                     .map(|attempt| attempt.key),
             )
             .collect()
@@ -220,162 +203,7 @@ impl Foreman {
 
     /// Whether a draining foreman has handed out all effects.
     pub fn is_drained(&self) -> bool {
-        self.is_draining && !self.needs_tick
-    }
-
-    /// Applies an event to the spool and appends it to the journal.
-    fn record(&mut self, event: SpoolEvent, out: &mut Vec<Effect>) {
-        self.spool.apply(&event);
-        self.journal.advance();
-        out.push(Output::Record(event));
-    }
-
-    /// Ends a turn: hands out the effects that its inputs called for.
-    fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
-        self.needs_tick = false;
-        self.expire_children(now, out);
-        if self.sched.advance_drains(now) {
-            self.note_changed_drains();
-        }
-        self.end_quarantines(now);
-        self.return_stranded();
-        self.update_pressure(out);
-        self.admit_parked(out);
-        if self.is_open() {
-            self.yield_replaced(now, out);
-            self.place_tasks(now, out);
-            // Slots that are free now are free for long runs, too.
-            self.handle_stragglers(now, out);
-            self.recall_tasks(now, out);
-        }
-        self.return_recalled(out);
-        self.spool_complete(now, out);
-        self.return_orphaned();
-        self.forward_waiting(out);
-        self.send_pools(out);
-        self.outbox.flush(self.journal.gates(), out);
-        self.parents.end_turn(self.journal.gates().recorded);
-        self.evict_files(out);
-        self.send_offers(out);
-        self.report_activity_if_due(now, out);
-        // After the reports, so that an inventory that follows them need not list their attempts.
-        self.finish_restart(now, out);
-        for (link, answer) in self.queries.take_answers(now, &self.children) {
-            out.push(send_now(link, self.complete_answer(now, answer)));
-        }
-    }
-
-    fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
-        match frame {
-            Frame::MasterProcess(process) => self.note_process(now, link, process, out),
-            Frame::ProjectInfo(project) => self.note_project(link, project, out),
-            Frame::FoundData(found) => self.fetch_found_data(link, found, out),
-            Frame::CopyStarted(copy) => self.note_copy(now, link, copy, out),
-            Frame::Assign(assign) => self.accept_assignment(now, link, assign, out),
-            Frame::Ack(ack) => self.release_acknowledged(link, &ack, out),
-            Frame::Cancel(cancel) => self.cancel_attempts(link, &cancel, out),
-            Frame::Stop(stop) => self.stop_attempts(link, &stop),
-            Frame::Vacate(vacate) => self.vacate_attempts(link, &vacate),
-            Frame::Speculate(frame) => self.pass_speculation(link, &frame, out),
-            Frame::Recall(recall) => self.note_recall(link, &recall),
-            Frame::RetainFiles(retain) => self.set_retention(link, &retain, out),
-            Frame::Drains(drains) => self.set_drains(link, drains, out),
-            Frame::RetireTemplates(retire) => self.retire_templates(link, &retire),
-            Frame::Offer(offer) => self.accept_offer(link, offer),
-            Frame::Activity(report) => self.note_activity(|it| it.set_report(now, link, report)),
-            Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
-            Frame::InspectReply(reply) => self.queries.add_workers(link, reply),
-            Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
-            Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
-            Frame::Started(started) => self.mark_started(now, link, &started),
-            Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
-            Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
-            Frame::Demand(demand) => self.set_demand(link, demand.tasks),
-            Frame::Pools(frame) => self.accept_pools(link, frame),
-            Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
-            Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
-            Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
-            Frame::ExplainReply(reply) => self.queries.add_file(link, reply, &self.children),
-            Frame::FindData(find) => self.find_data(link, find, out),
-            Frame::ReadOutput(read) => self.read_output(link, read, out),
-            Frame::ReadOutputReply(reply) => self.queries.forward_output(link, reply, out),
-            Frame::Hello(_)
-            | Frame::RaiseEpoch(_)
-            | Frame::DescribeQueue(_)
-            | Frame::QueueInfo(_)
-            | Frame::QueryStates(_)
-            | Frame::QuerySubmit(_)
-            | Frame::SubmitInfo(_)
-            | Frame::KeyedTasks(_)
-            | Frame::ReleaseKeys(_)
-            | Frame::KeysReleased(_)
-            | Frame::RetryChanged(_)
-            | Frame::TaskStates(_)
-            | Frame::Submit(_)
-            | Frame::Submitted(_)
-            | Frame::Watch(_)
-            | Frame::Outcomes(_)
-            | Frame::Delivered(_)
-            | Frame::CancelTasks(_)
-            | Frame::StopTasks(_)
-            | Frame::RetryTasks(_)
-            | Frame::CancelWaiting(_)
-            | Frame::Retried(_)
-            | Frame::CatalogRequest(_)
-            | Frame::CatalogCancel(_)
-            | Frame::Trust(_)
-            | Frame::Follow(_)
-            | Frame::CatalogResponse(_)
-            | Frame::ReplicaHello(_)
-            | Frame::RaftMessage(_)
-            | Frame::Cancelled(_) => out.push(Output::Close {
-                link,
-                code: CloseCode::Protocol,
-            }),
-        }
-    }
-
-    fn explain(&mut self, now: Time, link: LinkId, subject: ExplainSubject, out: &mut Vec<Effect>) {
-        match subject {
-            ExplainSubject::File(digest) => {
-                let own = self.cache.explain(digest);
-                self.queries
-                    .ask_about_file(now, link, digest, own, &self.children, out);
-            }
-            ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => out.push(Output::Close {
-                link,
-                code: CloseCode::Protocol,
-            }),
-        }
-    }
-
-    /// Handles a lost link, of a parent, a child or a user.
-    fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
-        self.outbox.disconnect(link);
-        self.copies.disconnect(link);
-        self.end_data_requests(link, out);
-        self.queries.disconnect(link);
-        self.note_activity(|table| table.disconnect(link));
-        if self.pools.disconnect(link) {
-            self.send_room(out);
-        }
-        if self.parents.contains(link) {
-            self.note_absent_masters(now, link);
-            self.disconnect_parent(link, out);
-        } else {
-            let at_stake = |key| {
-                self.leases
-                    .get(&key)
-                    .map_or(Span::ZERO, |lease| lease.unsaved_time(now))
-            };
-            if let Some(child) = self
-                .children
-                .disconnect(now, link, &mut self.sched, at_stake)
-            {
-                self.offers.set_connected(child, false);
-            }
-            self.arrivals.disconnect(link);
-        }
+        self.policy.is_draining && !self.needs_tick
     }
 }
 
@@ -384,52 +212,12 @@ impl Machine for Foreman {
     type Output = Effect;
 
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
-        match input {
-            Input::Tick => return self.finish_turn(now, out),
-            Input::LinkUp {
-                link,
-                peer,
-                relation,
-            } => match relation {
-                Relation::Parent => self.connect_parent(now, link, peer, out),
-                Relation::Child if !self.has_room_for_child() => out.push(Output::Close {
-                    link,
-                    code: CloseCode::Full,
-                }),
-                Relation::Child => {
-                    let is_foreman = peer.role == Role::Foreman;
-                    let child = self.children.connect(link, peer.clone(), &mut self.sched);
-                    self.note_activity(|table| table.connect(link, child, peer));
-                    self.offers.set_connected(child, true);
-                    if is_foreman {
-                        self.tell_projects(link, out);
-                        self.tell_drains(link, out);
-                    }
-                }
-                Relation::User => {}
-            },
-            Input::LinkDown { link } => self.disconnect(now, link, out),
-            Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
-            Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
-            Input::Arriving { digest } => self.start_streaming(digest),
-            Input::Missed { digest } => self.replace_missing_input(digest, out),
-            Input::Store(StoreEvent::Measured(space)) => {
-                self.cache.set_space(now, space);
-                // The write may have been that of a task on the same disk.
-                self.disk.is_clean_requested |= space.was_full;
-            }
-            Input::Store(StoreEvent::CleanRequested) => self.disk.is_clean_requested = true,
-            Input::Store(
-                StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),
-            )
-            | Input::Announced { .. } => {}
-            Input::Drain => self.is_draining = true,
-            Input::Local(ForemanInput::Rules(rules)) => self.set_rules(rules),
-            Input::Local(ForemanInput::Found(request, found)) => {
-                self.answer_data(&request, found, out);
-            }
+        if matches!(input, Input::Tick) {
+            self.finish_turn(now, out);
+        } else {
+            self.route(now, input, out);
+            self.needs_tick = true;
         }
-        self.needs_tick = true;
     }
 
     fn deadline(&self) -> Option<Deadline> {
@@ -438,23 +226,23 @@ impl Machine for Foreman {
             why: "a turn has something to hand out",
         });
         // A site that is not open places and recalls nothing, so these would stay due.
-        let placement = [self.recall_timer.deadline(), self.sched.deadline()];
+        let placement = [self.recalls.deadline(), self.leases.sched.deadline()];
         let placement = placement
             .into_iter()
             .flatten()
             .min()
-            .filter(|_| self.is_open());
+            .filter(|_| self.policy.is_open());
         let awaited = self.awaited.as_ref();
         let restart =
             awaited.map(|awaited| awaited.deadline("the inventory after a restart is complete"));
         [
             tick,
-            self.arrivals.deadline(),
+            self.leases.arrivals.deadline(),
             restart,
             placement,
             self.queries.deadline(),
-            self.activity.as_ref().and_then(|it| it.debounce.deadline()),
-            self.children.deadline(),
+            self.activity.as_ref().and_then(|it| it.deadline()),
+            self.links.children.deadline(),
         ]
         .into_iter()
         .flatten()
@@ -462,9 +250,9 @@ impl Machine for Foreman {
     }
 
     fn check(&self) {
-        self.sched.check();
+        self.leases.sched.check();
         self.cache.check();
-        self.check_leases();
-        self.check_successors();
+        self.leases.check(&self.links.parents, self.journal.spool());
+        self.leases.successors.check(&self.leases.by_task);
     }
 }

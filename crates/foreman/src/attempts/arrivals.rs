@@ -1,13 +1,16 @@
 //! Results on their way from children to the spool.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::machine::{Deadline, FetchResult, Urgency};
 use muster_proto::task::FileRef;
 use muster_proto::{AttemptId, AttemptNo, Digest, Epoch, LinkId, TaskKey, Time};
-use muster_sched::{ArrivingResult, ChildId, Linger, ResultFetchEnd, ResultFetches};
+use muster_sched::{
+    ArrivingResult, Cache, ChildId, ChildRegistry, Linger, ResultFetchEnd, ResultFetches,
+};
 
 use crate::Effect;
+use crate::links::site_links::SiteLinks;
 
 /// Results that are spooled without waiting for more: in a batch of so many, each costs little more
 /// than its bytes.
@@ -187,5 +190,31 @@ impl Arrivals {
     /// Returns the end of the delay.
     pub fn deadline(&self) -> Option<Deadline> {
         self.linger.deadline()
+    }
+
+    /// Notes that no result of a task arrives from a child any more, unless one of another attempt does.
+    pub fn end_arrival(&self, children: &mut ChildRegistry, child: ChildId, key: TaskKey) {
+        if !self.has_task_from(key, child) {
+            children.release_without_slot(child, key);
+        }
+    }
+
+    /// Drops an arriving result, and cancels the attempt at the child that holds it.
+    pub fn cancel(&mut self, cache: &mut Cache, links: &mut SiteLinks, attempt: AttemptId) {
+        if let Some(result) = self.remove(attempt) {
+            unpin_arrived(cache, &result);
+            self.end_arrival(&mut links.children, result.child, attempt.key);
+            if links.children.link_of(result.child) == Some(result.link) {
+                links.outbox.cancel(result.link, attempt);
+            }
+        }
+    }
+}
+
+/// Unpins the files of a result that is not arriving any more.
+pub(crate) fn unpin_arrived(cache: &mut Cache, result: &ArrivingResult) {
+    let files: BTreeSet<Digest> = result.ran.files().map(|file| file.digest).collect();
+    for digest in files.difference(&result.missing) {
+        cache.unpin(*digest);
     }
 }

@@ -1,24 +1,52 @@
-//! Leases: taken from parents, staged, placed at children, ended.
+//! The leases of the site, their stages, and the changes of stage that all other modules use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_proto::counted::Counted;
-use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::outcome::{AttemptEnd, Loss};
-use muster_proto::task::{Basis, Dependency, FileRef, Policy, TaskBody, Template};
-use muster_proto::wire::{Assigned, HeldAttempt};
+use muster_proto::task::{Basis, Dependency, Policy, TaskBody, Template};
+use muster_proto::wire::HeldAttempt;
 use muster_proto::{
     AttemptId, AttemptNo, Capabilities, Digest, MasterId, RelPath, Resources, Span, TaskKey,
     TemplateId, Time,
 };
 use muster_sched::cache::inputs;
 use muster_sched::{
-    Assignment, ChildId, ClassId, ClassSpec, PlacementProgress, QueueEnd, RunClock, TaskInputs,
+    Admission, AttemptCounts, Cache, ChildId, ClassId, ClassSpec, QueueEnd, RunClock, Scheduler,
 };
 use rustc_hash::FxHashMap;
 
-use crate::{Effect, Foreman, SpoolEvent};
+use crate::Spool;
+use crate::attempts::arrivals::Arrivals;
+use crate::attempts::leases_ahead::Successors;
+use crate::links::parent_links::ParentLinks;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
+
+/// The leases of the site, with the queue that each stage waits in.
+///
+/// A lease and its queue change together: a parked lease is in `admission`, a waiting one in
+/// `successors`, a ready or leased one in `sched`, and an ended one in `arrivals`.
+#[derive(Debug)]
+pub(crate) struct SiteLeases {
+    pub by_task: LeaseMap,
+    pub admission: Admission<TaskKey>,
+    pub successors: Successors,
+    pub sched: Scheduler,
+    pub arrivals: Arrivals,
+    /// The scheduler's class of each template that a lease has used.
+    classes: BTreeMap<(MasterId, TemplateId), ClassId>,
+    /// Leases that were too large for a child, with the bytes that they need at least.
+    pub too_large: BTreeMap<TaskKey, u64>,
+    pub counts: AttemptCounts,
+    /// Whether a lease may have lost its last child that could run it, or has become ready.
+    pub may_have_stranded: bool,
+    /// Whether a lease may be of a project that was replaced.
+    pub may_have_replaced: bool,
+    /// Whether this turn has left work for the next one.
+    pub needs_turn: bool,
+}
 
 /// The leases by task. A hash table, because each task causes several look-ups, far apart in memory; code that iterates
 /// over it sorts what it finds.
@@ -38,7 +66,7 @@ pub(crate) struct Lease {
     pub pins_inputs: bool,
 }
 
-/// The state of a leased task.
+/// What is known of a leased task.
 #[derive(Debug)]
 pub(crate) enum LeasedTask {
     /// Everything: a parent assigned it.
@@ -74,6 +102,18 @@ pub(crate) enum LeaseStage {
 }
 
 impl Lease {
+    /// Creates the lease of a task that a parent has assigned. Its inputs are not requested yet.
+    pub fn new(attempt_no: AttemptNo, task: AssignedTask) -> Self {
+        Self {
+            attempt_no,
+            task: LeasedTask::Assigned(task),
+            stage: LeaseStage::Parked,
+            clock: RunClock::default(),
+            is_revoked: false,
+            pins_inputs: false,
+        }
+    }
+
     /// The task, unless it was adopted.
     pub fn assigned(&self) -> Option<&AssignedTask> {
         match &self.task {
@@ -157,177 +197,88 @@ impl AssignedTask {
         let input = inputs(&self.template, &self.body).remove(&digest)?;
         Some(input.name.clone())
     }
+
+    /// Returns the scheduler's class of its template, which is acquired on first use.
+    fn class(
+        &self,
+        master: MasterId,
+        classes: &mut BTreeMap<(MasterId, TemplateId), ClassId>,
+        sched: &mut Scheduler,
+    ) -> ClassId {
+        let class = classes.entry((master, self.template_id));
+        *class.or_insert_with(|| sched.acquire_class(ClassSpec::of(master, &self.template)))
+    }
 }
 
-impl Foreman {
-    /// Takes a lease. It replaces one of an earlier attempt at the same task, unless that is far ahead.
-    pub(crate) fn take_lease(
-        &mut self,
-        now: Time,
-        master: MasterId,
-        task: Assigned,
-        out: &mut Vec<Effect>,
-    ) {
-        let Assigned {
-            task,
-            attempt_no,
-            template: template_id,
-            body,
-        } = task;
-        let key = TaskKey { master, task };
-        if !self.make_way(now, AttemptId { key, attempt_no }, body.saved_time(), out) {
-            return;
-        }
-        let known = self.masters.get(&master);
-        let template = known.and_then(|known| known.templates.get(&template_id).cloned());
-        let is_ahead = !body.dependencies.is_empty();
-        let refusal = |loss| AttemptEnd::Lost(if is_ahead { Loss::Returned } else { loss });
-        let Some(template) = template else {
-            return self.report(key, attempt_no, refusal(Loss::Forgotten));
-        };
-        if !self.serves(master, &template) {
-            return self.report(key, attempt_no, refusal(Loss::NotServed));
-        }
-        if !self.is_open() {
-            return self.report(key, attempt_no, refusal(Loss::Evicted));
-        }
-        let task = AssignedTask {
-            template_id,
-            template,
-            body,
-        };
-        self.leases.insert(
-            key,
-            Lease {
-                attempt_no,
-                task: LeasedTask::Assigned(task),
-                stage: LeaseStage::Parked,
-                clock: RunClock::default(),
-                is_revoked: false,
-                pins_inputs: false,
-            },
-        );
-        if is_ahead {
-            self.await_predecessors(now, key, out);
-        } else {
-            self.stage_or_park(key, out);
+impl SiteLeases {
+    /// Creates an empty table. `seed` is for the scheduler's random choices.
+    pub fn new(seed: u64) -> Self {
+        Self {
+            by_task: LeaseMap::default(),
+            admission: Admission::default(),
+            successors: Successors::default(),
+            sched: Scheduler::new(seed),
+            arrivals: Arrivals::default(),
+            classes: BTreeMap::new(),
+            too_large: BTreeMap::new(),
+            counts: AttemptCounts::default(),
+            may_have_stranded: false,
+            // The spool may name a replaced project whose attempts are adopted.
+            may_have_replaced: true,
+            needs_turn: false,
         }
     }
 
     /// Puts a lease whose inputs are all here into the scheduler's queue. It goes to `avoid` only if no other child could run it.
-    pub(crate) fn enqueue(&mut self, key: TaskKey, end: QueueEnd, avoid: Option<ChildId>) {
-        let Some(lease) = self.leases.get_mut(&key) else {
+    pub fn enqueue(
+        &mut self,
+        cache: &mut Cache,
+        key: TaskKey,
+        end: QueueEnd,
+        avoid: Option<ChildId>,
+    ) {
+        let Some(lease) = self.by_task.get_mut(&key) else {
             return;
         };
         let Some(task) = lease.assigned() else { return };
         if !lease.pins_inputs {
-            self.needs_tick = true;
-            return self.park(key);
+            // A full disk has taken its inputs, so it has to be admitted again.
+            self.needs_turn = true;
+            return self.park(cache, key);
         }
         if !task.body.dependencies.is_empty() {
             lease.stage = LeaseStage::Waiting { child: None };
             return self.successors.note_staged(key);
         }
-        let known = self.masters.entry(key.master).or_default();
-        let class = known.class_of(key.master, task, &mut self.sched);
+        let class = task.class(key.master, &mut self.classes, &mut self.sched);
         lease.stage = LeaseStage::Ready;
         self.may_have_stranded = true;
         self.sched.enqueue(key, class, end, avoid);
     }
 
     /// Returns the scheduler's class of a lease, unless it was adopted.
-    pub(crate) fn class_of(&mut self, key: TaskKey) -> Option<ClassId> {
-        let task = self.leases.get(&key)?.assigned()?;
-        let known = self.masters.entry(key.master).or_default();
-        Some(known.class_of(key.master, task, &mut self.sched))
+    pub fn class_of(&mut self, key: TaskKey) -> Option<ClassId> {
+        let task = self.by_task.get(&key)?.assigned()?;
+        Some(task.class(key.master, &mut self.classes, &mut self.sched))
     }
 
-    /// Leases ready tasks to children with free slots.
-    pub(crate) fn place_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let mut placements = Vec::new();
-        let inputs = LeasedInputs(&self.leases);
-        let progress = self
-            .sched
-            .place(PLACEMENTS_PER_CALL_MAX, &inputs, &mut placements);
-        if progress == PlacementProgress::BudgetSpent {
-            self.needs_tick = true;
-        }
-        let mut batches: BTreeMap<(ChildId, MasterId), Vec<TaskKey>> = BTreeMap::new();
-        for placement in placements {
-            let (key, child) = (placement.key, placement.child);
-            if let Some(lease) = self.leases.get_mut(&key) {
-                lease.stage = LeaseStage::Leased { child };
-                let saved = lease
-                    .assigned()
-                    .map_or(Span::ZERO, |task| task.body.saved_time());
-                lease.clock = RunClock::start(now, saved);
-                if lease.is_paced() && !self.sched.is_capable(child, Capabilities::START_REPORTS) {
-                    let attempt_no = lease.attempt_no;
-                    self.report_started(AttemptId { key, attempt_no });
-                }
-                self.attempts.add_lease();
-                self.successors.note_placed(key);
-                batches.entry((child, key.master)).or_default().push(key);
-            }
-        }
-        for ((child, master), keys) in batches {
-            self.assign(child, master, &keys, out);
+    /// Releases the scheduler's class of a template that no new lease will use.
+    pub fn release_class(&mut self, master: MasterId, template: TemplateId) {
+        if let Some(class) = self.classes.remove(&(master, template)) {
+            self.sched.release_class(class);
         }
     }
 
-    pub(crate) fn assign(
-        &mut self,
-        child: ChildId,
-        master: MasterId,
-        keys: &[TaskKey],
-        out: &mut Vec<Effect>,
-    ) {
-        self.record_lessee(child, out);
-        let known = self.masters.get(&master);
-        let leases = &self.leases;
-        let assigned = |key: &TaskKey| {
-            let lease = leases.get(key)?;
-            let task = lease.assigned()?;
-            let mut body = task.body.clone();
-            if self.successors.is_awaited(*key) {
-                body.progress.get_or_insert_default().is_awaited = true;
-            }
-            Some(Assigned {
-                task: key.task,
-                attempt_no: lease.attempt_no,
-                template: task.template_id,
-                body,
-            })
-        };
-        let assignment = Assignment {
-            master,
-            epoch: known.map(|known| known.epoch).unwrap_or_default(),
-            tasks: keys.iter().filter_map(assigned).collect(),
-        };
-        let template_of = |task: &Assigned| {
-            let task = task.task;
-            let lease = leases.get(&TaskKey { master, task })?;
-            Some(Arc::clone(&lease.assigned()?.template))
-        };
-        let after = self.journal.assign_after();
-        self.children
-            .assign(child, assignment, template_of, after, out);
-    }
-
-    /// Records that a child may hold leases, before its first task leaves.
-    pub(crate) fn record_lessee(&mut self, child: ChildId, out: &mut Vec<Effect>) {
-        let lessees = &self.spool.lessees;
-        let lessee = self
-            .children
-            .unrecorded_lessee(child, |peer| lessees.contains(peer));
-        if let Some(peer) = lessee {
-            self.record(SpoolEvent::Leased(peer), out);
-            self.journal.hold_assignments();
+    /// Ends a lease as evicted, and cancels the attempt at the child that runs it.
+    pub fn evict(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey) {
+        if let Some(&LeaseStage::Leased { child }) = self.by_task.get(&key).map(|it| &it.stage) {
+            self.cancel_at(links, child, key);
         }
+        self.lose(cache, links, key, Loss::Evicted);
     }
 
     /// Leases an attempt to the child that runs it already.
-    pub(crate) fn adopt(&mut self, child: ChildId, held: &HeldAttempt, clock: RunClock) {
+    pub fn adopt(&mut self, child: ChildId, held: &HeldAttempt, clock: RunClock) {
         let (AttemptId { key, attempt_no }, resources) = (held.attempt, held.resources);
         let class = self.sched.acquire_class(ClassSpec {
             owner: key.master,
@@ -349,7 +300,7 @@ impl Foreman {
         });
         self.sched.adopt(key, class, child);
         self.sched.release_class(class);
-        self.leases.insert(
+        self.by_task.insert(
             key,
             Lease {
                 attempt_no,
@@ -363,36 +314,43 @@ impl Foreman {
     }
 
     /// Ends a lease that is not wanted any more, and cancels the attempt at the child that holds it.
-    pub(crate) fn cancel_lease(&mut self, key: TaskKey) {
+    pub fn cancel(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey) {
         self.sched.forget(key);
-        let Some(lease) = self.end_lease(key) else {
+        let Some(lease) = self.end(cache, links, key) else {
             return;
         };
         if let Some(link) = lease
             .holder()
-            .and_then(|child| self.children.link_of(child))
+            .and_then(|child| links.children.link_of(child))
         {
             let attempt_no = lease.attempt_no;
-            self.outbox.cancel(link, AttemptId { key, attempt_no });
+            links.outbox.cancel(link, AttemptId { key, attempt_no });
         }
     }
 
     /// Keeps the leases with this template number from being sent to a child again. Those that a
     /// child holds go on as after a restart, and the others are returned.
-    pub(crate) fn forget_tasks_of(&mut self, now: Time, master: MasterId, number: TemplateId) {
+    pub fn forget_tasks_of(
+        &mut self,
+        now: Time,
+        cache: &mut Cache,
+        links: &mut SiteLinks,
+        master: MasterId,
+        number: TemplateId,
+    ) {
         let has_number = |lease: &Lease| {
             lease
                 .assigned()
                 .is_some_and(|task| task.template_id == number)
         };
-        let leases = self.leases.iter();
+        let leases = self.by_task.iter();
         let leases = leases.filter(|(key, lease)| key.master == master && has_number(lease));
         let mut keys: Vec<TaskKey> = leases.map(|(key, _)| *key).collect();
         keys.sort_unstable();
         for key in keys {
-            match self.leases.get(&key).map(|lease| &lease.stage) {
+            match self.by_task.get(&key).map(|lease| &lease.stage) {
                 Some(&LeaseStage::Leased { child }) => {
-                    if let Some(lease) = self.end_lease(key) {
+                    if let Some(lease) = self.end(cache, links, key) {
                         self.adopt(child, &lease.to_held(now, key), lease.clock);
                     }
                 }
@@ -402,7 +360,7 @@ impl Foreman {
                     | LeaseStage::Waiting { .. }
                     | LeaseStage::Ready,
                 ) => {
-                    self.lose_lease(key, Loss::Evicted);
+                    self.lose(cache, links, key, Loss::Evicted);
                 }
                 Some(LeaseStage::Arriving) | None => {}
             }
@@ -410,31 +368,32 @@ impl Foreman {
     }
 
     /// Ends a lease, and releases its inputs.
-    pub(crate) fn end_lease(&mut self, key: TaskKey) -> Option<Lease> {
+    pub fn end(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey) -> Option<Lease> {
         self.sched.remove(key);
-        self.end_speculative_run(key);
-        self.unpin_inputs(key);
-        if self.disk.too_large.remove(&key).is_some() {
+        // These two read the lease, so it is removed after them.
+        self.end_speculative_run(links, key);
+        self.unpin_inputs(cache, key);
+        if self.too_large.remove(&key).is_some() {
             self.sched.forget_too_large(key);
         }
-        let lease = self.leases.remove(&key)?;
+        let lease = self.by_task.remove(&key)?;
         self.admission.unpark(key);
-        self.end_waits(key, &lease);
+        self.successors.end_waits(&self.by_task, key, &lease);
         if let LeaseStage::Waiting { child: Some(child) } = lease.stage {
-            self.end_arrival(child, key);
+            self.arrivals.end_arrival(&mut links.children, child, key);
         }
         Some(lease)
     }
 
     /// Ends a lease whose attempt was lost, and reports that to the parent. A lease ahead that has
     /// not begun is no loss.
-    pub(crate) fn lose_lease(&mut self, key: TaskKey, mut loss: Loss) {
+    pub fn lose(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey, mut loss: Loss) {
         if let Some(&LeaseStage::Waiting { child: Some(child) }) =
-            self.leases.get(&key).map(|it| &it.stage)
+            self.by_task.get(&key).map(|it| &it.stage)
         {
-            self.cancel_at(child, key);
+            self.cancel_at(links, child, key);
         }
-        let Some(lease) = self.end_lease(key) else {
+        let Some(lease) = self.end(cache, links, key) else {
             return;
         };
         let has_begun = matches!(
@@ -445,49 +404,100 @@ impl Foreman {
             loss = Loss::Returned;
         }
         if loss != Loss::Returned {
-            self.attempts.add_loss(loss);
+            self.counts.add_loss(loss);
         }
-        self.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
+        links.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
     }
 
     /// Whether a lease that one child has given back may go to another. One that was adopted after a
     /// restart cannot.
-    pub(crate) fn may_place_again(&self, key: TaskKey) -> bool {
-        self.is_open()
+    pub fn may_place_again(&self, policy: &SitePolicy, key: TaskKey) -> bool {
+        policy.is_open()
             && self
-                .leases
+                .by_task
                 .get(&key)
                 .is_some_and(|it| it.assigned().is_some() && !it.is_revoked)
     }
 
     /// Whether `child` holds the lease of this attempt.
-    pub(crate) fn is_leased(&self, attempt: AttemptId, child: ChildId) -> bool {
-        let lease = self.leases.get(&attempt.key);
+    pub fn is_leased(&self, attempt: AttemptId, child: ChildId) -> bool {
+        let lease = self.by_task.get(&attempt.key);
         lease.is_some_and(|lease| {
             lease.attempt_no == attempt.attempt_no && lease.stage == LeaseStage::Leased { child }
         })
     }
 
     /// Whether there is a lease of this attempt, and not of another one at the task.
-    pub(crate) fn has_lease(&self, attempt: AttemptId) -> bool {
-        let lease = self.leases.get(&attempt.key);
+    pub fn has_lease(&self, attempt: AttemptId) -> bool {
+        let lease = self.by_task.get(&attempt.key);
         lease.is_some_and(|lease| lease.attempt_no == attempt.attempt_no)
     }
 
-    pub(crate) fn check_leases(&self) {
-        self.leases
+    /// Cancels the leased attempt at a child, if that is connected. The lease stays.
+    pub fn cancel_at(&self, links: &mut SiteLinks, child: ChildId, key: TaskKey) {
+        if let (Some(link), Some(lease)) = (links.children.link_of(child), self.by_task.get(&key)) {
+            let attempt_no = lease.attempt_no;
+            links.outbox.cancel(link, AttemptId { key, attempt_no });
+        }
+    }
+
+    /// Ends the speculative run of a task, if there is one.
+    pub fn end_speculative_run(&mut self, links: &mut SiteLinks, key: TaskKey) {
+        if let Some(child) = self.sched.end_speculative_run(key) {
+            self.cancel_at(links, child, key);
+        }
+    }
+
+    /// Replaces a task's original run by its speculative one. Returns whether there is one.
+    pub fn promote_speculative_run(&mut self, key: TaskKey) -> bool {
+        let child = self.sched.end_first_run(key);
+        if let (Some(child), Some(lease)) = (child, self.by_task.get_mut(&key)) {
+            lease.stage = LeaseStage::Leased { child };
+        }
+        child.is_some()
+    }
+
+    /// Lets the cache evict the inputs of a lease. Its parent still has them.
+    pub fn unpin_inputs(&mut self, cache: &mut Cache, key: TaskKey) {
+        if let Some(lease) = self.by_task.get_mut(&key)
+            && std::mem::take(&mut lease.pins_inputs)
+            && let Some(task) = lease.assigned()
+        {
+            cache.release_inputs(key, &task.template, &task.body);
+        }
+    }
+
+    /// Makes a lease that no child holds wait for space, without its inputs.
+    pub fn park(&mut self, cache: &mut Cache, key: TaskKey) {
+        self.unpin_inputs(cache, key);
+        self.sched.remove(key);
+        if let Some(lease) = self.by_task.get_mut(&key) {
+            lease.stage = LeaseStage::Parked;
+            self.admission.park(key);
+        }
+    }
+
+    /// Whether a foreman below holds this attempt ahead.
+    pub fn is_forwarded(&self, attempt: AttemptId, child: ChildId) -> bool {
+        let stage = LeaseStage::Waiting { child: Some(child) };
+        self.has_lease(attempt) && self.by_task[&attempt.key].stage == stage
+    }
+
+    /// Asserts that each lease is in the queue of its stage, and has the route of its master.
+    pub fn check(&self, parents: &ParentLinks, spool: &Spool) {
+        self.by_task
             .iter()
             .for_each(|(key, lease)| self.check_lease(*key, lease));
         for (attempt, _) in self.arrivals.iter() {
             assert!(
-                !self.spool.results.contains_key(attempt),
+                !spool.results.contains_key(attempt),
                 "{attempt} is arriving or spooled, not both"
             );
         }
-        for (master, peer) in &self.spool.masters {
-            let link = self.parents.link_of(peer);
+        for (master, peer) in &spool.masters {
+            let link = parents.link_of(peer);
             assert_eq!(
-                self.parents.link_to(*master),
+                parents.link_to(*master),
                 link,
                 "{master:?} is reached over the link of the parent that brings its tasks"
             );
@@ -509,18 +519,6 @@ impl Foreman {
                 let attempt = AttemptId { key, attempt_no };
                 assert!(self.arrivals.contains(attempt), "{attempt} is arriving");
             }
-        }
-    }
-}
-
-/// Gives the scheduler the inputs of leased tasks.
-struct LeasedInputs<'a>(&'a LeaseMap);
-
-impl TaskInputs for LeasedInputs<'_> {
-    fn for_each_input(&self, key: TaskKey, visit: &mut dyn FnMut(FileRef)) {
-        if let Some(task) = self.0.get(&key).and_then(Lease::assigned) {
-            let inputs = task.template.files().chain(task.body.files());
-            inputs.for_each(|input| visit(input.file));
         }
     }
 }

@@ -10,10 +10,14 @@ use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::outcome::{Loss, RunResult};
 use muster_proto::task::{Dependency, MadeInput};
 use muster_proto::{AttemptId, AttemptNo, Epoch, Span, TaskId, TaskKey, Time};
-use muster_sched::{ChildId, RunClock};
+use muster_sched::{Cache, ChildId, ChildRegistry, RunClock};
 
-use crate::attempts::leases::{AssignedTask, Lease, LeaseStage, LeasedTask};
-use crate::{Effect, Foreman};
+use crate::attempts::leases::{AssignedTask, Lease, LeaseMap, LeaseStage, LeasedTask, SiteLeases};
+use crate::attempts::placement;
+use crate::durable::journal::SpoolJournal;
+use crate::files::staging;
+use crate::links::site_links::SiteLinks;
+use crate::{Effect, Spool};
 
 /// The leases that wait for others.
 #[derive(Debug, Default)]
@@ -65,235 +69,275 @@ impl Successors {
             self.forwardable.extend(successors);
         }
     }
-}
-
-impl Foreman {
-    /// Makes a new lease wait for its predecessors, and gives it the results that are here.
-    pub(crate) fn await_predecessors(&mut self, now: Time, key: TaskKey, out: &mut Vec<Effect>) {
-        let predecessors = self.predecessors(key);
-        let is_known = |it: &TaskKey| {
-            it.task < key.task && (self.leases.contains_key(it) || self.spooled(*it).is_some())
-        };
-        // Its inputs must not take the space that a predecessor needs (X7).
-        if self.admission.is_limited() || !predecessors.iter().all(is_known) {
-            return self.lose_lease(key, Loss::Returned);
-        }
-        let pairs = predecessors.iter().map(|it| (*it, key.task));
-        self.successors.waiting.extend(pairs);
-        self.stage(key, out);
-        for predecessor in predecessors {
-            if !self.leases.contains_key(&predecessor)
-                && let Some(attempt) = self.spooled(predecessor)
-            {
-                let ran = self.spool.results[&attempt].clone();
-                self.follow(now, key, attempt, &ran, None, out);
-                self.journal.hold_assignments();
-            }
-        }
-    }
-
-    /// Gives a result of `child` that is about to be spooled to the leases that wait for it.
-    pub(crate) fn follow_result(
-        &mut self,
-        now: Time,
-        child: ChildId,
-        attempt: AttemptId,
-        ran: &RunResult,
-        out: &mut Vec<Effect>,
-    ) {
-        if ran.result.is_ok() && self.successors.is_awaited(attempt.key) {
-            for key in Vec::from_iter(self.successors.of(attempt.key)) {
-                self.follow(now, key, attempt, ran, Some(child), out);
-            }
-        }
-    }
-
-    /// Ends the wait of a lease for one predecessor, which has succeeded at `source`.
-    fn follow(
-        &mut self,
-        now: Time,
-        key: TaskKey,
-        predecessor: AttemptId,
-        ran: &RunResult,
-        source: Option<ChildId>,
-        out: &mut Vec<Effect>,
-    ) {
-        let Some(lease) = self.leases.get_mut(&key) else {
-            return;
-        };
-        let (attempt_no, holder) = (lease.attempt_no, lease.holder());
-        let LeasedTask::Assigned(task) = &mut lease.task else {
-            return;
-        };
-        // A foreman below follows the results of its own site.
-        let made = made_inputs(task, predecessor.key.task, ran);
-        let Some(made) = made.filter(|_| holder.is_none() || holder == source) else {
-            return self.lose_lease(key, Loss::Returned);
-        };
-        let reader = source.filter(|_| !made.is_empty());
-        self.cache.release_inputs(key, &task.template, &task.body);
-        let producer = predecessor.key.task;
-        task.body.dependencies.retain(|it| it.last != producer);
-        let progress = task.body.progress.get_or_insert_default();
-        progress.made_inputs.extend(made);
-        if let Some(lease) = &mut progress.lease_ahead {
-            lease.follow(producer, Some((predecessor.attempt_no, ran)));
-        }
-        self.successors.waiting.remove(&(predecessor.key, key.task));
-        let followers = self.successors.followed.entry(predecessor.key);
-        followers.or_default().push(AttemptId { key, attempt_no });
-        self.successors.has_followed = true;
-        if let Some(child) = holder {
-            let link = self.parents.link_to(key.master);
-            self.cache
-                .request_inputs(key, &task.template, &task.body, link, out);
-            if task.body.dependencies.is_empty() {
-                self.start_forwarded(now, key, child);
-            }
-            return;
-        }
-        if let Some(child) = reader {
-            self.sched.prefer(key, child);
-        }
-        self.stage(key, out);
-    }
 
     /// Notes that a lease has ended: it waits no longer, and those that still wait for it are returned.
-    pub(crate) fn end_waits(&mut self, key: TaskKey, lease: &Lease) {
-        if self.successors.waiting.is_empty() {
+    pub fn end_waits(&mut self, by_task: &LeaseMap, key: TaskKey, lease: &Lease) {
+        if self.waiting.is_empty() {
             return;
         }
         for dependency in lease.dependencies() {
             let task = dependency.last;
             let pair = (TaskKey { task, ..key }, key.task);
-            self.successors.waiting.remove(&pair);
+            self.waiting.remove(&pair);
         }
         let attempt = |key| {
-            let attempt_no = self.leases.get(&key)?.attempt_no;
+            let attempt_no = by_task.get(&key)?.attempt_no;
             Some(AttemptId { key, attempt_no })
         };
-        let orphaned: Vec<AttemptId> = self.successors.of(key).filter_map(attempt).collect();
-        self.successors.orphaned.extend(orphaned);
+        let orphaned: Vec<AttemptId> = self.of(key).filter_map(attempt).collect();
+        self.orphaned.extend(orphaned);
     }
 
-    /// Returns the leases whose predecessors have gone, and those that wait for them.
-    pub(crate) fn return_orphaned(&mut self) {
-        while let Some(attempt) = self.successors.orphaned.pop() {
-            if self.has_lease(attempt) && !self.leases[&attempt.key].dependencies().is_empty() {
-                self.lose_lease(attempt.key, Loss::Returned);
-            }
-        }
-    }
-
-    /// Returns all leases that wait for others, because the disk is full.
-    pub(crate) fn return_all_waiting(&mut self) {
-        let waiting = self.successors.waiting.iter();
-        let keys: BTreeSet<TaskKey> = waiting
-            .map(|&(key, task)| TaskKey { task, ..key })
-            .collect();
-        for key in keys {
-            self.lose_lease(key, Loss::Returned);
-        }
-    }
-
-    /// Passes waiting leases on to the foreman below that holds all their predecessors.
-    pub(crate) fn forward_waiting(&mut self, out: &mut Vec<Effect>) {
-        while let Some(key) = self.successors.forwardable.pop() {
-            let Some(child) = self.holder_of_predecessors(key) else {
-                continue;
-            };
-            let class = self.class_of(key);
-            if class.is_some_and(|class| self.sched.may_start_alone(class, child))
-                && let Some(lease) = self.leases.get_mut(&key)
-            {
-                lease.stage = LeaseStage::Waiting { child: Some(child) };
-                self.children.hold_without_slot(child, key);
-                self.assign(child, key.master, &[key], out);
-                self.successors.note_placed(key);
-            }
-        }
-    }
-
-    /// Returns the foreman below that holds all predecessors of a lease that waits here.
-    fn holder_of_predecessors(&self, key: TaskKey) -> Option<ChildId> {
-        let lease = self.leases.get(&key)?;
-        let mut holders = lease.dependencies().iter().map(|dependency| {
-            let task = dependency.last;
-            self.holder_of(TaskKey { task, ..key })
-        });
-        let child = holders.next()??;
-        let may_forward = lease.stage == LeaseStage::Waiting { child: None }
-            && self.sched.takes_leases_ahead(child)
-            && holders.all(|other| other == Some(child));
-        may_forward.then_some(child)
-    }
-
-    /// Returns the child that holds a lease or its result.
-    fn holder_of(&self, key: TaskKey) -> Option<ChildId> {
-        let lease = self.leases.get(&key)?;
-        let attempt_no = lease.attempt_no;
-        let arriving = self.arrivals.get(AttemptId { key, attempt_no });
-        lease.holder().or(arriving.map(|result| result.child))
-    }
-
-    /// Gives a slot to a lease that a foreman below has taken ahead, and may start now.
-    fn start_forwarded(&mut self, now: Time, key: TaskKey, child: ChildId) {
-        let class = self.class_of(key);
-        if let Some((class, lease)) = class.zip(self.leases.get_mut(&key)) {
-            lease.stage = LeaseStage::Leased { child };
-            lease.clock = RunClock::start(now, Span::ZERO);
-            if !self.arrivals.has_task_from(key, child) {
-                self.children.release_without_slot(child, key);
-            }
-            self.children.mark_held(child, key);
-            self.sched.adopt(key, class, child);
-            self.sched.note_start_ahead(child);
-            self.attempts.add_lease();
-        }
-    }
-
-    /// Whether a foreman below holds this attempt ahead.
-    pub(crate) fn is_forwarded(&self, attempt: AttemptId, child: ChildId) -> bool {
-        let stage = LeaseStage::Waiting { child: Some(child) };
-        self.has_lease(attempt) && self.leases[&attempt.key].stage == stage
-    }
-
-    /// Returns the tasks for which a lease waits, each once.
-    fn predecessors(&self, key: TaskKey) -> BTreeSet<TaskKey> {
-        let lease = self.leases.get(&key).into_iter();
-        let tasks = lease.flat_map(Lease::dependencies).map(|it| it.last);
-        tasks.map(|task| TaskKey { task, ..key }).collect()
-    }
-
-    /// Returns the last attempt at a task whose success is in the spool.
-    fn spooled(&self, key: TaskKey) -> Option<AttemptId> {
-        let attempt = |epoch, n| AttemptId {
-            key,
-            attempt_no: AttemptNo { epoch, n },
-        };
-        let all = attempt(Epoch(0), 0)..=attempt(Epoch(u32::MAX), u32::MAX);
-        let mut results = self.spool.results.range(all);
-        let (attempt, _) = results.rfind(|(_, ran)| ran.result.is_ok())?;
-        Some(*attempt)
-    }
-
-    pub(crate) fn check_successors(&self) {
-        for &(predecessor, task) in &self.successors.waiting {
+    /// Asserts that leases wait only for leases.
+    pub fn check(&self, by_task: &LeaseMap) {
+        for &(predecessor, task) in &self.waiting {
             let key = TaskKey {
                 task,
                 ..predecessor
             };
             assert!(
-                self.predecessors(key).contains(&predecessor),
+                predecessors(by_task, key).contains(&predecessor),
                 "{key} has a lease that waits for {predecessor}"
             );
-            let is_orphaned = self.successors.orphaned.iter().any(|it| it.key == key);
+            let is_orphaned = self.orphaned.iter().any(|it| it.key == key);
             assert!(
-                is_orphaned || self.leases.contains_key(&predecessor),
+                is_orphaned || by_task.contains_key(&predecessor),
                 "{key} waits only for leases"
             );
         }
     }
+}
+
+/// The result of an attempt that leases may wait for.
+#[derive(Clone, Copy)]
+pub(crate) struct PredecessorResult<'a> {
+    pub attempt: AttemptId,
+    pub ran: &'a RunResult,
+    /// The child that has reported it; none if it comes from the spool.
+    pub source: Option<ChildId>,
+}
+
+/// Makes a new lease wait for its predecessors, and gives it the results that are here.
+pub(crate) fn await_predecessors(
+    now: Time,
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    key: TaskKey,
+    out: &mut Vec<Effect>,
+) {
+    let awaited = predecessors(&leases.by_task, key);
+    let is_known = |it: &TaskKey| {
+        it.task < key.task
+            && (leases.by_task.contains_key(it) || spooled(journal.spool(), *it).is_some())
+    };
+    // Its inputs must not take the space that a predecessor needs (X7).
+    if leases.admission.is_limited() || !awaited.iter().all(is_known) {
+        return leases.lose(cache, links, key, Loss::Returned);
+    }
+    let pairs = awaited.iter().map(|it| (*it, key.task));
+    leases.successors.waiting.extend(pairs);
+    staging::stage(leases, cache, &links.parents, key, out);
+    for predecessor in awaited {
+        if !leases.by_task.contains_key(&predecessor)
+            && let Some(attempt) = spooled(journal.spool(), predecessor)
+        {
+            let ran = journal.spool().results[&attempt].clone();
+            let result = PredecessorResult {
+                attempt,
+                ran: &ran,
+                source: None,
+            };
+            follow(now, leases, cache, links, key, result, out);
+            // The record of that result may not be durable yet.
+            journal.hold_assignments();
+        }
+    }
+}
+
+/// Gives a result that is about to be spooled to the leases that wait for it.
+pub(crate) fn follow_result(
+    now: Time,
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    result: PredecessorResult<'_>,
+    out: &mut Vec<Effect>,
+) {
+    let predecessor = result.attempt.key;
+    if result.ran.result.is_ok() && leases.successors.is_awaited(predecessor) {
+        for key in Vec::from_iter(leases.successors.of(predecessor)) {
+            follow(now, leases, cache, links, key, result, out);
+        }
+    }
+}
+
+/// Ends the wait of a lease for one predecessor, which has succeeded.
+fn follow(
+    now: Time,
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    key: TaskKey,
+    result: PredecessorResult<'_>,
+    out: &mut Vec<Effect>,
+) {
+    let PredecessorResult {
+        attempt: predecessor,
+        ran,
+        source,
+    } = result;
+    let Some(lease) = leases.by_task.get_mut(&key) else {
+        return;
+    };
+    let (attempt_no, holder) = (lease.attempt_no, lease.holder());
+    let LeasedTask::Assigned(task) = &mut lease.task else {
+        return;
+    };
+    // A foreman below follows the results of its own site.
+    let made = made_inputs(task, predecessor.key.task, ran);
+    let Some(made) = made.filter(|_| holder.is_none() || holder == source) else {
+        return leases.lose(cache, links, key, Loss::Returned);
+    };
+    let reader = source.filter(|_| !made.is_empty());
+    cache.release_inputs(key, &task.template, &task.body);
+    let producer = predecessor.key.task;
+    task.body.dependencies.retain(|it| it.last != producer);
+    let progress = task.body.progress.get_or_insert_default();
+    progress.made_inputs.extend(made);
+    if let Some(lease) = &mut progress.lease_ahead {
+        lease.follow(producer, Some((predecessor.attempt_no, ran)));
+    }
+    leases
+        .successors
+        .waiting
+        .remove(&(predecessor.key, key.task));
+    let followers = leases.successors.followed.entry(predecessor.key);
+    followers.or_default().push(AttemptId { key, attempt_no });
+    leases.successors.has_followed = true;
+    if let Some(child) = holder {
+        let link = links.parents.link_to(key.master);
+        cache.request_inputs(key, &task.template, &task.body, link, out);
+        if task.body.dependencies.is_empty() {
+            start_forwarded(now, leases, &mut links.children, key, child);
+        }
+        return;
+    }
+    if let Some(child) = reader {
+        leases.sched.prefer(key, child);
+    }
+    staging::stage(leases, cache, &links.parents, key, out);
+}
+
+/// Returns the leases whose predecessors have gone, and those that wait for them.
+pub(crate) fn return_orphaned(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
+    while let Some(attempt) = leases.successors.orphaned.pop() {
+        if leases.has_lease(attempt) && !leases.by_task[&attempt.key].dependencies().is_empty() {
+            leases.lose(cache, links, attempt.key, Loss::Returned);
+        }
+    }
+}
+
+/// Returns all leases that wait for others, because the disk is full.
+pub(crate) fn return_all_waiting(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+) {
+    let waiting = leases.successors.waiting.iter();
+    let keys: BTreeSet<TaskKey> = waiting
+        .map(|&(key, task)| TaskKey { task, ..key })
+        .collect();
+    for key in keys {
+        leases.lose(cache, links, key, Loss::Returned);
+    }
+}
+
+/// Passes waiting leases on to the foreman below that holds all their predecessors.
+pub(crate) fn forward_waiting(
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    out: &mut Vec<Effect>,
+) {
+    while let Some(key) = leases.successors.forwardable.pop() {
+        let Some(child) = holder_of_predecessors(leases, key) else {
+            continue;
+        };
+        let class = leases.class_of(key);
+        if class.is_some_and(|class| leases.sched.may_start_alone(class, child))
+            && let Some(lease) = leases.by_task.get_mut(&key)
+        {
+            lease.stage = LeaseStage::Waiting { child: Some(child) };
+            links.children.hold_without_slot(child, key);
+            placement::assign(leases, links, journal, child, key.master, &[key], out);
+            leases.successors.note_placed(key);
+        }
+    }
+}
+
+/// Returns the foreman below that holds all predecessors of a lease that waits here.
+fn holder_of_predecessors(leases: &SiteLeases, key: TaskKey) -> Option<ChildId> {
+    let lease = leases.by_task.get(&key)?;
+    let mut holders = lease.dependencies().iter().map(|dependency| {
+        let task = dependency.last;
+        holder_of(leases, TaskKey { task, ..key })
+    });
+    let child = holders.next()??;
+    let may_forward = lease.stage == LeaseStage::Waiting { child: None }
+        && leases.sched.takes_leases_ahead(child)
+        && holders.all(|other| other == Some(child));
+    may_forward.then_some(child)
+}
+
+/// Returns the child that holds a lease or its result.
+fn holder_of(leases: &SiteLeases, key: TaskKey) -> Option<ChildId> {
+    let lease = leases.by_task.get(&key)?;
+    let attempt_no = lease.attempt_no;
+    let arriving = leases.arrivals.get(AttemptId { key, attempt_no });
+    lease.holder().or(arriving.map(|result| result.child))
+}
+
+/// Gives a slot to a lease that a foreman below has taken ahead, and may start now.
+fn start_forwarded(
+    now: Time,
+    leases: &mut SiteLeases,
+    children: &mut ChildRegistry,
+    key: TaskKey,
+    child: ChildId,
+) {
+    let class = leases.class_of(key);
+    if let Some((class, lease)) = class.zip(leases.by_task.get_mut(&key)) {
+        lease.stage = LeaseStage::Leased { child };
+        lease.clock = RunClock::start(now, Span::ZERO);
+        if !leases.arrivals.has_task_from(key, child) {
+            children.release_without_slot(child, key);
+        }
+        children.mark_held(child, key);
+        leases.sched.adopt(key, class, child);
+        leases.sched.note_start_ahead(child);
+        leases.counts.add_lease();
+    }
+}
+
+/// Returns the tasks for which a lease waits, each once.
+fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
+    let lease = by_task.get(&key).into_iter();
+    let tasks = lease.flat_map(Lease::dependencies).map(|it| it.last);
+    tasks.map(|task| TaskKey { task, ..key }).collect()
+}
+
+/// Returns the last attempt at a task whose success is in the spool.
+fn spooled(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
+    let attempt = |epoch, n| AttemptId {
+        key,
+        attempt_no: AttemptNo { epoch, n },
+    };
+    let all = attempt(Epoch(0), 0)..=attempt(Epoch(u32::MAX), u32::MAX);
+    let mut results = spool.results.range(all);
+    let (attempt, _) = results.rfind(|(_, ran)| ran.result.is_ok())?;
+    Some(*attempt)
 }
 
 /// Returns the inputs that a task gets of a result; none if one is missing, or they are too many.

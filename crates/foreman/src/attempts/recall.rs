@@ -4,37 +4,54 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_proto::batch::cut;
+use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Recall;
 use muster_proto::{AttemptId, AttemptNo, LinkId, MasterId, TaskId, TaskKey, Time};
-use muster_sched::{ChildId, QueueEnd, send_after};
+use muster_sched::{Cache, ChildId, ChildRegistry, QueueEnd, RecallTimer, send_after};
 
-use crate::attempts::leases::LeaseStage;
-use crate::{Effect, Foreman};
+use crate::Effect;
+use crate::attempts::leases::{LeaseStage, SiteLeases};
+use crate::durable::journal::SpoolJournal;
+use crate::links::parent_links::ParentLinks;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
 
 /// The attempts to ask for, by child and master.
 type Recalls = BTreeMap<(ChildId, MasterId), Vec<(TaskId, AttemptNo)>>;
 
-impl Foreman {
+/// The recalls that are under way, from parents and to children.
+#[derive(Debug, Default)]
+pub(crate) struct PendingRecalls {
+    timer: RecallTimer,
+    /// The attempts that parents have recalled in this turn.
+    recalled: Vec<AttemptId>,
+}
+
+impl PendingRecalls {
     /// Asks for tasks that other children have room for.
-    pub(crate) fn recall_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.is_draining {
-            return;
-        }
+    pub fn recall_tasks(
+        &mut self,
+        now: Time,
+        leases: &mut SiteLeases,
+        children: &ChildRegistry,
+        journal: &SpoolJournal,
+        out: &mut Vec<Effect>,
+    ) {
         let mut frames: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for placement in self.recall_timer.take_due(now, &mut self.sched) {
+        for placement in self.timer.take_due(now, &mut leases.sched) {
             let key = placement.key;
-            if let Some(lease) = self.leases.get(&key) {
+            if let Some(lease) = leases.by_task.get(&key) {
                 let attempts = frames.entry((placement.child, key.master)).or_default();
                 attempts.push((key.task, lease.attempt_no));
             }
         }
-        self.send_recalls(frames, out);
+        send_recalls(children, journal, frames, out);
     }
 
     /// Notes the attempts that a parent wants back if they wait for a slot.
-    pub(crate) fn note_recall(&mut self, link: LinkId, recall: &Recall) {
-        if self.parents.brings(link, recall.master) {
+    pub fn note_recall(&mut self, parents: &ParentLinks, link: LinkId, recall: &Recall) {
+        if parents.brings(link, recall.master) {
             let attempts = recall
                 .attempts
                 .iter()
@@ -47,13 +64,24 @@ impl Foreman {
     /// its assignment, and two idle sites would otherwise return a task in turns for ever.
     ///
     /// If an attempt has ended meanwhile, the recall applies to the successors that have followed it.
-    pub(crate) fn return_recalled(&mut self, out: &mut Vec<Effect>) {
+    pub fn return_recalled(
+        &mut self,
+        leases: &mut SiteLeases,
+        cache: &mut Cache,
+        links: &mut SiteLinks,
+        journal: &SpoolJournal,
+        out: &mut Vec<Effect>,
+    ) {
         let mut passed_on: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut recalled = VecDeque::from(std::mem::take(&mut self.recalled));
         while let Some(attempt) = recalled.pop_front() {
             let AttemptId { key, attempt_no } = attempt;
-            let Some(lease) = self.leases.get(&key).filter(|_| self.has_lease(attempt)) else {
-                recalled.extend(self.successors.take_followers(key));
+            let Some(lease) = leases
+                .by_task
+                .get(&key)
+                .filter(|_| leases.has_lease(attempt))
+            else {
+                recalled.extend(leases.successors.take_followers(key));
                 continue;
             };
             let is_waiting = !lease.dependencies().is_empty();
@@ -65,37 +93,55 @@ impl Foreman {
                 None if is_waiting
                     || matches!(lease.stage, LeaseStage::Ready | LeaseStage::Parked) =>
                 {
-                    self.lose_lease(key, Loss::Evicted);
+                    leases.lose(cache, links, key, Loss::Evicted);
                 }
                 Some(_) | None => {}
             }
         }
-        self.send_recalls(passed_on, out);
-    }
-
-    fn send_recalls(&self, recalls: Recalls, out: &mut Vec<Effect>) {
-        for ((child, master), attempts) in recalls {
-            let Some(link) = self.children.link_of(child) else {
-                continue;
-            };
-            for attempts in cut(attempts, |_| 0) {
-                let after = self.journal.assign_after();
-                out.push(send_after(after, link, Recall { master, attempts }));
-            }
-        }
+        send_recalls(&links.children, journal, passed_on, out);
     }
 
     /// Puts a task back into the queue if a child has returned it because it was asked to. Returns whether it has.
-    pub(crate) fn take_back(&mut self, child: ChildId, key: TaskKey, loss: Loss) -> bool {
+    pub fn take_back(
+        &mut self,
+        leases: &mut SiteLeases,
+        cache: &mut Cache,
+        policy: &SitePolicy,
+        child: ChildId,
+        key: TaskKey,
+        loss: Loss,
+    ) -> bool {
         // Only the master spaces the starts of a paced task, so such a task returns to it.
-        let may_place = self.may_place_again(key) && !self.leases[&key].is_paced();
-        let timer = &mut self.recall_timer;
-        let is_returned = may_place && timer.is_returned(child, key, loss, &self.sched);
+        let may_place = leases.may_place_again(policy, key) && !leases.by_task[&key].is_paced();
+
+        let is_returned = may_place && self.timer.is_returned(child, key, loss, &leases.sched);
         if is_returned {
-            self.attempts.undo_lease();
-            self.sched.remove(key);
-            self.enqueue(key, QueueEnd::Front, self.sched.busy_site(child));
+            leases.counts.undo_lease();
+            leases.sched.remove(key);
+            leases.enqueue(cache, key, QueueEnd::Front, leases.sched.busy_site(child));
         }
         is_returned
+    }
+
+    /// Returns the time of the next recall from a child.
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.timer.deadline()
+    }
+}
+
+fn send_recalls(
+    children: &ChildRegistry,
+    journal: &SpoolJournal,
+    recalls: Recalls,
+    out: &mut Vec<Effect>,
+) {
+    for ((child, master), attempts) in recalls {
+        let Some(link) = children.link_of(child) else {
+            continue;
+        };
+        for attempts in cut(attempts, |_| 0) {
+            let after = journal.assign_after();
+            out.push(send_after(after, link, Recall { master, attempts }));
+        }
     }
 }

@@ -5,19 +5,25 @@ use std::sync::Arc;
 
 use muster_proto::batch::cut;
 use muster_proto::limits::RESULTS_HELD_MAX;
-use muster_proto::machine::{FetchResult, Urgency};
+use muster_proto::machine::Urgency;
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss, RunResult};
 use muster_proto::task::FileRef;
-use muster_proto::wire::{DataUnavailable, Reports, Started};
+use muster_proto::wire::Reports;
 use muster_proto::{AttemptId, Digest, LinkId, Role, Span, TaskKey, Time};
-use muster_sched::{ArrivingResult, ChildId, QueueEnd, ResultFetchEnd};
+use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
-use crate::attempts::leases::{Lease, LeaseStage};
-use crate::durable::event::{SpoolEvent, SpooledResult};
-use crate::{Effect, Foreman};
+use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
+use crate::attempts::leases_ahead::PredecessorResult;
+use crate::attempts::{arrivals, leases_ahead, losses, placement, stragglers};
+use crate::durable::event::SpooledResult;
+use crate::files::full_disk;
+use crate::links::offers::ChildOffers;
+use crate::views::task_log;
+use crate::{Effect, Foreman, Spool, SpoolEvent};
 
 impl Foreman {
+    /// Handles the ends of attempts that a child reports.
     pub(crate) fn accept_reports(
         &mut self,
         now: Time,
@@ -25,21 +31,23 @@ impl Foreman {
         frame: Reports,
         out: &mut Vec<Effect>,
     ) {
-        let Some(child) = self.children.child_at(link) else {
+        let Some(child) = self.links.children.child_at(link) else {
             return;
         };
-        if !self.spool.masters.contains_key(&frame.master) {
-            return self.refuse_reports(link, &frame);
+        if !self.journal.spool().masters.contains_key(&frame.master) {
+            return refuse_reports(&mut self.links.outbox, link, &frame);
         }
+        // A frame that fills a batch by itself gains nothing from waiting for more results.
         let is_batch = frame.reports.len() >= SPOOL_BATCH;
         let mut results = Vec::new();
         let lower_site = self
+            .links
             .children
             .peer_of(child)
             .filter(|peer| peer.role == Role::Foreman);
         let lower_site = lower_site
             .map(|peer| peer.site.clone())
-            .filter(|_| self.site.is_some());
+            .filter(|_| self.links.site.is_some());
         for mut report in frame.reports {
             if let (AttemptEnd::Ran(ran), Some(site)) = (&mut report.end, &lower_site) {
                 Arc::make_mut(ran)
@@ -48,21 +56,34 @@ impl Foreman {
             }
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
             if let AttemptEnd::Ran(_) = report.end {
-                self.end_other_run(attempt, child);
+                stragglers::end_other_run(&mut self.leases, &mut self.links, attempt, child);
             }
             match report.end {
-                AttemptEnd::TooLarge(bytes) if self.is_leased(attempt, child) => {
-                    self.try_larger_disk(attempt.key, bytes)
+                AttemptEnd::TooLarge(bytes) if self.leases.is_leased(attempt, child) => {
+                    full_disk::try_larger_disk(
+                        &mut self.leases,
+                        &mut self.cache,
+                        &mut self.links,
+                        &self.policy,
+                        attempt.key,
+                        bytes,
+                    )
                 }
                 AttemptEnd::TooLarge(_) => self.accept_loss(now, child, attempt, Loss::DiskFull),
                 AttemptEnd::Lost(loss) => self.accept_loss(now, child, attempt, loss),
-                AttemptEnd::Ran(ran) if is_batch && self.is_complete(attempt, child, &ran) => {
-                    self.note_run(now, child, attempt.key, &ran);
-                    self.free_slot(attempt.key, &ran);
-                    self.children.mark_held(child, attempt.key);
-                    self.outbox.acknowledge(link, attempt);
-                    self.follow_result(now, child, attempt, &ran, out);
-                    results.push(SpooledResult { attempt, ran });
+                AttemptEnd::Ran(ran)
+                    if is_batch
+                        && is_complete(
+                            &self.leases,
+                            self.journal.spool(),
+                            attempt,
+                            child,
+                            &ran,
+                        ) =>
+                {
+                    let result = SpooledResult { attempt, ran };
+                    self.accept_complete(now, link, child, &result, out);
+                    results.push(result);
                 }
                 AttemptEnd::Ran(ran) => self.accept_run(now, link, attempt, ran, out),
             }
@@ -70,139 +91,65 @@ impl Foreman {
         self.spool_results(results, out);
     }
 
+    /// Handles a result that has no files to wait for. The caller spools it.
+    fn accept_complete(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        child: ChildId,
+        result: &SpooledResult,
+        out: &mut Vec<Effect>,
+    ) {
+        let Self {
+            leases,
+            cache,
+            links,
+            ..
+        } = self;
+        let (attempt, ran) = (result.attempt, &*result.ran);
+        note_run(
+            now,
+            &mut leases.sched,
+            &mut self.offers,
+            child,
+            attempt.key,
+            ran,
+        );
+        free_slot(leases, cache, attempt.key, ran);
+        links.children.mark_held(child, attempt.key);
+        links.outbox.acknowledge(link, attempt);
+        let followed = PredecessorResult {
+            attempt,
+            ran,
+            source: Some(child),
+        };
+        leases_ahead::follow_result(now, leases, cache, links, followed, out);
+    }
+
     /// Handles a loss that a child reports.
     fn accept_loss(&mut self, now: Time, child: ChildId, attempt: AttemptId, loss: Loss) {
-        if self.is_leased(attempt, child) && !self.take_back(child, attempt.key, loss) {
-            self.handle_loss(now, child, attempt.key, loss);
-        } else if self.is_forwarded(attempt, child) {
-            self.lose_lease(attempt.key, loss);
-        } else if self.sched.second_child_of(attempt.key) == Some(child) {
-            self.end_speculative_run(attempt.key);
-            self.report_paced_start(attempt.key);
-        }
-    }
-
-    /// Handles the loss of a leased attempt. Another child of the site tries it if that is the host's fault and not the task's;
-    /// otherwise the parent decides.
-    fn handle_loss(&mut self, now: Time, child: ChildId, key: TaskKey, loss: Loss) {
-        // Neither the task nor the child is to blame for inputs that a full disk has dropped here.
-        let has_dropped_inputs = self
-            .leases
-            .get(&key)
-            .is_some_and(|it| !it.pins_inputs && it.assigned().is_some());
-        let loss = if loss == Loss::NotStaged && has_dropped_inputs {
-            Loss::Evicted
-        } else {
-            loss
-        };
-        let is_aborted = loss == Loss::Evicted && self.sched.is_aborted(key);
-        let loss = if is_aborted { Loss::FastAbort } else { loss };
-        if self.sched.note_loss(now, key, loss) {
-            self.update_quarantine(child);
-        }
-        if self.promote_speculative_run(key) {
-            self.attempts.add_loss(loss);
-            return;
-        }
-        // With `--delay`, only the master can permit another start after one that was reported.
-        let is_paced = self.leases.get(&key).is_some_and(Lease::is_paced);
-        let is_tried_here = match loss {
-            // It is stranded if no other child takes it.
-            Loss::NotServed => {
-                self.sched.exclude(child, key);
-                self.may_have_stranded = true;
-                !(is_paced && self.sched.is_running(key))
-            }
-            Loss::HostFault | Loss::DiskFull => self.sched.can_run_elsewhere(key) && !is_paced,
-            Loss::Evicted
-            | Loss::LinkLost
-            | Loss::Forgotten
-            | Loss::FastAbort
-            | Loss::WorkerFault
-            | Loss::NoSpace
-            | Loss::NotStaged
-            | Loss::Returned => false,
-        };
-        if is_tried_here && self.may_place_again(key) {
-            self.attempts.add_loss(loss);
-            self.sched.remove(key);
-            self.enqueue(key, QueueEnd::Front, Some(child));
-        } else if loss == Loss::NotServed {
-            // The parent must not conclude that the whole site refuses it.
-            self.lose_lease(key, Loss::Evicted);
-        } else {
-            self.lose_lease(key, loss);
-        }
-    }
-
-    /// Notes the result of a leased attempt, which may end the quarantine of its child or begin one.
-    fn note_run(&mut self, now: Time, child: ChildId, key: TaskKey, ran: &RunResult) {
-        if self.sched.note_run(now, key, ran) {
-            self.update_quarantine(child);
-        }
-    }
-
-    /// Ends the lease of an attempt in the scheduler. An interrupted task may come back.
-    fn free_slot(&mut self, key: TaskKey, ran: &RunResult) {
-        let task = self.leases.get(&key).and_then(Lease::assigned);
-        if let Some(task) = task {
-            self.cache.drop_superseded(&task.body, ran);
-        }
-        if ran.interruption.is_some() {
-            self.sched.interrupt(key, ran.measured.wall);
-        } else {
-            let saved = task.map_or(Span::ZERO, |task| task.body.saved_time());
-            self.sched.complete(key, saved + ran.measured.wall);
-        }
-    }
-
-    /// Refuses the results of a master that no parent has brought: this foreman has lost its spool, and cannot pass them on.
-    /// The child may drop them; their master finds the leases gone and tries again.
-    fn refuse_reports(&mut self, link: LinkId, frame: &Reports) {
-        for AttemptReport {
-            task,
-            attempt_no,
-            end,
-        } in &frame.reports
+        let Self {
+            leases,
+            cache,
+            links,
+            policy,
+            ..
+        } = self;
+        if leases.is_leased(attempt, child)
+            && !self
+                .recalls
+                .take_back(leases, cache, policy, child, attempt.key, loss)
         {
-            if let AttemptEnd::Ran(_) = end {
-                let attempt = AttemptId::new(frame.master, *task, *attempt_no);
-                self.outbox.cancel(link, attempt);
+            let loss = losses::cause_of_loss(leases, attempt.key, loss);
+            if leases.sched.note_loss(now, attempt.key, loss) {
+                self.offers.update_quarantine(&leases.sched, child);
             }
-        }
-    }
-
-    /// Whether a result belongs to a lease and has no files, so that it can be spooled at once.
-    fn is_complete(&self, attempt: AttemptId, child: ChildId, ran: &RunResult) -> bool {
-        let has_room = self.spool.results.len() + SPOOL_BATCH < RESULTS_HELD_MAX;
-        has_room && self.is_leased(attempt, child) && ran.files().next().is_none()
-    }
-
-    /// Passes on to the scheduler which attempts have started.
-    pub(crate) fn mark_started(&mut self, now: Time, link: LinkId, frame: &Started) {
-        let Some(child) = self.children.child_at(link) else {
-            return;
-        };
-        for (task, attempt_no) in &frame.attempts {
-            let attempt = AttemptId::new(frame.master, *task, *attempt_no);
-            if self.is_leased(attempt, child) {
-                self.note_start(now, attempt);
-            } else if self.sched.second_child_of(attempt.key) == Some(child) {
-                self.report_paced_start(attempt.key);
-            }
-        }
-    }
-
-    /// Notes that a leased attempt runs, and tells a parent that waits for that.
-    pub(crate) fn note_start(&mut self, now: Time, attempt: AttemptId) {
-        self.sched.mark_started(now, attempt.key);
-        self.report_paced_start(attempt.key);
-    }
-
-    /// Tells a master that spaces the starts of a task's submit that it need not wait any longer.
-    pub(crate) fn report_paced_start(&mut self, key: TaskKey) {
-        if let Some(&Lease { attempt_no, .. }) = self.leases.get(&key).filter(|it| it.is_paced()) {
-            self.report_started(AttemptId { key, attempt_no });
+            losses::retry_or_return(leases, cache, links, policy, child, attempt.key, loss);
+        } else if leases.is_forwarded(attempt, child) {
+            leases.lose(cache, links, attempt.key, loss);
+        } else if leases.sched.second_child_of(attempt.key) == Some(child) {
+            leases.end_speculative_run(links, attempt.key);
+            placement::report_paced_start(&leases.by_task, links, attempt.key);
         }
     }
 
@@ -215,25 +162,39 @@ impl Foreman {
         ran: Arc<RunResult>,
         out: &mut Vec<Effect>,
     ) {
-        let Some(child) = self.children.child_at(link) else {
+        let Self {
+            leases,
+            cache,
+            links,
+            ..
+        } = self;
+        let Some(child) = links.children.child_at(link) else {
             return;
         };
-        if self.spool.results.contains_key(&attempt) {
-            return self.outbox.acknowledge(link, attempt);
+        if self.journal.spool().results.contains_key(&attempt) {
+            // The child has missed the acknowledgement.
+            return links.outbox.acknowledge(link, attempt);
         }
-        let arriving = self.arrivals.get(attempt);
+        let arriving = leases.arrivals.get(attempt);
         if arriving.is_some_and(|result| result.child != child) {
             // Of two runs of an attempt the first result counts.
-            return self.outbox.cancel(link, attempt);
+            return links.outbox.cancel(link, attempt);
         }
         // The report of another attempt says nothing about the one that is leased.
-        if !self.leases.contains_key(&attempt.key) || self.has_lease(attempt) {
-            self.children.mark_held(child, attempt.key);
+        if !leases.by_task.contains_key(&attempt.key) || leases.has_lease(attempt) {
+            links.children.mark_held(child, attempt.key);
         }
-        if self.is_leased(attempt, child) {
-            self.note_run(now, child, attempt.key, &ran);
-            self.free_slot(attempt.key, &ran);
-            if let Some(lease) = self.leases.get_mut(&attempt.key) {
+        if leases.is_leased(attempt, child) {
+            note_run(
+                now,
+                &mut leases.sched,
+                &mut self.offers,
+                child,
+                attempt.key,
+                &ran,
+            );
+            free_slot(leases, cache, attempt.key, &ran);
+            if let Some(lease) = leases.by_task.get_mut(&attempt.key) {
                 lease.stage = LeaseStage::Arriving;
             }
         }
@@ -245,49 +206,65 @@ impl Foreman {
             ran,
             missing: files.keys().copied().collect(),
         };
-        let task = self.leases.get(&attempt.key).and_then(Lease::assigned);
+        let task = leases.by_task.get(&attempt.key).and_then(Lease::assigned);
         let urgency = Urgency::of(task.map_or(0, |task| task.template.policy.priority));
-        if let Some(before) = self.arrivals.insert(attempt, result, files, urgency, out) {
-            self.unpin_arrived(&before);
+        if let Some(before) = leases.arrivals.insert(attempt, result, files, urgency, out) {
+            arrivals::unpin_arrived(cache, &before);
         }
-        self.children.hold_without_slot(child, attempt.key);
+        links.children.hold_without_slot(child, attempt.key);
     }
 
     /// Makes complete results durable, acknowledges them to children and reports them to parents: at once if there is no
     /// other work, otherwise after a delay in which more may come.
     pub(crate) fn spool_complete(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if !self.arrivals.has_complete() || self.spool.results.len() >= RESULTS_HELD_MAX {
-            self.arrivals.end_delay();
+        let Self {
+            leases,
+            cache,
+            links,
+            journal,
+            ..
+        } = self;
+        if !leases.arrivals.has_complete() || journal.spool().results.len() >= RESULTS_HELD_MAX {
+            leases.arrivals.end_delay();
             return;
         }
-        let counts = self.sched.counts();
-        let is_busy = counts.leased + counts.ready > 0 && !self.is_draining;
-        let is_awaited = { self.arrivals.complete() }.any(|it| self.successors.is_awaited(it.key));
-        if !self.arrivals.is_batch_due(now) && is_busy && !is_awaited {
+        let counts = leases.sched.counts();
+        let is_busy = counts.leased + counts.ready > 0 && !self.policy.is_draining;
+        let is_awaited =
+            { leases.arrivals.complete() }.any(|it| leases.successors.is_awaited(it.key));
+        if !leases.arrivals.is_batch_due(now) && is_busy && !is_awaited {
             return;
         }
-        self.arrivals.end_delay();
+        leases.arrivals.end_delay();
         // Results beyond the limit of the spool stay at their workers, unacknowledged, until a parent takes some.
-        let room = RESULTS_HELD_MAX.saturating_sub(self.spool.results.len());
+        let room = RESULTS_HELD_MAX.saturating_sub(journal.spool().results.len());
         let mut results = Vec::new();
-        for attempt in self.arrivals.take_batch(room) {
-            let Some(result) = self.arrivals.remove_complete(attempt) else {
+        for attempt in leases.arrivals.take_batch(room) {
+            let Some(result) = leases.arrivals.remove_complete(attempt) else {
                 continue;
             };
-            self.end_arrival(result.child, attempt.key);
+            leases
+                .arrivals
+                .end_arrival(&mut links.children, result.child, attempt.key);
             // A worker that was away may bring what runs elsewhere, too.
-            let lease = self.leases.get(&attempt.key);
+            let lease = leases.by_task.get(&attempt.key);
             if let Some(LeaseStage::Leased { child }) = lease.map(|lease| &lease.stage)
-                && self.has_lease(attempt)
+                && leases.has_lease(attempt)
             {
-                self.cancel_at(*child, attempt.key);
+                leases.cancel_at(links, *child, attempt.key);
             }
             let ran = result.ran;
             let files: BTreeSet<FileRef> = ran.files().collect();
-            ran.files().for_each(|file| self.cache.insert_pinned(file));
-            files.iter().for_each(|file| self.cache.unpin(file.digest));
-            self.outbox.acknowledge(result.link, attempt);
-            self.follow_result(now, result.child, attempt, &ran, out);
+            // The spool pins a file once per mention; its arrival has pinned it once.
+            ran.files().for_each(|file| cache.insert_pinned(file));
+            files.iter().for_each(|file| cache.unpin(file.digest));
+            links.outbox.acknowledge(result.link, attempt);
+            let followed = PredecessorResult {
+                attempt,
+                ran: &ran,
+                source: Some(result.child),
+            };
+            leases_ahead::follow_result(now, leases, cache, links, followed, out);
             results.push(SpooledResult { attempt, ran });
         }
         self.spool_results(results, out);
@@ -295,93 +272,85 @@ impl Foreman {
 
     /// Records results in the spool, and reports them to parents.
     fn spool_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
+        let Self {
+            leases,
+            links,
+            journal,
+            ..
+        } = self;
         for results in cut(results, SpooledResult::weight) {
             for SpooledResult { attempt, ran } in &results {
-                if self.has_lease(*attempt) {
-                    self.log_task(*attempt, ran, out);
-                    self.end_lease(attempt.key);
+                if leases.has_lease(*attempt) {
+                    if self.config.has_task_log {
+                        task_log::log_task(&leases.by_task, journal.spool(), *attempt, ran, out);
+                    }
+                    leases.end(&mut self.cache, links, attempt.key);
                 }
                 let end = AttemptEnd::Ran(Arc::clone(ran));
-                self.report(attempt.key, attempt.attempt_no, end);
+                links.report(attempt.key, attempt.attempt_no, end);
             }
-            self.record(SpoolEvent::Spooled(results), out);
+            journal.record(SpoolEvent::Spooled(results), out);
         }
-        if self.successors.take_has_followed() {
-            self.journal.hold_assignments();
-            self.needs_tick = true;
-        }
-    }
-
-    /// Handles the end of a fetch from a child.
-    pub(crate) fn finish_output_fetch(
-        &mut self,
-        link: LinkId,
-        digest: Digest,
-        result: FetchResult,
-        out: &mut Vec<Effect>,
-    ) {
-        match self.arrivals.finish_fetch(link, digest, result, out) {
-            ResultFetchEnd::Stored(file, waiting) => {
-                for attempt in waiting {
-                    if self.arrivals.add_file(link, attempt, digest) {
-                        self.cache.insert_pinned(file);
-                    }
-                }
-                // If no result needs the file any more, the cache may evict it.
-                self.cache.insert_pinned(file);
-                self.finish_data_fetch(link, digest, Ok(file), out);
-                self.cache.unpin(digest);
-            }
-
-            ResultFetchEnd::Failed(waiting) => {
-                // The site below has found the file, so another request may succeed.
-                self.finish_data_fetch(link, digest, Err(DataUnavailable::NoSite), out);
-                for attempt in waiting {
-                    self.give_up_result(link, attempt);
-                }
-            }
-            ResultFetchEnd::Retried | ResultFetchEnd::Ignored => {}
+        if leases.successors.take_has_followed() {
+            // A successor starts only when the results that it has followed are durable.
+            journal.hold_assignments();
+            leases.needs_turn = true;
         }
     }
+}
 
-    /// Notes that no result of a task arrives from a child any more, unless one of another attempt does.
-    pub(crate) fn end_arrival(&mut self, child: ChildId, key: TaskKey) {
-        if !self.arrivals.has_task_from(key, child) {
-            self.children.release_without_slot(child, key);
+/// Notes the result of a leased attempt, which may end the quarantine of its child or begin one.
+fn note_run(
+    now: Time,
+    sched: &mut Scheduler,
+    offers: &mut ChildOffers,
+    child: ChildId,
+    key: TaskKey,
+    ran: &RunResult,
+) {
+    if sched.note_run(now, key, ran) {
+        offers.update_quarantine(sched, child);
+    }
+}
+
+/// Ends the lease of an attempt in the scheduler. An interrupted task may come back.
+fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, ran: &RunResult) {
+    let task = leases.by_task.get(&key).and_then(Lease::assigned);
+    if let Some(task) = task {
+        cache.drop_superseded(&task.body, ran);
+    }
+    if ran.interruption.is_some() {
+        leases.sched.interrupt(key, ran.measured.wall);
+    } else {
+        let saved = task.map_or(Span::ZERO, |task| task.body.saved_time());
+        leases.sched.complete(key, saved + ran.measured.wall);
+    }
+}
+
+/// Refuses the results of a master that no parent has brought: this foreman has lost its spool, and cannot pass them on.
+/// The child may drop them; their master finds the leases gone and tries again.
+fn refuse_reports(outbox: &mut Outbox, link: LinkId, frame: &Reports) {
+    for AttemptReport {
+        task,
+        attempt_no,
+        end,
+    } in &frame.reports
+    {
+        if let AttemptEnd::Ran(_) = end {
+            let attempt = AttemptId::new(frame.master, *task, *attempt_no);
+            outbox.cancel(link, attempt);
         }
     }
+}
 
-    /// Unpins the files of a result that is not arriving any more.
-    pub(crate) fn unpin_arrived(&mut self, result: &ArrivingResult) {
-        let files: BTreeSet<Digest> = result.ran.files().map(|file| file.digest).collect();
-        for digest in files.difference(&result.missing) {
-            self.cache.unpin(*digest);
-        }
-    }
-
-    /// Gives up a result because one of its files cannot be had: the child may drop it, and its master tries again.
-    fn give_up_result(&mut self, link: LinkId, attempt: AttemptId) {
-        let result = self.arrivals.get(attempt);
-        if result.is_none_or(|result| result.link != link) {
-            return;
-        }
-        self.cancel_arriving(attempt);
-        if self.has_lease(attempt) {
-            self.lose_lease(attempt.key, Loss::NotStaged);
-        } else {
-            let end = AttemptEnd::Lost(Loss::NotStaged);
-            self.report(attempt.key, attempt.attempt_no, end);
-        }
-    }
-
-    /// Drops an arriving result, and cancels the attempt at the child that holds it.
-    pub(crate) fn cancel_arriving(&mut self, attempt: AttemptId) {
-        if let Some(result) = self.arrivals.remove(attempt) {
-            self.unpin_arrived(&result);
-            self.end_arrival(result.child, attempt.key);
-            if self.children.link_of(result.child) == Some(result.link) {
-                self.outbox.cancel(result.link, attempt);
-            }
-        }
-    }
+/// Whether a result belongs to a lease and has no files, so that it can be spooled at once.
+fn is_complete(
+    leases: &SiteLeases,
+    spool: &Spool,
+    attempt: AttemptId,
+    child: ChildId,
+    ran: &RunResult,
+) -> bool {
+    let has_room = spool.results.len() + SPOOL_BATCH < RESULTS_HELD_MAX;
+    has_room && leases.is_leased(attempt, child) && ran.files().next().is_none()
 }

@@ -2,119 +2,139 @@
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
-use muster_proto::{AttemptId, LinkId, TaskKey, Time};
-use muster_sched::{ChildId, Placement};
+use muster_proto::{AttemptId, LinkId, Time};
+use muster_sched::{Cache, ChildId, Placement};
 
-use crate::attempts::leases::LeaseStage;
-use crate::{Effect, Foreman};
+use crate::Effect;
+use crate::attempts::leases::SiteLeases;
+use crate::attempts::{long_runs, placement};
+use crate::durable::journal::SpoolJournal;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
 
-impl Foreman {
-    /// Aborts slow attempts, or starts them at another child, too.
-    pub(crate) fn handle_stragglers(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let stragglers = self.sched.take_stragglers(now);
-        self.needs_tick |= !stragglers.aborted.is_empty();
-        for straggler in stragglers.aborted {
-            self.vacate(straggler.key, Loss::FastAbort);
-        }
-        for second in stragglers.speculative_runs {
-            if self.may_place_again(second.key) {
-                self.assign_speculative_run(second, out);
-            } else {
-                self.sched.end_speculative_run(second.key);
-            }
-        }
-        for key in stragglers.requests {
-            if let Some((lease, link)) = self.leases.get(&key).zip(self.parents.link_to(key.master))
-            {
-                self.outbox.speculate(
-                    link,
-                    AttemptId {
-                        key,
-                        attempt_no: lease.attempt_no,
-                    },
-                );
-            }
+/// Aborts slow attempts, or starts them at another child, too.
+pub(crate) fn handle_stragglers(
+    now: Time,
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    policy: &SitePolicy,
+    out: &mut Vec<Effect>,
+) {
+    let stragglers = leases.sched.take_stragglers(now);
+    leases.needs_turn |= !stragglers.aborted.is_empty();
+    for straggler in stragglers.aborted {
+        long_runs::vacate(leases, cache, links, straggler.key, Loss::FastAbort);
+    }
+    for second in stragglers.speculative_runs {
+        if leases.may_place_again(policy, second.key) {
+            assign_speculative_run(leases, links, journal, second, out);
+        } else {
+            leases.sched.end_speculative_run(second.key);
         }
     }
-
-    /// Passes a request for speculative runs up to the master, or its permit down to the foreman
-    /// that has the workers. That one starts the runs.
-    pub(crate) fn pass_speculation(
-        &mut self,
-        link: LinkId,
-        frame: &Speculate,
-        out: &mut Vec<Effect>,
-    ) {
-        for (task, attempt_no) in &frame.attempts {
-            let attempt = AttemptId::new(frame.master, *task, *attempt_no);
-            let holder = self
-                .sched
-                .child_of(attempt.key)
-                .filter(|child| self.is_leased(attempt, *child));
-            let below = holder.and_then(|child| self.children.link_of(child));
-            let above = self.parents.link_to(frame.master);
-            if Some(link) == above && self.has_lease(attempt) {
-                self.use_permit(attempt, below, out);
-            } else if let Some(above) = above.filter(|_| Some(link) == below) {
-                self.outbox.speculate(above, attempt);
-            }
-        }
-    }
-
-    /// Starts a permitted speculative run, or passes the permit on over the link `below`.
-    fn use_permit(&mut self, attempt: AttemptId, below: Option<LinkId>, out: &mut Vec<Effect>) {
-        if let Some(below) = below.filter(|it| self.children.foreman_links().contains(it)) {
-            self.outbox.speculate(below, attempt);
-        } else if self.may_place_again(attempt.key)
-            && let Some(second) = self.sched.speculate(attempt.key)
+    for key in stragglers.requests {
+        if let Some((lease, link)) = leases
+            .by_task
+            .get(&key)
+            .zip(links.parents.link_to(key.master))
         {
-            self.assign_speculative_run(second, out);
-        } else if self.sched.second_child_of(attempt.key).is_none() {
-            self.report_paced_start(attempt.key);
+            links.outbox.speculate(
+                link,
+                AttemptId {
+                    key,
+                    attempt_no: lease.attempt_no,
+                },
+            );
         }
     }
+}
 
-    fn assign_speculative_run(&mut self, second: Placement, out: &mut Vec<Effect>) {
-        self.attempts.add_lease();
-        self.assign(second.child, second.key.master, &[second.key], out);
-    }
-
-    /// Ends the other run of an attempt whose result `child` has. The lease is that of `child` afterwards.
-    pub(crate) fn end_other_run(&mut self, attempt: AttemptId, child: ChildId) {
-        let key = attempt.key;
-        let Some(second) = self.sched.second_child_of(key) else {
-            return;
-        };
-        if self.is_leased(attempt, child) {
-            self.end_speculative_run(key);
-        } else if second == child && self.has_lease(attempt) {
-            if let Some(first) = self.sched.child_of(key) {
-                self.cancel_at(first, key);
-            }
-            self.promote_speculative_run(key);
+/// Passes a request for speculative runs up to the master, or its permit down to the foreman
+/// that has the workers. That one starts the runs.
+pub(crate) fn pass_speculation(
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    policy: &SitePolicy,
+    link: LinkId,
+    frame: &Speculate,
+    out: &mut Vec<Effect>,
+) {
+    for (task, attempt_no) in &frame.attempts {
+        let attempt = AttemptId::new(frame.master, *task, *attempt_no);
+        let holder = leases
+            .sched
+            .child_of(attempt.key)
+            .filter(|child| leases.is_leased(attempt, *child));
+        let below = holder.and_then(|child| links.children.link_of(child));
+        let above = links.parents.link_to(frame.master);
+        if Some(link) == above && leases.has_lease(attempt) {
+            use_permit(leases, links, journal, policy, attempt, below, out);
+        } else if let Some(above) = above.filter(|_| Some(link) == below) {
+            links.outbox.speculate(above, attempt);
         }
     }
+}
 
-    /// Replaces a task's original run by its speculative one. Returns whether there is one.
-    pub(crate) fn promote_speculative_run(&mut self, key: TaskKey) -> bool {
-        let child = self.sched.end_first_run(key);
-        if let (Some(child), Some(lease)) = (child, self.leases.get_mut(&key)) {
-            lease.stage = LeaseStage::Leased { child };
-        }
-        child.is_some()
+/// Starts a permitted speculative run, or passes the permit on over the link `below`.
+fn use_permit(
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    policy: &SitePolicy,
+    attempt: AttemptId,
+    below: Option<LinkId>,
+    out: &mut Vec<Effect>,
+) {
+    if let Some(below) = below.filter(|it| links.children.foreman_links().contains(it)) {
+        links.outbox.speculate(below, attempt);
+    } else if leases.may_place_again(policy, attempt.key)
+        && let Some(second) = leases.sched.speculate(attempt.key)
+    {
+        assign_speculative_run(leases, links, journal, second, out);
+    } else if leases.sched.second_child_of(attempt.key).is_none() {
+        placement::report_paced_start(&leases.by_task, links, attempt.key);
     }
+}
 
-    /// Ends the speculative run of a task, if there is one.
-    pub(crate) fn end_speculative_run(&mut self, key: TaskKey) {
-        if let Some(child) = self.sched.end_speculative_run(key) {
-            self.cancel_at(child, key);
-        }
-    }
+fn assign_speculative_run(
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    second: Placement,
+    out: &mut Vec<Effect>,
+) {
+    leases.counts.add_lease();
+    placement::assign(
+        leases,
+        links,
+        journal,
+        second.child,
+        second.key.master,
+        &[second.key],
+        out,
+    );
+}
 
-    pub(crate) fn cancel_at(&mut self, child: ChildId, key: TaskKey) {
-        if let (Some(link), Some(lease)) = (self.children.link_of(child), self.leases.get(&key)) {
-            let attempt_no = lease.attempt_no;
-            self.outbox.cancel(link, AttemptId { key, attempt_no });
+/// Ends the other run of an attempt whose result `child` has. The lease is that of `child` afterwards.
+pub(crate) fn end_other_run(
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    attempt: AttemptId,
+    child: ChildId,
+) {
+    let key = attempt.key;
+    let Some(second) = leases.sched.second_child_of(key) else {
+        return;
+    };
+    if leases.is_leased(attempt, child) {
+        leases.end_speculative_run(links, key);
+    } else if second == child && leases.has_lease(attempt) {
+        if let Some(first) = leases.sched.child_of(key) {
+            leases.cancel_at(links, first, key);
         }
+        leases.promote_speculative_run(key);
     }
 }

@@ -9,27 +9,32 @@
 //! 3. Nothing was stored for [`STALL_TIME`]. Leases that wait for space go back to their parents,
 //!    as too large if they exceed the whole disk.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use muster_proto::machine::{FetchResult, Gate, Output};
+use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::{AttemptId, Digest, Span, TaskKey, Time};
-use muster_sched::{Admission, QueueEnd, input_bytes};
+use muster_sched::{Admission, Cache, ChildRegistry, QueueEnd, input_bytes};
 
-use crate::attempts::leases::{Lease, LeaseStage};
-use crate::{Effect, Foreman};
+use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};
+use crate::attempts::leases_ahead;
+use crate::durable::journal::SpoolJournal;
+use crate::files::staging;
+use crate::links::parent_links::ParentLinks;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
+use crate::{Effect, Spool};
 
-/// What waits for space on the foreman's disk, or on those of its children.
+/// What waits for space on the foreman's disk.
 #[derive(Debug, Default)]
 pub(crate) struct DiskPressure {
     /// Needed inputs whose last fetch has found the disk full.
-    pub refused_inputs: BTreeSet<Digest>,
+    refused_inputs: BTreeSet<Digest>,
     /// Whether results wait for space.
-    pub has_refused_results: bool,
+    has_refused_results: bool,
     /// The time of the first refusal since a file was stored.
     stalled_since: Option<Time>,
-    /// Leases that were too large for a child, with the bytes that they need at least.
-    pub too_large: BTreeMap<TaskKey, u64>,
+
     /// Whether the idle files are to be deleted, for an operator or after a failed write.
     pub is_clean_requested: bool,
 }
@@ -39,193 +44,245 @@ impl DiskPressure {
     pub fn is_full(&self) -> bool {
         self.has_refused_results || !self.refused_inputs.is_empty()
     }
-}
 
-impl Foreman {
-    /// Takes the steps that the end of a fetch calls for.
-    pub(crate) fn relieve_disk(&mut self, now: Time, result: FetchResult, out: &mut Vec<Effect>) {
-        if result == FetchResult::Stored {
-            self.disk.stalled_since = None;
+    /// Whether results wait for space.
+    pub fn has_refused_results(&self) -> bool {
+        self.has_refused_results
+    }
+
+    /// Notes that the fetch of an input has found the disk full.
+    pub fn note_refused_input(&mut self, digest: Digest) {
+        self.refused_inputs.insert(digest);
+    }
+
+    /// Notes that a file was stored.
+    pub fn note_stored(&mut self) {
+        self.stalled_since = None;
+    }
+
+    /// Notes a refused fetch. Returns whether nothing was stored for [`STALL_TIME`], which then
+    /// begins anew.
+    pub fn take_stall(&mut self, now: Time) -> bool {
+        let is_stalled = now.since(*self.stalled_since.get_or_insert(now)) >= STALL_TIME;
+        if is_stalled {
+            self.stalled_since = None;
         }
-        if result != FetchResult::DiskFull {
-            return;
+        is_stalled
+    }
+
+    /// Takes steps 1 and 2 after a fetch has found the disk full.
+    pub fn relieve(
+        &mut self,
+        leases: &mut SiteLeases,
+        cache: &mut Cache,
+        links: &mut SiteLinks,
+        spool: &Spool,
+    ) {
+        self.has_refused_results = leases.arrivals.fetches.lacks_space();
+        if !leases.admission.is_limited() {
+            staging::park_all_but_first(leases, cache, links);
         }
-        self.disk.has_refused_results = self.arrivals.fetches.lacks_space();
-        if !self.admission.is_limited() {
-            self.park_all_but_first();
-        }
-        let ended = Vec::from_iter(self.arrivals.iter().map(|(attempt, _)| *attempt));
+        let ended = Vec::from_iter(leases.arrivals.iter().map(|(attempt, _)| *attempt));
         for attempt in ended {
-            if self
-                .leases
+            if leases
+                .by_task
                 .get(&attempt.key)
                 .is_some_and(|it| it.stage == LeaseStage::Arriving)
             {
-                self.unpin_inputs(attempt.key);
+                leases.unpin_inputs(cache, attempt.key);
             }
         }
-        if self.arrivals.fetches.is_stuck() && !self.has_leaving_files() {
-            self.make_room_for_result();
-        }
-        if now.since(*self.disk.stalled_since.get_or_insert(now)) >= STALL_TIME {
-            self.disk.stalled_since = None;
-            self.end_stall(now, out);
+        if leases.arrivals.fetches.is_stuck() && !has_leaving_files(&links.parents, spool) {
+            make_room_for_result(leases, cache, links);
         }
     }
 
     /// Resumes deferred results, and forgets the refusals that no longer hold.
-    pub(crate) fn update_pressure(&mut self, out: &mut Vec<Effect>) {
-        if self.disk.is_full() {
-            self.arrivals
-                .resume(|link| self.children.child_at(link).is_some(), out);
-            self.disk.has_refused_results = self.arrivals.fetches.lacks_space();
-            self.disk
-                .refused_inputs
-                .retain(|it| self.cache.is_pinned(*it) && !self.cache.is_stored(*it));
+    pub fn update(
+        &mut self,
+        leases: &mut SiteLeases,
+        cache: &Cache,
+        children: &ChildRegistry,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.is_full() {
+            leases
+                .arrivals
+                .resume(|link| children.child_at(link).is_some(), out);
+            self.has_refused_results = leases.arrivals.fetches.lacks_space();
+            self.refused_inputs
+                .retain(|it| cache.is_pinned(*it) && !cache.is_stored(*it));
         }
-        if !self.disk.is_full() {
-            self.disk.stalled_since = None;
-            if self.leases.is_empty() {
-                self.admission = Admission::default();
+        if !self.is_full() {
+            self.stalled_since = None;
+            if leases.by_task.is_empty() {
+                leases.admission = Admission::default();
             }
         }
     }
 
     /// Deletes the idle files beyond the cache's limit; all of them while the disk is full.
-    pub(crate) fn evict_files(&mut self, out: &mut Vec<Effect>) {
-        let evicts_all = std::mem::take(&mut self.disk.is_clean_requested) || self.disk.is_full();
+    pub fn evict_files(
+        &mut self,
+        cache: &mut Cache,
+        journal: &SpoolJournal,
+        out: &mut Vec<Effect>,
+    ) {
+        let evicts_all = std::mem::take(&mut self.is_clean_requested) || self.is_full();
         let evicted = if evicts_all {
-            self.cache.evict_all()
+            cache.evict_all()
         } else {
-            self.cache.evict()
+            cache.evict()
         };
-        let gate = Gate::Durable(self.journal.last());
+        let gate = Gate::Durable(journal.last());
         out.extend(
             evicted
                 .into_iter()
                 .map(|digest| Output::Forget { digest, gate }),
         );
     }
+}
 
-    /// Gives a lease that was too large for its child to another one, or back to the parent.
-    pub(crate) fn try_larger_disk(&mut self, key: TaskKey, bytes: u64) {
-        self.attempts.add_loss(Loss::DiskFull);
-        if self.promote_speculative_run(key) {
-            return;
+/// Gives a lease that was too large for its child to another one, or back to the parent.
+pub(crate) fn try_larger_disk(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    policy: &SitePolicy,
+    key: TaskKey,
+    bytes: u64,
+) {
+    leases.counts.add_loss(Loss::DiskFull);
+    if leases.promote_speculative_run(key) {
+        return;
+    }
+    leases.sched.note_too_large(key);
+    let needed = leases.too_large.entry(key).or_default();
+    *needed = bytes.max(*needed);
+    let (needed, is_paced) = (*needed, leases.by_task[&key].is_paced());
+    if leases.sched.may_find_room(key) && leases.may_place_again(policy, key) && !is_paced {
+        leases.sched.remove(key);
+        leases.enqueue(cache, key, QueueEnd::Front, None);
+    } else {
+        give_up_too_large(leases, cache, links, key, needed);
+    }
+}
+
+/// Returns the waiting leases whose last untried child has left.
+pub(crate) fn return_too_large(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
+    for (key, bytes) in leases.too_large.clone() {
+        if leases.by_task[&key].stage == LeaseStage::Ready && !leases.sched.may_find_room(key) {
+            give_up_too_large(leases, cache, links, key, bytes);
         }
-        self.sched.note_too_large(key);
-        let needed = self.disk.too_large.entry(key).or_default();
-        *needed = bytes.max(*needed);
-        let (needed, is_paced) = (*needed, self.leases[&key].is_paced());
-        if self.sched.may_find_room(key) && self.may_place_again(key) && !is_paced {
-            self.sched.remove(key);
-            self.enqueue(key, QueueEnd::Front, None);
+    }
+}
+
+/// Whether a connected parent is fetching results, which frees their space.
+fn has_leaving_files(parents: &ParentLinks, spool: &Spool) -> bool {
+    let mut results = spool.results.iter();
+    results.any(|(attempt, ran)| {
+        parents.link_to(attempt.key.master).is_some() && ran.files().next().is_some()
+    })
+}
+
+/// Takes step 2: gives up results that can never fit, and frees the disk for one of the others.
+fn make_room_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
+    let space = cache.space();
+    let sizes = leases
+        .arrivals
+        .iter()
+        .filter(|(_, it)| !it.missing.is_empty())
+        .map(|(attempt, it)| {
+            (
+                *attempt,
+                BTreeSet::from_iter(it.ran.files())
+                    .iter()
+                    .fold(0, |sum, file| file.bytes.saturating_add(sum)),
+            )
+        });
+    let too_large: Vec<(AttemptId, u64)> = sizes
+        .filter(|(_, bytes)| space.is_too_small_for(*bytes))
+        .collect();
+    for (attempt, bytes) in too_large {
+        leases.arrivals.cancel(cache, links, attempt);
+        if leases.has_lease(attempt) {
+            leases.cancel(cache, links, attempt.key);
+        }
+        links.report(attempt.key, attempt.attempt_no, AttemptEnd::TooLarge(bytes));
+    }
+    for digest in leases.arrivals.defer() {
+        cache.unpin(digest);
+    }
+    leases_ahead::return_all_waiting(leases, cache, links);
+    for key in leases_with_parent(&leases.by_task, &links.parents, |lease| lease.pins_inputs) {
+        if matches!(
+            leases.by_task[&key].stage,
+            LeaseStage::Staging { .. } | LeaseStage::Ready
+        ) {
+            leases.park(cache, key);
         } else {
-            self.give_up_too_large(key, needed);
+            leases.unpin_inputs(cache, key);
         }
     }
+    leases.admission.limit(cache.bytes_needed());
+}
 
-    /// Returns the waiting leases whose last untried child has left.
-    pub(crate) fn return_too_large(&mut self) {
-        for (key, bytes) in self.disk.too_large.clone() {
-            if self.leases[&key].stage == LeaseStage::Ready && !self.sched.may_find_room(key) {
-                self.give_up_too_large(key, bytes);
-            }
+/// Takes step 3: returns the leases that wait for space.
+pub(crate) fn end_stall(
+    now: Time,
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    spool: &Spool,
+) {
+    let bytes_of = |lease: &Lease| {
+        lease
+            .assigned()
+            .map_or(0, |it| input_bytes(&it.template, &it.body))
+    };
+    // Workers do not say when they have their inputs. One that still lacks any returns the lease.
+    let has_staged = |lease: &Lease| {
+        lease.unsaved_time(now) > STAGING_TIME + Span::secs(bytes_of(lease) / STAGING_BYTES_PER_S)
+    };
+    for key in leases_with_parent(&leases.by_task, &links.parents, has_staged) {
+        leases.unpin_inputs(cache, key);
+    }
+    let waits =
+        |lease: &Lease| matches!(lease.stage, LeaseStage::Parked | LeaseStage::Staging { .. });
+    for key in leases_with_parent(&leases.by_task, &links.parents, waits) {
+        let bytes = bytes_of(&leases.by_task[&key]);
+        if cache.space().is_too_small_for(bytes) {
+            leases.counts.add_loss(Loss::DiskFull);
+            give_up_too_large(leases, cache, links, key, bytes);
+        } else if !has_leaving_files(&links.parents, spool) {
+            leases.lose(cache, links, key, Loss::DiskFull);
         }
     }
+}
 
-    /// Whether a connected parent is fetching results, which frees their space.
-    fn has_leaving_files(&self) -> bool {
-        let mut results = self.spool.results.iter();
-        results.any(|(attempt, ran)| {
-            self.parents.link_to(attempt.key.master).is_some() && ran.files().next().is_some()
-        })
+fn give_up_too_large(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    key: TaskKey,
+    bytes: u64,
+) {
+    if let Some(lease) = leases.end(cache, links, key) {
+        links.report(key, lease.attempt_no, AttemptEnd::TooLarge(bytes));
     }
+}
 
-    fn make_room_for_result(&mut self) {
-        let space = self.cache.space();
-        let sizes = self
-            .arrivals
-            .iter()
-            .filter(|(_, it)| !it.missing.is_empty())
-            .map(|(attempt, it)| {
-                (
-                    *attempt,
-                    BTreeSet::from_iter(it.ran.files())
-                        .iter()
-                        .fold(0, |sum, file| file.bytes.saturating_add(sum)),
-                )
-            });
-        let too_large: Vec<(AttemptId, u64)> = sizes
-            .filter(|(_, bytes)| space.is_too_small_for(*bytes))
-            .collect();
-        for (attempt, bytes) in too_large {
-            self.cancel_arriving(attempt);
-            if self.has_lease(attempt) {
-                self.cancel_lease(attempt.key);
-            }
-            self.report(attempt.key, attempt.attempt_no, AttemptEnd::TooLarge(bytes));
-        }
-        for digest in self.arrivals.defer() {
-            self.cache.unpin(digest);
-        }
-        self.return_all_waiting();
-        for key in self.leases_with_parent(|lease| lease.pins_inputs) {
-            if matches!(
-                self.leases[&key].stage,
-                LeaseStage::Staging { .. } | LeaseStage::Ready
-            ) {
-                self.park(key);
-            } else {
-                self.unpin_inputs(key);
-            }
-        }
-        self.admission.limit(self.cache.bytes_needed());
-    }
-
-    fn end_stall(&mut self, now: Time, out: &mut Vec<Effect>) {
-        self.free_outputs_of_absent(now, out);
-        let bytes_of = |lease: &Lease| {
-            lease
-                .assigned()
-                .map_or(0, |it| input_bytes(&it.template, &it.body))
-        };
-        // Workers do not say when they have their inputs. One that still lacks any returns the lease.
-        let has_staged = |lease: &Lease| {
-            lease.unsaved_time(now)
-                > STAGING_TIME + Span::secs(bytes_of(lease) / STAGING_BYTES_PER_S)
-        };
-        for key in self.leases_with_parent(has_staged) {
-            self.unpin_inputs(key);
-        }
-        let waits =
-            |lease: &Lease| matches!(lease.stage, LeaseStage::Parked | LeaseStage::Staging { .. });
-        for key in self.leases_with_parent(waits) {
-            let bytes = bytes_of(&self.leases[&key]);
-            if self.cache.space().is_too_small_for(bytes) {
-                self.attempts.add_loss(Loss::DiskFull);
-                self.give_up_too_large(key, bytes);
-            } else if !self.has_leaving_files() {
-                self.lose_lease(key, Loss::DiskFull);
-            }
-        }
-    }
-
-    fn give_up_too_large(&mut self, key: TaskKey, bytes: u64) {
-        if let Some(lease) = self.end_lease(key) {
-            self.report(key, lease.attempt_no, AttemptEnd::TooLarge(bytes));
-        }
-    }
-
-    /// Returns leases in order. Those of a disconnected parent are left out: their inputs could not
-    /// be fetched again, and the site is to go on alone (F2).
-    fn leases_with_parent(&self, is_wanted: impl Fn(&Lease) -> bool) -> BTreeSet<TaskKey> {
-        let leases = self
-            .leases
-            .iter()
-            .filter(|(key, lease)| self.parents.link_to(key.master).is_some() && is_wanted(lease));
-        leases.map(|(key, _)| *key).collect()
-    }
+/// Returns leases in order. Those of a disconnected parent are left out: their inputs could not
+/// be fetched again, and the site is to go on alone (F2).
+fn leases_with_parent(
+    by_task: &LeaseMap,
+    parents: &ParentLinks,
+    is_wanted: impl Fn(&Lease) -> bool,
+) -> BTreeSet<TaskKey> {
+    let wanted = by_task
+        .iter()
+        .filter(|(key, lease)| parents.link_to(key.master).is_some() && is_wanted(lease));
+    wanted.map(|(key, _)| *key).collect()
 }
 
 /// The time without a stored file after which another site should have the waiting tasks.

@@ -1,25 +1,63 @@
 //! Links to children: offers, inventories, lost children, and the wait for inventories after a restart.
 
+use muster_proto::machine::Output;
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{Inventory, Pools};
-use muster_proto::{AttemptId, LinkId, Span, TaskKey, Time};
-use muster_sched::{ChildId, RunClock};
+use muster_proto::wire::{CloseCode, Inventory, Offer, Pools};
+use muster_proto::{AttemptId, LinkId, Peer, Role, Span, Time};
 
-use crate::attempts::leases::LeaseStage;
-use crate::{Effect, Foreman, SiteState, SpoolEvent};
+use crate::attempts::leases::SiteLeases;
+use crate::attempts::{long_runs, losses, placement};
+use crate::links::{masters, projects, site_rules};
+use crate::{Effect, Foreman, SiteState, Spool, SpoolEvent};
 
 impl Foreman {
+    /// Adds a child's link, if the site has room for it.
+    pub(crate) fn connect_child(&mut self, link: LinkId, peer: Peer, out: &mut Vec<Effect>) {
+        if !self.policy.has_room_for_child(&self.links.children) {
+            let code = CloseCode::Full;
+            return out.push(Output::Close { link, code });
+        }
+        let is_foreman = peer.role == Role::Foreman;
+        let child = self
+            .links
+            .children
+            .connect(link, peer.clone(), &mut self.leases.sched);
+        self.note_activity(|table| table.connect(link, child, peer));
+        self.offers.set_connected(child, true);
+        if is_foreman {
+            projects::tell_projects(self.journal.spool(), link, out);
+            masters::tell_drains(&self.links, link, out);
+        }
+    }
+
+    /// Removes a child's link. Its leases stay until its grace is over.
+    pub(crate) fn disconnect_child(&mut self, now: Time, link: LinkId) {
+        let at_stake = |key| {
+            let lease = self.leases.by_task.get(&key);
+            lease.map_or(Span::ZERO, |lease| lease.unsaved_time(now))
+        };
+        if let Some(child) =
+            self.links
+                .children
+                .disconnect(now, link, &mut self.leases.sched, at_stake)
+        {
+            self.offers.set_connected(child, false);
+        }
+        self.leases.arrivals.disconnect(link);
+    }
+
     /// Notes the time after which a worker ends by itself.
     pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
-        self.children
-            .set_time_left(now, link, left, &mut self.sched);
+        self.links
+            .children
+            .set_time_left(now, link, left, &mut self.leases.sched);
         self.note_activity(|table| table.set_end(link, now + left));
     }
 
     /// Notes what a peer reports about its pools.
     pub(crate) fn accept_pools(&mut self, link: LinkId, frame: Pools) {
         self.note_activity(|table| table.set_paused(link, &frame));
-        self.pools.set_reported(link, frame, &self.children);
+        self.pools.set_reported(link, frame, &self.links.children);
     }
 
     /// Reconciles the attempts that a child lists with those that it should hold.
@@ -30,107 +68,96 @@ impl Foreman {
         inventory: &Inventory,
         out: &mut Vec<Effect>,
     ) {
-        let Some(child) = self.children.child_at(link) else {
+        let Self {
+            leases,
+            cache,
+            links,
+            journal,
+            policy,
+            ..
+        } = self;
+        let Some(child) = links.children.child_at(link) else {
             return;
         };
         for held in &inventory.held {
             let attempt = held.attempt;
-            if self.is_leased(attempt, child) {
-                self.children.mark_held(child, attempt.key);
+            if leases.is_leased(attempt, child) {
+                links.children.mark_held(child, attempt.key);
                 if held.run_time > Span::ZERO {
-                    self.note_start(now, attempt);
+                    placement::note_start(now, leases, links, attempt);
                 }
-            } else if self.is_forwarded(attempt, child) {
-                self.children.mark_held(child, attempt.key);
-            } else if self.may_adopt(attempt) {
-                // The child may have been away for so long that it is no recorded lessee any more.
-                self.record_lessee(child, out);
-                self.children.mark_held(child, attempt.key);
-                self.adopt(child, held, RunClock::start(now, held.run_time));
-            } else if self.has_come_further(now, held) {
-                self.take_back_run(now, child, held, out);
+            } else if leases.is_forwarded(attempt, child) {
+                links.children.mark_held(child, attempt.key);
+            } else if self.awaited.is_some() && is_unknown(leases, journal.spool(), attempt) {
+                // It may have been leased before the restart.
+                placement::adopt_run(now, leases, links, journal, child, held, out);
+            } else if long_runs::has_come_further(now, leases, journal.spool(), policy, held) {
+                if leases.by_task.contains_key(&attempt.key) {
+                    leases.evict(cache, links, attempt.key);
+                }
+                placement::adopt_run(now, leases, links, journal, child, held, out);
+                long_runs::list_for_parent(&links.parents, journal, *held, out);
             } else {
-                self.outbox.cancel(link, attempt);
+                links.outbox.cancel(link, attempt);
             }
-            if self.rules.state == SiteState::Stopped && self.is_leased(attempt, child) {
+            if policy.rules.state == SiteState::Stopped && leases.is_leased(attempt, child) {
                 // The child may have missed the request.
-                self.vacate(attempt.key, Loss::Evicted);
+                long_runs::vacate(leases, cache, links, attempt.key, Loss::Evicted);
             }
         }
         if !inventory.last {
             return;
         }
-        let missing = self
+        let missing = links
             .children
-            .finish_inventory(child, inventory.settled, &mut self.sched);
+            .finish_inventory(child, inventory.settled, &mut leases.sched);
         for key in missing {
-            self.give_up_held(key, child, Loss::Forgotten);
+            losses::give_up_held(leases, cache, links, key, child, Loss::Forgotten);
         }
         if inventory.settled
             && let (Some(awaited), Some(peer)) =
-                (self.awaited.as_mut(), self.children.peer_of(child))
+                (self.awaited.as_mut(), links.children.peer_of(child))
         {
             awaited.remove(peer);
         }
     }
 
-    /// Whether an attempt that a child lists may be one of before the restart.
-    fn may_adopt(&self, attempt: AttemptId) -> bool {
-        self.awaited.is_some()
-            && !self.leases.contains_key(&attempt.key)
-            && !self.arrivals.contains(attempt)
-            && !self.spool.results.contains_key(&attempt)
-    }
-
-    /// Gives up what a child was assumed to hold of a task and does not: a lease, or an arriving result.
-    fn give_up_held(&mut self, key: TaskKey, child: ChildId, loss: Loss) {
-        let link = self.children.link_of(child);
-        let of_child = self
-            .arrivals
-            .iter()
-            .filter(|(attempt, result)| attempt.key == key && result.child == child);
-        let (current, stale): (Vec<_>, Vec<_>) = of_child
-            .map(|(attempt, result)| (*attempt, result.link))
-            .partition(|(_, from)| Some(*from) == link);
-        for (attempt, _) in stale {
-            if let Some(result) = self.arrivals.remove(attempt) {
-                self.unpin_arrived(&result);
-            }
-        }
-        // The child may have reported another attempt on its present link.
-        if !current.is_empty() {
-            self.children.hold_without_slot(child, key);
-        }
-        let lease = self.leases.get(&key);
-        let is_held = match lease.map(|lease| (&lease.stage, lease.attempt_no)) {
-            Some((LeaseStage::Leased { child: holder }, _)) => *holder == child,
-            Some((LeaseStage::Waiting { child: holder }, _)) => *holder == Some(child),
-            Some((LeaseStage::Arriving, attempt_no)) => {
-                !self.arrivals.contains(AttemptId { key, attempt_no })
-            }
-            Some((LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Ready, _))
-            | None => false,
-        };
-        if is_held && !self.promote_speculative_run(key) {
-            self.lose_lease(key, loss);
-        }
-    }
-
     /// Gives up the leases of children whose grace is over.
     pub(crate) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
-        for expired in self.children.expire(now, &mut self.sched) {
+        let Self {
+            leases,
+            links,
+            journal,
+            ..
+        } = self;
+        for expired in links.children.expire(now, &mut leases.sched) {
             if expired.is_removed {
-                self.forget_offer(expired.child);
+                site_rules::forget_offer(
+                    &mut self.offers,
+                    &mut leases.sched,
+                    links,
+                    &mut self.pools,
+                    &self.policy,
+                    expired.child,
+                );
             }
             for key in expired.held {
-                self.give_up_held(key, expired.child, Loss::LinkLost);
+                losses::give_up_held(
+                    leases,
+                    &mut self.cache,
+                    links,
+                    key,
+                    expired.child,
+                    Loss::LinkLost,
+                );
             }
             let is_awaited = self
                 .awaited
                 .as_ref()
                 .is_some_and(|it| it.contains(&expired.peer));
-            if expired.is_removed && !is_awaited && self.spool.lessees.contains(&expired.peer) {
-                self.record(SpoolEvent::Cleared(expired.peer), out);
+            if expired.is_removed && !is_awaited && journal.spool().lessees.contains(&expired.peer)
+            {
+                journal.record(SpoolEvent::Cleared(expired.peer), out);
             }
         }
     }
@@ -141,11 +168,49 @@ impl Foreman {
         let Some(awaited) = self.awaited.take_if(|awaited| awaited.is_over(now)) else {
             return;
         };
-        for peer in awaited.absent(&self.children) {
-            self.record(SpoolEvent::Cleared(peer), out);
+        for peer in awaited.absent(&self.links.children) {
+            self.journal.record(SpoolEvent::Cleared(peer), out);
         }
-        for (peer, link) in self.parents.connected() {
+        for (peer, link) in self.links.parents.connected() {
             self.send_inventory(now, link, peer, out);
         }
     }
+
+    /// Takes over what a child offers, as far as the site allows.
+    pub(crate) fn accept_offer(&mut self, link: LinkId, offer: Offer) {
+        let Some(child) = self.links.children.child_at(link) else {
+            return;
+        };
+        self.note_activity(|table| table.set_offer(link, &offer));
+        if self.policy.rules.cores_milli_max.is_none() {
+            site_rules::set_offer(
+                &mut self.offers,
+                &mut self.leases.sched,
+                &mut self.links,
+                &mut self.pools,
+                child,
+                link,
+                &offer,
+            );
+        }
+        self.pools
+            .add_sample(link, &offer, &self.links.children, &self.leases.sched);
+        self.offers.set_full_offer(child, link, offer);
+        if self.policy.rules.cores_milli_max.is_some() {
+            site_rules::limit_offers(
+                &mut self.offers,
+                &mut self.leases.sched,
+                &mut self.links,
+                &mut self.pools,
+                &self.policy,
+            );
+        }
+    }
+}
+
+/// Whether there is neither a lease of the task nor a result of the attempt.
+fn is_unknown(leases: &SiteLeases, spool: &Spool, attempt: AttemptId) -> bool {
+    !leases.by_task.contains_key(&attempt.key)
+        && !leases.arrivals.contains(attempt)
+        && !spool.results.contains_key(&attempt)
 }

@@ -7,11 +7,14 @@ use muster_proto::wire::{CloseCode, CopyStarted, MasterProcess};
 use muster_proto::{LinkId, MasterId, Time};
 use muster_sched::send_now;
 
-use crate::{Effect, Foreman, SpoolEvent};
+use crate::durable::journal::SpoolJournal;
+use crate::{Effect, Spool, SpoolEvent};
 
 /// The live state of that decision. The last process of each master is in the spool.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct MasterCopies {
+    /// The foreman's start.
+    started: Time,
     /// The time since which the last process of each master is known, unless that is the start.
     known_since: BTreeMap<MasterId, Time>,
     /// Links whose master was told to raise its epoch. It closes them when it has.
@@ -19,48 +22,57 @@ pub(crate) struct MasterCopies {
 }
 
 impl MasterCopies {
+    /// Creates the state of a foreman that starts `now`.
+    pub fn new(now: Time) -> Self {
+        Self {
+            started: now,
+            known_since: BTreeMap::new(),
+            raising: BTreeSet::new(),
+        }
+    }
+
     /// Forgets a link.
     pub fn disconnect(&mut self, link: LinkId) {
         self.raising.remove(&link);
     }
-}
 
-impl Foreman {
     /// Tells a master that has taken over which epoch outranks its predecessor, if its own does not.
-    pub(crate) fn note_copy(
+    pub fn note_copy(
         &mut self,
         now: Time,
+        spool: &Spool,
         link: LinkId,
         copy: CopyStarted,
         out: &mut Vec<Effect>,
     ) {
-        let since = self.copies.known_since.get(&copy.master);
-        let known_for = now.since(since.copied().unwrap_or(self.config.wall.at));
-        let known = self.spool.processes.get(&copy.master);
+        let since = self.known_since.get(&copy.master);
+        let known_for = now.since(since.copied().unwrap_or(self.started));
+        let known = spool.processes.get(&copy.master);
         if let Some(raise) = known.and_then(|(epoch, _)| copy.reply(*epoch, known_for)) {
-            self.copies.raising.insert(link);
+            self.raising.insert(link);
             out.push(send_now(link, raise));
         }
     }
 
     /// Notes which process of a master speaks. One that does not outrank the last one is refused.
-    pub(crate) fn note_process(
+    pub fn note_process(
         &mut self,
         now: Time,
+        journal: &mut SpoolJournal,
         link: LinkId,
         said: MasterProcess,
         out: &mut Vec<Effect>,
     ) {
-        let known = self.spool.processes.get(&said.master).copied();
-        if self.copies.raising.contains(&link) || known == Some((said.epoch, said.process)) {
+        let known = journal.spool().processes.get(&said.master).copied();
+        if self.raising.contains(&link) || known == Some((said.epoch, said.process)) {
             return;
         }
         if known.is_some_and(|(epoch, _)| epoch >= said.epoch) {
             let code = CloseCode::OtherCopy;
             return out.push(Output::Close { link, code });
         }
-        self.copies.known_since.insert(said.master, now);
-        self.record(
+        self.known_since.insert(said.master, now);
+        journal.record(
             SpoolEvent::Process(said.master, said.epoch, said.process),
             out,
         );

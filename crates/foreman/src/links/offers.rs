@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use muster_proto::counted::CountedWorker;
 use muster_proto::features::{FeaturedWorker, within_offer};
 use muster_proto::limits::{COUNTED_WORKERS_MAX, SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
-use muster_proto::wire::{Offer, Pools};
+use muster_proto::wire::Offer;
 use muster_proto::{Capabilities, LinkId, Resources, Time};
-use muster_sched::{ChildId, send_now};
+use muster_sched::{Cache, ChildId, Scheduler};
 
-use crate::{Effect, Foreman};
+use crate::Effect;
+use crate::files::full_disk::DiskPressure;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
 
 /// The offers of the children, and the sum over those that are connected and not in quarantine. A change costs O(shapes of the child).
 #[derive(Debug, Default)]
@@ -93,6 +96,11 @@ impl ChildOffers {
             .collect()
     }
 
+    /// Whether the sum may have changed since the last offer to parents.
+    pub fn has_changed(&self) -> bool {
+        self.has_changed
+    }
+
     /// Returns the cores of the sum, in thousandths.
     pub fn cores_milli(&self) -> u64 {
         let each = self
@@ -163,6 +171,54 @@ impl ChildOffers {
             .map(|(shape, count)| (shape, within(count)))
             .collect()
     }
+
+    /// Offers what children in quarantine have again when that is over.
+    pub fn end_quarantines(&mut self, now: Time, sched: &mut Scheduler) {
+        for child in sched.end_quarantines(now) {
+            self.update_quarantine(sched, child);
+        }
+    }
+
+    /// Offers what a child has, unless it is in quarantine.
+    pub fn update_quarantine(&mut self, sched: &Scheduler, child: ChildId) {
+        let is_quarantined = sched.is_quarantined(child);
+        self.set_quarantined(child, is_quarantined);
+    }
+
+    /// Tells parents what the site can run, if they do not know it. A draining foreman offers nothing, nor does a site that is not open.
+    pub fn send(
+        &mut self,
+        links: &mut SiteLinks,
+        cache: &Cache,
+        disk: &DiskPressure,
+        policy: &SitePolicy,
+        foreman_name: &str,
+        out: &mut Vec<Effect>,
+    ) {
+        // Masters then take their site outputs home.
+        let is_disk_full = disk.is_full() || cache.exceeds_room();
+        let was_disk_full = std::mem::replace(&mut self.is_disk_full, is_disk_full);
+        let has_changed = std::mem::take(&mut self.has_changed) || was_disk_full != is_disk_full;
+        if !has_changed && policy.is_open() && !links.parents.needs_update() {
+            return;
+        }
+        let offer = Offer {
+            host: foreman_name.to_owned(),
+            shapes: if policy.is_open() {
+                self.to_offer()
+            } else {
+                Vec::new()
+            },
+            processor_level: self.processor_level(),
+            capabilities: self.capabilities(),
+            featured: self.featured(),
+            counted: self.counted(),
+            sites: links.sites_below(),
+            protection: links.children.protection(),
+            is_disk_full,
+        };
+        links.parents.send_offer(&offer, out);
+    }
 }
 
 /// Adds the offer of a connected child to the sum, or subtracts it. A child in quarantine adds nothing.
@@ -180,91 +236,5 @@ fn update_sum(
         if *count == 0 {
             sum.remove(shape);
         }
-    }
-}
-
-impl Foreman {
-    /// Offers what children in quarantine have again when that is over.
-    pub(crate) fn end_quarantines(&mut self, now: Time) {
-        for child in self.sched.end_quarantines(now) {
-            self.update_quarantine(child);
-        }
-    }
-
-    /// Offers what a child has, unless it is in quarantine.
-    pub(crate) fn update_quarantine(&mut self, child: ChildId) {
-        let is_quarantined = self.sched.is_quarantined(child);
-        self.offers.set_quarantined(child, is_quarantined);
-    }
-
-    /// Returns leases that no child could run to their parents: other sites may.
-    pub(crate) fn return_stranded(&mut self) {
-        let may_have_stranded = std::mem::take(&mut self.may_have_stranded);
-        if !self.offers.has_changed && !may_have_stranded {
-            return;
-        }
-        self.return_too_large();
-        for (key, loss) in self.sched.take_stranded() {
-            self.lose_lease(key, loss);
-        }
-    }
-
-    /// Makes parents try tasks again that this site has refused. They do so after the next offer.
-    pub(crate) fn withdraw_refusals(&mut self) {
-        if std::mem::take(&mut self.has_refused) {
-            self.parents.forget_offers();
-            self.parents.request_update();
-        }
-    }
-
-    /// Looks for stranded leases after a drain has begun or ended.
-    pub(crate) fn note_changed_drains(&mut self) {
-        self.may_have_stranded = true;
-        self.withdraw_refusals();
-    }
-
-    /// Tells parents the pools of the site, if they do not know them.
-    pub(crate) fn send_pools(&mut self, out: &mut Vec<Effect>) {
-        let is_needed = self.parents.take_needs_pools() && self.pools.has_table();
-        if self.pools.take_changed() || is_needed {
-            let frame = Pools {
-                pools: self.pools.summaries(),
-                notes: self.pool_notes(),
-                paused: Vec::new(),
-            };
-            out.extend(
-                self.parents
-                    .links()
-                    .map(|link| send_now(link, frame.clone())),
-            );
-        }
-    }
-
-    /// Tells parents what the site can run, if they do not know it. A draining foreman offers nothing, nor does a site that is not open.
-    pub(crate) fn send_offers(&mut self, out: &mut Vec<Effect>) {
-        // Masters then take their site outputs home.
-        let is_disk_full = self.disk.is_full() || self.cache.exceeds_room();
-        let was_disk_full = std::mem::replace(&mut self.offers.is_disk_full, is_disk_full);
-        let has_changed =
-            std::mem::take(&mut self.offers.has_changed) || was_disk_full != is_disk_full;
-        if !has_changed && self.is_open() && !self.parents.needs_update() {
-            return;
-        }
-        let offer = Offer {
-            host: self.config.name.clone(),
-            shapes: if self.is_open() {
-                self.offers.to_offer()
-            } else {
-                Vec::new()
-            },
-            processor_level: self.offers.processor_level(),
-            capabilities: self.offers.capabilities(),
-            featured: self.offers.featured(),
-            counted: self.offers.counted(),
-            sites: self.sites_below(),
-            protection: self.children.protection(),
-            is_disk_full,
-        };
-        self.parents.send_offer(&offer, out);
     }
 }

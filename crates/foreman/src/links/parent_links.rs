@@ -26,6 +26,8 @@ pub(crate) struct ParentLinks {
     refusal_gate: Lsn,
     /// Whether such a report leaves at the end of this turn.
     has_refusal: bool,
+    /// Whether a task was refused since refusals were last withdrawn.
+    has_refused: bool,
 }
 
 #[derive(Debug)]
@@ -141,16 +143,22 @@ impl ParentLinks {
         (self.needs_update, self.needs_pools) = (true, true);
     }
 
-    /// Makes the next offer go to all parents, even if it is the same as the last.
-    pub fn forget_offers(&mut self) {
-        for parent in self.connected.values_mut() {
-            parent.offered = None;
+    /// Makes parents try tasks again that this site has refused. They do so after the next offer,
+    /// which is therefore sent even if it is the same as the last.
+    pub fn withdraw_refusals(&mut self) {
+        if std::mem::take(&mut self.has_refused) {
+            for parent in self.connected.values_mut() {
+                parent.offered = None;
+            }
+            self.request_update();
         }
     }
 
-    /// Notes that a task is reported as refused in this turn.
-    pub fn note_refusal(&mut self) {
-        self.has_refusal = true;
+    /// Notes that a task of `master` is refused in this turn.
+    pub fn note_refusal(&mut self, master: MasterId) {
+        self.has_refused = true;
+        // A disconnected parent gets no report.
+        self.has_refusal |= self.link_to(master).is_some();
     }
 
     /// Notes the record for which the reports of this turn wait.

@@ -1,50 +1,18 @@
-//! Links to parents: what they assign, acknowledge and cancel, and what they are sent after a reconnect.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
+//! Links to parents: the steps for what they assign, and what they are sent after a reconnect.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
-use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss};
-use muster_proto::task::Template;
-use muster_proto::wire::{
-    Ack, Assign, Cancel, CloseCode, Drains, HeldAttempt, RetireTemplates, Stop,
-};
-use muster_proto::{
-    AttemptId, AttemptNo, Epoch, LinkId, MasterId, Peer, TaskKey, TemplateId, Time,
-};
-use muster_sched::{ClassId, ClassSpec, Scheduler, send_inventory, send_now, send_results};
+use muster_proto::outcome::{AttemptEnd, Loss};
+use muster_proto::wire::{Assign, Assigned, CloseCode, HeldAttempt, ProjectInfo};
+use muster_proto::{AttemptId, LinkId, MasterId, Peer, TaskKey, Time};
 
-use crate::attempts::leases::{AssignedTask, LeaseStage};
-use crate::{Effect, Foreman, SpoolEvent};
-
-/// A master whose tasks are brought here, directly or by a foreman.
-#[derive(Debug, Default)]
-pub(crate) struct KnownMaster {
-    /// The greatest epoch that was seen; assignments of smaller ones are stale.
-    pub epoch: Epoch,
-    /// The templates that its tasks refer to.
-    pub templates: BTreeMap<TemplateId, Arc<Template>>,
-    /// The scheduler's classes of these templates.
-    pub classes: BTreeMap<TemplateId, ClassId>,
-    /// Hosts that its tasks are kept away from, as it has told.
-    pub drains: Option<Drains>,
-    /// The time at which the link to it was last lost.
-    pub disconnected_at: Option<Time>,
-}
-
-impl KnownMaster {
-    /// Returns the scheduler's class of one of its tasks.
-    pub fn class_of(
-        &mut self,
-        master: MasterId,
-        task: &AssignedTask,
-        sched: &mut Scheduler,
-    ) -> ClassId {
-        let class = self.classes.entry(task.template_id);
-        *class.or_insert_with(|| sched.acquire_class(ClassSpec::of(master, &task.template)))
-    }
-}
+use crate::attempts::leases::{AssignedTask, Lease};
+use crate::attempts::long_runs::Precedence;
+use crate::attempts::{leases_ahead, long_runs, losses};
+use crate::durable::journal::SpoolJournal;
+use crate::files::{inputs, retention, staging};
+use crate::links::{masters, projects};
+use crate::{Effect, Foreman, Spool, SpoolEvent};
 
 impl Foreman {
     /// Adds a parent's link, and sends it all results and attempts that are held for it.
@@ -55,37 +23,50 @@ impl Foreman {
         peer: Peer,
         out: &mut Vec<Effect>,
     ) {
-        let brought = self.spool.masters.iter().filter(|(_, by)| **by == peer);
-        self.parents
+        let brought = self
+            .journal
+            .spool()
+            .masters
+            .iter()
+            .filter(|(_, by)| **by == peer);
+        self.links
+            .parents
             .connect(link, &peer, brought.map(|(master, _)| *master));
-        self.report_activity(out);
+        if let Some(activity) = &mut self.activity {
+            activity.report(&self.leases, &self.links, out);
+        }
         // The parent needs the offer to choose the second tries of these results.
-        self.return_stranded();
-        self.send_offers(out);
-        self.send_results(link, &peer, out);
-        self.send_retained(link, &peer, out);
+        losses::return_stranded(
+            &mut self.leases,
+            &mut self.cache,
+            &mut self.links,
+            &self.offers,
+        );
+        self.offers.send(
+            &mut self.links,
+            &self.cache,
+            &self.disk,
+            &self.policy,
+            &self.config.name,
+            out,
+        );
+        send_results(&self.journal, link, &peer, out);
+        retention::send_retained(&self.links.parents, &self.journal, link, &peer, out);
         self.send_inventory(now, link, &peer, out);
-        let is_own = |task: TaskKey| self.parents.brings(link, task.master);
+        let is_own = |task: TaskKey| self.links.parents.brings(link, task.master);
         self.cache.resume_fetches(link, is_own, out);
     }
 
     /// Removes a parent's link. Tasks wait again for the files that it was sending.
     pub(crate) fn disconnect_parent(&mut self, link: LinkId, out: &mut Vec<Effect>) {
         let streamed_to = self.cache.disconnect(link);
-        self.stage_again(streamed_to);
-        self.parents.disconnect(link);
+        inputs::stage_again(&mut self.leases, streamed_to);
+        self.links.parents.disconnect(link);
         // Tasks of other masters may wait for the same files.
-        for (master, link) in self.parents.routes() {
+        for (master, link) in self.links.parents.routes() {
             let is_own = |task: TaskKey| task.master == master;
             self.cache.resume_fetches(link, is_own, out);
         }
-    }
-
-    /// Sends every spooled result of the masters whose tasks `peer` brings.
-    fn send_results(&self, link: LinkId, peer: &Peer, out: &mut Vec<Effect>) {
-        let results = self.spool.results.iter();
-        let results = results.filter(|(attempt, _)| self.is_brought_by(attempt.key.master, peer));
-        send_results(link, results, Gate::Durable(self.journal.last()), out);
     }
 
     /// Sends the inventory: every lease of the masters whose tasks `peer` brings. It follows the results, behind the same
@@ -97,17 +78,16 @@ impl Foreman {
         peer: &Peer,
         out: &mut Vec<Effect>,
     ) {
-        let leases = self.leases.iter();
-        let leases = leases.filter(|(key, _)| self.is_brought_by(key.master, peer));
-        let held = leases.map(|(key, lease)| lease.to_held(now, *key));
+        let own = self
+            .leases
+            .by_task
+            .iter()
+            .filter(|(key, _)| is_brought_by(self.journal.spool(), key.master, peer));
+        let held = own.map(|(key, lease)| lease.to_held(now, *key));
         let mut held: Vec<HeldAttempt> = held.collect();
         held.sort_unstable_by_key(|held| held.attempt);
         let settled = self.awaited.is_none();
-        send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
-    }
-
-    fn is_brought_by(&self, master: MasterId, peer: &Peer) -> bool {
-        self.spool.masters.get(&master) == Some(peer)
+        muster_sched::send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
     }
 
     /// Takes the leases that a parent assigns.
@@ -124,16 +104,17 @@ impl Foreman {
             templates,
             tasks,
         } = assign;
-        let new_bringer = match self.parents.peer_at(link) {
-            _ if self.parents.brings(link, master) => None,
+        let new_bringer = match self.links.parents.peer_at(link) {
+            _ if self.links.parents.brings(link, master) => None,
             Some(peer) => Some(peer.clone()),
             None => {
                 let code = CloseCode::WrongRole;
                 return out.push(Output::Close { link, code });
             }
         };
-        let known = self.masters.entry(master).or_default();
+        let known = self.links.masters.entry(master).or_default();
         if epoch < known.epoch {
+            // A later process of the master has fenced the sender.
             return;
         }
         known.epoch = epoch;
@@ -142,191 +123,132 @@ impl Foreman {
             return out.push(Output::Close { link, code });
         }
         for (number, template) in templates {
-            self.add_template(now, master, number, template);
+            masters::add_template(
+                now,
+                &mut self.leases,
+                &mut self.cache,
+                &mut self.links,
+                master,
+                number,
+                template,
+            );
         }
         if let Some(peer) = new_bringer {
-            self.parents.set_route(master, &peer);
-            self.record(SpoolEvent::Met(master, peer.clone()), out);
-            self.set_weight(master);
-            self.pass_on_project(master, out);
+            self.links.parents.set_route(master, &peer);
+            self.journal
+                .record(SpoolEvent::Met(master, peer.clone()), out);
+            self.policy
+                .set_weight(&mut self.leases.sched, self.journal.spool(), master);
+            projects::pass_on_project(&self.links.children, self.journal.spool(), master, out);
+            // After a crash the foreman refuses results of a master that its spool does not name.
             self.journal.hold_assignments();
             // Another parent may have brought attempts at these tasks earlier: their results go to this one now.
-            self.send_results(link, &peer, out);
+            send_results(&self.journal, link, &peer, out);
         }
         for task in tasks {
             self.take_lease(now, master, task, out);
         }
     }
 
-    /// Adds a template. A restarted master of wire version 8 gives old numbers to new variants, so
-    /// whatever refers to another template by this number is dropped.
-    fn add_template(
+    /// Takes a lease. It replaces one of an earlier attempt at the same task, unless that is far ahead.
+    fn take_lease(&mut self, now: Time, master: MasterId, task: Assigned, out: &mut Vec<Effect>) {
+        let Self {
+            leases,
+            cache,
+            links,
+            journal,
+            policy,
+            ..
+        } = self;
+        let Assigned {
+            task,
+            attempt_no,
+            template: template_id,
+            body,
+        } = task;
+        let key = TaskKey { master, task };
+        match long_runs::make_way(
+            now,
+            leases,
+            cache,
+            links,
+            AttemptId { key, attempt_no },
+            body.saved_time(),
+        ) {
+            Precedence::New => {}
+            Precedence::Stale => return,
+            Precedence::Earlier(held) => {
+                return long_runs::list_for_parent(&links.parents, journal, held, out);
+            }
+        }
+        let known = links.masters.get(&master);
+        let template = known.and_then(|known| known.templates.get(&template_id).cloned());
+        let is_ahead = !body.dependencies.is_empty();
+        // A lease ahead that has not begun is no loss.
+        let refusal = |loss| AttemptEnd::Lost(if is_ahead { Loss::Returned } else { loss });
+        let Some(template) = template else {
+            return links.report(key, attempt_no, refusal(Loss::Forgotten));
+        };
+        if !policy.serves(journal.spool(), master, &template) {
+            return links.report(key, attempt_no, refusal(Loss::NotServed));
+        }
+        if !policy.is_open() {
+            return links.report(key, attempt_no, refusal(Loss::Evicted));
+        }
+        let task = AssignedTask {
+            template_id,
+            template,
+            body,
+        };
+        leases.by_task.insert(key, Lease::new(attempt_no, task));
+        if is_ahead {
+            leases_ahead::await_predecessors(now, leases, cache, links, journal, key, out);
+        } else {
+            staging::stage_or_park(leases, cache, &links.parents, &self.disk, key, out);
+        }
+    }
+
+    /// Notes what a parent says of a project, and tells the foremen below.
+    pub(crate) fn note_project(
         &mut self,
-        now: Time,
-        master: MasterId,
-        number: TemplateId,
-        template: Arc<Template>,
+        link: LinkId,
+        project: ProjectInfo,
+        out: &mut Vec<Effect>,
     ) {
-        let known = self.masters.entry(master).or_default();
-        let before = known.templates.insert(number, Arc::clone(&template));
-        if before.is_none_or(|before| before == template) {
+        let Self {
+            leases,
+            links,
+            journal,
+            ..
+        } = self;
+        let Some(parent) = links.parents.peer_at(link) else {
             return;
-        }
-        if let Some(class) = known.classes.remove(&number) {
-            self.sched.release_class(class);
-        }
-        // The children get the new template before its first task.
-        self.children.retire_template(master, number);
-        self.forget_tasks_of(now, master, number);
-    }
-
-    /// Drops results that a parent has acknowledged.
-    pub(crate) fn release_acknowledged(&mut self, link: LinkId, ack: &Ack, out: &mut Vec<Effect>) {
-        if !self.parents.brings(link, ack.master) {
-            return;
-        }
-        let attempts = ack.attempts.iter();
-        let attempts =
-            attempts.map(|(task, attempt_no)| AttemptId::new(ack.master, *task, *attempt_no));
-        let spooled = attempts.filter(|attempt| self.spool.results.contains_key(attempt));
-        self.release_results(spooled.collect(), out);
-    }
-
-    /// Keeps the tasks of a master away from hosts of this site and those below. Any parent may be the first to bring its tasks.
-    pub(crate) fn set_drains(&mut self, link: LinkId, drains: Drains, out: &mut Vec<Effect>) {
-        let master = drains.master;
-        let is_of_other = self
-            .parents
-            .link_to(master)
-            .is_some_and(|known| known != link);
-        if !self.parents.contains(link) || is_of_other {
-            return;
-        }
-        self.sched
-            .set_drains(master, &drains.windows, self.config.wall);
-        self.note_changed_drains();
-        for link in self.children.foreman_links() {
-            out.push(send_now(link, drains.clone()));
-        }
-        self.masters.entry(master).or_default().drains = Some(drains);
-    }
-
-    /// Tells a foreman that has connected which hosts masters keep their tasks away from.
-    pub(crate) fn tell_drains(&self, link: LinkId, out: &mut Vec<Effect>) {
-        let drains = self
-            .masters
-            .values()
-            .filter_map(|known| known.drains.clone());
-        out.extend(drains.map(|drains| send_now(link, drains)));
-    }
-
-    /// Drops results from the spool. A frame may name one twice; its files are unpinned once.
-    fn release_results(&mut self, mut attempts: Vec<AttemptId>, out: &mut Vec<Effect>) {
-        if attempts.is_empty() {
-            return;
-        }
-        attempts.sort_unstable();
-        attempts.dedup();
-        for attempt in &attempts {
-            self.successors.take_followers(attempt.key);
-            if let Some(ran) = self.spool.results.get(attempt) {
-                ran.files().for_each(|file| self.cache.unpin(file.digest));
-            }
-        }
-        self.record(SpoolEvent::Released(attempts), out);
-    }
-
-    /// Cancels attempts, whether they are leased, arriving or spooled.
-    pub(crate) fn cancel_attempts(&mut self, link: LinkId, cancel: &Cancel, out: &mut Vec<Effect>) {
-        if !self.parents.contains(link) {
-            let code = CloseCode::WrongRole;
-            return out.push(Output::Close { link, code });
-        }
-        if !self.parents.brings(link, cancel.master) {
-            return;
-        }
-        let mut spooled = Vec::new();
-        for (task, attempt_no) in &cancel.attempts {
-            let attempt = AttemptId::new(cancel.master, *task, *attempt_no);
-            if self.has_lease(attempt) {
-                self.cancel_lease(attempt.key);
-            }
-            self.cancel_arriving(attempt);
-            if self.spool.results.contains_key(&attempt) {
-                spooled.push(attempt);
-            }
-        }
-        self.release_results(spooled, out);
-    }
-
-    /// Ends attempts. Those that a child holds are reported when they have ended.
-    pub(crate) fn stop_attempts(&mut self, link: LinkId, stop: &Stop) {
-        if !self.parents.brings(link, stop.master) {
-            return;
-        }
-        for (task, attempt_no) in &stop.attempts {
-            let attempt = AttemptId::new(stop.master, *task, *attempt_no);
-            let Some(lease) = self.leases.get_mut(&attempt.key) else {
-                continue;
-            };
-            if lease.attempt_no != *attempt_no || lease.stage == LeaseStage::Arriving {
-                continue;
-            }
-            if let LeaseStage::Leased { child } = lease.stage
-                && let Some(link) = self.children.link_of(child)
-            {
-                lease.is_revoked = true;
-                self.end_speculative_run(attempt.key);
-                self.outbox.stop(link, attempt);
-            } else {
-                self.cancel_lease(attempt.key);
-                let end = AttemptEnd::Lost(Loss::Evicted);
-                self.report(attempt.key, attempt.attempt_no, end);
-            }
-        }
-    }
-
-    /// Forgets templates that no more tasks refer to, and tells the children.
-    pub(crate) fn retire_templates(&mut self, link: LinkId, retire: &RetireTemplates) {
-        if !self.parents.brings(link, retire.master) {
-            return;
-        }
-        for template in &retire.templates {
-            if let Some(known) = self.masters.get_mut(&retire.master) {
-                known.templates.remove(template);
-                if let Some(class) = known.classes.remove(template) {
-                    self.sched.release_class(class);
+        };
+        let replaced = projects::replaced_projects(journal.spool(), parent, &project);
+        for project in replaced.into_iter().chain([project]) {
+            if journal.spool().projects.get(&project.master) != Some(&project) {
+                let master = project.master;
+                leases.may_have_replaced |= project.is_replaced;
+                if project.is_replaced {
+                    retention::free_outputs_of(&mut self.cache, journal, master, out);
                 }
-            }
-            for link in self.children.retire_template(retire.master, *template) {
-                self.outbox.retire_template(link, retire.master, *template);
+                journal.record(SpoolEvent::Project(project), out);
+                self.policy
+                    .set_weight(&mut leases.sched, journal.spool(), master);
+                projects::pass_on_project(&links.children, journal.spool(), master, out);
             }
         }
     }
+}
 
-    /// Tells the parent that an attempt has started.
-    pub(crate) fn report_started(&mut self, attempt: AttemptId) {
-        if let Some(link) = self.parents.link_to(attempt.key.master) {
-            self.outbox.report_started(link, attempt);
-        }
-    }
+/// Sends every spooled result of the masters whose tasks `peer` brings.
+fn send_results(journal: &SpoolJournal, link: LinkId, peer: &Peer, out: &mut Vec<Effect>) {
+    let results = journal.spool().results.iter();
+    let results =
+        results.filter(|(attempt, _)| is_brought_by(journal.spool(), attempt.key.master, peer));
+    muster_sched::send_results(link, results, Gate::Durable(journal.last()), out);
+}
 
-    /// Reports the end of an attempt to its parent. A disconnected parent learns it after the reconnect: a result from the
-    /// spool, a loss from the inventory.
-    pub(crate) fn report(&mut self, key: TaskKey, attempt_no: AttemptNo, end: AttemptEnd) {
-        if matches!(end, AttemptEnd::Lost(Loss::NotServed)) {
-            self.has_refused = true;
-        }
-        if let Some(link) = self.parents.link_to(key.master) {
-            if matches!(end, AttemptEnd::Lost(Loss::NotServed)) {
-                self.parents.note_refusal();
-            }
-            let report = AttemptReport {
-                task: key.task,
-                attempt_no,
-                end,
-            };
-            self.outbox.report(link, key.master, report);
-        }
-    }
+fn is_brought_by(spool: &Spool, master: MasterId, peer: &Peer) -> bool {
+    spool.masters.get(&master) == Some(peer)
 }

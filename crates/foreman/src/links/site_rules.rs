@@ -7,12 +7,16 @@ use std::sync::Arc;
 use muster_proto::outcome::Loss;
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::Template;
-use muster_proto::wire::Offer;
+use muster_proto::wire::{Offer, WaitingTasks};
 use muster_proto::{LinkId, MasterId, Resources, TaskKey};
-use muster_sched::ChildId;
+use muster_sched::{Cache, ChildId, ChildRegistry, PoolTracker, Scheduler};
 
-use crate::Foreman;
-use crate::attempts::leases::{Lease, LeaseStage};
+use crate::Spool;
+use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
+use crate::attempts::long_runs;
+use crate::links::offers::ChildOffers;
+use crate::links::projects;
+use crate::links::site_links::SiteLinks;
 
 /// What the site allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,141 +72,152 @@ pub enum SiteState {
     Stopped,
 }
 
-impl Foreman {
-    /// Applies new rules.
-    pub(crate) fn set_rules(&mut self, rules: SiteRules) {
-        let serves_others =
-            rules.people != self.rules.people || rules.projects != self.rules.projects;
-        let has_new_limit = rules.cores_milli_max != self.rules.cores_milli_max;
-        self.rules = rules;
-        self.parents.request_update();
-        if serves_others {
-            self.withdraw_refusals();
-        }
-        if has_new_limit {
-            self.limit_offers();
-        }
-        let masters: Vec<MasterId> = self.spool.masters.keys().copied().collect();
-        masters
-            .into_iter()
-            .for_each(|master| self.set_weight(master));
-        let loss_of = |key: &TaskKey, lease: &Lease| match self.rules.state {
-            _ if { lease.assigned() }
-                .is_some_and(|task| !self.serves(key.master, &task.template)) =>
-            {
-                Some(Loss::NotServed)
-            }
-            SiteState::Open => None,
-            SiteState::Closed if matches!(lease.stage, LeaseStage::Leased { .. }) => None,
-            SiteState::Closed | SiteState::Stopped => Some(Loss::Evicted),
-        };
-        let ended = self.leases.iter();
-        let ended = ended.filter_map(|(key, lease)| Some((*key, loss_of(key, lease)?)));
-        let mut ended: Vec<(TaskKey, Loss)> = ended.collect();
-        ended.sort_unstable();
-        for (key, loss) in ended {
-            self.vacate(key, loss);
-        }
-    }
+/// Decides what the site takes on: by its rules, and nothing once the foreman drains.
+#[derive(Debug, Default)]
+pub(crate) struct SitePolicy {
+    pub rules: SiteRules,
+    /// Whether the foreman is shutting down.
+    pub is_draining: bool,
+}
 
+impl SitePolicy {
     /// Applies the weight of a master's project.
-    pub(crate) fn set_weight(&mut self, master: MasterId) {
-        let weight = { self.project_of(master) }.and_then(|name| self.rules.weights.get(name));
+    pub fn set_weight(&self, sched: &mut Scheduler, spool: &Spool, master: MasterId) {
+        let weight =
+            { projects::project_of(spool, master) }.and_then(|name| self.rules.weights.get(name));
         let weight = weight.copied().unwrap_or(1_000);
-        self.sched.set_weight(master, weight);
+        sched.set_weight(master, weight);
     }
 
     /// Whether the site runs tasks of this master and template.
-    pub(crate) fn serves(&self, master: MasterId, template: &Template) -> bool {
-        self.rules.people.allow(template) && self.serves_project(master)
+    pub fn serves(&self, spool: &Spool, master: MasterId, template: &Template) -> bool {
+        self.rules.people.allow(template) && self.serves_project(spool, master)
     }
 
     /// Whether the site runs tasks of this master, and gives it its data.
-    pub(crate) fn serves_project(&self, master: MasterId) -> bool {
-        let rule = self.rules.projects.as_ref().zip(self.project_of(master));
+    pub fn serves_project(&self, spool: &Spool, master: MasterId) -> bool {
+        let rule = self
+            .rules
+            .projects
+            .as_ref()
+            .zip(projects::project_of(spool, master));
         rule.is_none_or(|(projects, name)| (projects.allows)(name))
     }
 
-    /// Says which parts of the site masters have, if there are several.
-    pub(crate) fn share_notes(&self) -> impl Iterator<Item = String> {
-        let shares = self.sched.shares().into_iter();
-        shares.map(|(master, part, due)| {
-            let name = self
-                .project_of(master)
-                .unwrap_or("a project of another site");
-            format!("{name} uses {part} % of what is used here, and is due {due} %")
-        })
-    }
-
     /// Whether the site gives tasks to its workers.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         !self.is_draining && self.rules.state == SiteState::Open
     }
 
     /// Whether one more child may be linked.
-    pub(crate) fn has_room_for_child(&self) -> bool {
-        let links = self.children.connected().count();
+    pub fn has_room_for_child(&self, children: &ChildRegistry) -> bool {
+        let links = children.connected().count();
         let links_max = self.rules.links_max.map(|links_max| links_max as usize);
         links_max.is_none_or(|links_max| links < links_max)
     }
 
-    /// Takes over what a child offers, as far as the site allows.
-    pub(crate) fn accept_offer(&mut self, link: LinkId, offer: Offer) {
-        let Some(child) = self.children.child_at(link) else {
-            return;
-        };
-        self.note_activity(|table| table.set_offer(link, &offer));
-        if self.rules.cores_milli_max.is_none() {
-            self.set_offer(child, link, &offer);
-        }
-        self.pools
-            .add_sample(link, &offer, &self.children, &self.sched);
-        self.offers.set_full_offer(child, link, offer);
-        if self.rules.cores_milli_max.is_some() {
-            self.limit_offers();
-        }
-    }
-
     /// Returns the cores that the site allows beyond those of its workers, in thousandths.
-    pub(crate) fn cores_milli_left(&self) -> u64 {
-        self.rules.cores_milli_max.map_or(u64::MAX, |most| {
-            most.saturating_sub(self.offers.cores_milli())
-        })
+    pub fn cores_milli_left(&self, offers: &ChildOffers) -> u64 {
+        self.rules
+            .cores_milli_max
+            .map_or(u64::MAX, |most| most.saturating_sub(offers.cores_milli()))
     }
 
-    /// Forgets what a lost child has offered. Others may use the cores that it had.
-    pub(crate) fn forget_offer(&mut self, child: ChildId) {
-        self.offers.remove(child);
-        if self.rules.cores_milli_max.is_some() {
-            self.limit_offers();
+    /// Whether the site would run these tasks of a parent.
+    pub fn serves_waiting(&self, tasks: &WaitingTasks) -> bool {
+        self.rules.people.allow_person(tasks.submitter.as_deref())
+    }
+}
+
+/// Returns the leases that the rules do not allow any more.
+pub(crate) fn vacate_forbidden(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    spool: &Spool,
+    policy: &SitePolicy,
+) {
+    let loss_of = |key: &TaskKey, lease: &Lease| match policy.rules.state {
+        _ if { lease.assigned() }
+            .is_some_and(|task| !policy.serves(spool, key.master, &task.template)) =>
+        {
+            Some(Loss::NotServed)
         }
+        SiteState::Open => None,
+        SiteState::Closed if matches!(lease.stage, LeaseStage::Leased { .. }) => None,
+        SiteState::Closed | SiteState::Stopped => Some(Loss::Evicted),
+    };
+    let ended = leases.by_task.iter();
+    let ended = ended.filter_map(|(key, lease)| Some((*key, loss_of(key, lease)?)));
+    let mut ended: Vec<(TaskKey, Loss)> = ended.collect();
+    ended.sort_unstable();
+    for (key, loss) in ended {
+        long_runs::vacate(leases, cache, links, key, loss);
     }
+}
 
-    /// Gives each child's offer to the scheduler, until the cores that the site allows are used up.
-    fn limit_offers(&mut self) {
-        let mut left = self.rules.cores_milli_max.unwrap_or(u64::MAX);
-        for (child, link, mut offer) in self.offers.full_offers() {
-            offer.shapes = cut(&offer.shapes, &mut left);
-            let largest = offer
-                .shapes
-                .iter()
-                .map(|(shape, _)| shape.cores_milli)
-                .max();
-            offer.counted.retain(|_| largest.is_some());
-            for (worker, _) in &mut offer.counted {
-                worker.shape.cores_milli = worker.shape.cores_milli.min(largest.unwrap_or(0));
-            }
-            self.set_offer(child, link, &offer);
+/// Says which parts of the site masters have, if there are several.
+pub(crate) fn share_notes(sched: &Scheduler, spool: &Spool) -> impl Iterator<Item = String> {
+    let shares = sched.shares().into_iter();
+    shares.map(|(master, part, due)| {
+        let name = projects::project_of(spool, master).unwrap_or("a project of another site");
+        format!("{name} uses {part} % of what is used here, and is due {due} %")
+    })
+}
+
+/// Forgets what a lost child has offered. Others may use the cores that it had.
+pub(crate) fn forget_offer(
+    offers: &mut ChildOffers,
+    sched: &mut Scheduler,
+    links: &mut SiteLinks,
+    pools: &mut PoolTracker,
+    policy: &SitePolicy,
+    child: ChildId,
+) {
+    offers.remove(child);
+    if policy.rules.cores_milli_max.is_some() {
+        limit_offers(offers, sched, links, pools, policy);
+    }
+}
+
+/// Gives each child's offer to the scheduler, until the cores that the site allows are used up.
+pub(crate) fn limit_offers(
+    offers: &mut ChildOffers,
+    sched: &mut Scheduler,
+    links: &mut SiteLinks,
+    pools: &mut PoolTracker,
+    policy: &SitePolicy,
+) {
+    let mut left = policy.rules.cores_milli_max.unwrap_or(u64::MAX);
+    for (child, link, mut offer) in offers.full_offers() {
+        offer.shapes = cut(&offer.shapes, &mut left);
+        let largest = offer
+            .shapes
+            .iter()
+            .map(|(shape, _)| shape.cores_milli)
+            .max();
+        offer.counted.retain(|_| largest.is_some());
+        for (worker, _) in &mut offer.counted {
+            worker.shape.cores_milli = worker.shape.cores_milli.min(largest.unwrap_or(0));
         }
+        set_offer(offers, sched, links, pools, child, link, &offer);
     }
+}
 
-    fn set_offer(&mut self, child: ChildId, link: LinkId, offer: &Offer) {
-        // The child may take now what the site has refused.
-        self.withdraw_refusals();
-        self.children.set_offer(link, offer, &mut self.sched);
-        self.offers.set_offer(child, offer.clone());
-        self.pools.set_offer(link, offer, &self.children);
-    }
+pub(crate) fn set_offer(
+    offers: &mut ChildOffers,
+    sched: &mut Scheduler,
+    links: &mut SiteLinks,
+    pools: &mut PoolTracker,
+    child: ChildId,
+    link: LinkId,
+    offer: &Offer,
+) {
+    // The child may take now what the site has refused.
+    links.parents.withdraw_refusals();
+    links.children.set_offer(link, offer, sched);
+    offers.set_offer(child, offer.clone());
+    pools.set_offer(link, offer, &links.children);
 }
 
 /// Cuts the shapes of an offer to the cores that are `left`, and subtracts what remains.

@@ -2,69 +2,114 @@
 
 use muster_proto::LinkId;
 use muster_proto::limits::POOL_NOTES_MAX;
-use muster_proto::wire::{Demand, PoolCapacity, PoolNote, WaitingTasks};
-use muster_sched::send_now;
+use muster_proto::wire::{Demand, PoolCapacity, PoolNote, Pools, WaitingTasks};
+use muster_sched::{PoolTracker, Scheduler, send_now};
 
-use crate::{Effect, Foreman};
+use crate::Effect;
+use crate::links::offers::ChildOffers;
+use crate::links::parent_links::ParentLinks;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
 
-impl Foreman {
-    /// Answers with a share of the tasks that wait here and, as parents last said, there. Asks the parents again.
-    pub(crate) fn answer_demand(&mut self, link: LinkId, workers: u32, out: &mut Vec<Effect>) {
-        let is_open = self.is_open();
-        self.pools.set_room(link, if is_open { workers } else { 0 });
-        self.send_room(out);
-        if !is_open {
-            return out.push(send_now(link, Demand::default()));
-        }
-        let mut waiting = self.sched.waiting_tasks();
-        waiting.extend(self.parents.demand().cloned());
-        let cores_left = self.cores_milli_left();
-        waiting.retain(|tasks| {
-            self.serves_waiting(tasks) && u64::from(tasks.resources.cores_milli) <= cores_left
-        });
-        let demand = self
-            .pools
-            .demand(link, &waiting, &self.children, &self.sched);
-        out.push(send_now(link, demand));
+/// Notes how many workers the pools at `link` can still start, and tells the parents, which
+/// answer with their demand.
+pub(crate) fn set_room(
+    pools: &mut PoolTracker,
+    parents: &ParentLinks,
+    policy: &SitePolicy,
+    link: LinkId,
+    workers: u32,
+    out: &mut Vec<Effect>,
+) {
+    pools.set_room(link, if policy.is_open() { workers } else { 0 });
+    send_room(pools, parents, out);
+}
+
+/// Sends pools their share of the tasks that wait here and, as parents last said, there.
+pub(crate) fn send_demand(
+    pools: &mut PoolTracker,
+    sched: &Scheduler,
+    links: &SiteLinks,
+    offers: &ChildOffers,
+    policy: &SitePolicy,
+    link: LinkId,
+    out: &mut Vec<Effect>,
+) {
+    if !policy.is_open() {
+        return out.push(send_now(link, Demand::default()));
     }
+    let mut waiting = sched.waiting_tasks();
+    waiting.extend(links.parents.demand().cloned());
+    let cores_left = policy.cores_milli_left(offers);
+    waiting.retain(|tasks| {
+        policy.serves_waiting(tasks) && u64::from(tasks.resources.cores_milli) <= cores_left
+    });
+    let demand = pools.demand(link, &waiting, &links.children, sched);
+    out.push(send_now(link, demand));
+}
 
-    /// Returns why the pools of this site and those below start no workers.
-    pub(crate) fn pool_notes(&self) -> Vec<PoolNote> {
-        let text = format!(
-            "the rules of the site of {} exclude the submitter of waiting tasks, so its pools start no workers for them",
-            self.config.name
-        );
-        let excluded = self
-            .parents
-            .demand()
-            .filter(|tasks| !self.serves_waiting(tasks));
-        let excluded = excluded.map(|tasks| PoolNote::new(Some(tasks), &text));
-        self.pools
-            .notes()
-            .iter()
-            .cloned()
-            .chain(excluded)
-            .take(POOL_NOTES_MAX)
-            .collect()
+/// Returns why the pools of this site and those below start no workers.
+fn pool_notes(
+    pools: &PoolTracker,
+    parents: &ParentLinks,
+    policy: &SitePolicy,
+    foreman_name: &str,
+) -> Vec<PoolNote> {
+    let text = format!(
+        "the rules of the site of {} exclude the submitter of waiting tasks, so its pools start no workers for them",
+        foreman_name
+    );
+    let excluded = parents
+        .demand()
+        .filter(|tasks| !policy.serves_waiting(tasks));
+    let excluded = excluded.map(|tasks| PoolNote::new(Some(tasks), &text));
+    pools
+        .notes()
+        .iter()
+        .cloned()
+        .chain(excluded)
+        .take(POOL_NOTES_MAX)
+        .collect()
+}
+
+/// Notes a parent's waiting tasks.
+pub(crate) fn set_demand(
+    pools: &PoolTracker,
+    parents: &mut ParentLinks,
+    policy: &SitePolicy,
+    foreman_name: &str,
+    link: LinkId,
+    tasks: Vec<WaitingTasks>,
+) {
+    let before = pool_notes(pools, parents, policy, foreman_name);
+    parents.set_demand(link, tasks);
+    if pool_notes(pools, parents, policy, foreman_name) != before {
+        parents.request_update();
     }
+}
 
-    /// Notes a parent's waiting tasks.
-    pub(crate) fn set_demand(&mut self, link: LinkId, tasks: Vec<WaitingTasks>) {
-        let before = self.pool_notes();
-        self.parents.set_demand(link, tasks);
-        if self.pool_notes() != before {
-            self.parents.request_update();
-        }
-    }
+/// Tells parents how many workers the pools of this site and those below can still start.
+pub(crate) fn send_room(pools: &PoolTracker, parents: &ParentLinks, out: &mut Vec<Effect>) {
+    let workers = pools.total_room();
+    let connected = parents.connected().map(|(_, link)| link);
+    out.extend(connected.map(|link| send_now(link, PoolCapacity { workers })));
+}
 
-    fn serves_waiting(&self, tasks: &WaitingTasks) -> bool {
-        self.rules.people.allow_person(tasks.submitter.as_deref())
-    }
-
-    /// Tells parents how many workers the pools of this site and those below can still start.
-    pub(crate) fn send_room(&self, out: &mut Vec<Effect>) {
-        let workers = self.pools.total_room();
-        let links = self.parents.connected().map(|(_, link)| link);
-        out.extend(links.map(|link| send_now(link, PoolCapacity { workers })));
+/// Tells parents the pools of the site, if they do not know them.
+pub(crate) fn send_pools(
+    pools: &mut PoolTracker,
+    parents: &mut ParentLinks,
+    policy: &SitePolicy,
+    foreman_name: &str,
+    out: &mut Vec<Effect>,
+) {
+    let is_needed = parents.take_needs_pools() && pools.has_table();
+    if pools.take_changed() || is_needed {
+        let frame = Pools {
+            pools: pools.summaries(),
+            notes: pool_notes(pools, parents, policy, foreman_name),
+            paused: Vec::new(),
+        };
+        out.extend(parents.links().map(|link| send_now(link, frame.clone())));
     }
 }

@@ -1,11 +1,15 @@
 //! Reports the site's status, and passes on requests for the live output of tasks.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{Frame, OutputUnavailable, ReadOutput, StatusReply, TaskCounts};
+use muster_proto::wire::{
+    Answer, Frame, Inspect, InspectReply, OutputUnavailable, Question, ReadOutput, StatusReply,
+    TaskCounts,
+};
 use muster_proto::{LinkId, TaskKey, Time};
-use muster_sched::{SiteReplies, UserAnswer, parent_link_status};
+use muster_sched::{ChildRegistry, SiteReplies, UserAnswer, parent_link_status, send_now};
 
-use crate::attempts::leases::LeaseStage;
+use crate::attempts::leases::{LeaseMap, LeaseStage};
+use crate::links::site_rules;
 use crate::{Effect, Foreman};
 
 /// The capacity of a site, as registered in the catalog.
@@ -20,22 +24,15 @@ pub struct SiteCapacity {
 }
 
 impl Foreman {
-    /// Makes it count workers by pool, for its status and its parents.
-    #[must_use]
-    pub fn with_pool_table(mut self) -> Self {
-        self.pools.enable_table();
-        self
-    }
-
     /// The capacity of the site. Costs O(connected children).
     pub fn capacity(&self) -> SiteCapacity {
         let mut capacity = SiteCapacity {
-            masters: self.masters.len(),
+            masters: self.links.masters.len(),
             ..SiteCapacity::default()
         };
-        for (child, _, _) in self.children.connected() {
+        for (child, _, _) in self.links.children.connected() {
             capacity.children += 1;
-            capacity.slots += self.sched.slot_count(child);
+            capacity.slots += self.leases.sched.slot_count(child);
         }
         capacity
     }
@@ -44,31 +41,15 @@ impl Foreman {
     pub(crate) fn read_output(&mut self, link: LinkId, read: ReadOutput, out: &mut Vec<Effect>) {
         let task = read.task;
         let child = match read.master {
-            Some(master) if self.parents.brings(link, master) => {
-                self.link_to_task(TaskKey { master, task })
-            }
+            Some(master) if self.links.parents.brings(link, master) => link_to_task(
+                &self.leases.by_task,
+                &self.links.children,
+                TaskKey { master, task },
+            ),
             // Users ask masters only, and a parent may see only the tasks that it has brought.
             Some(_) | None => Err(OutputUnavailable::Unknown),
         };
         self.queries.read_output(link, read, child, out);
-    }
-
-    /// The link to the child that has a task. A task without a lease has ended or is not here yet: its master knows.
-    fn link_to_task(&self, key: TaskKey) -> Result<LinkId, OutputUnavailable> {
-        match self.leases.get(&key).map(|lease| &lease.stage) {
-            Some(LeaseStage::Leased { child }) => {
-                let link = self.children.link_of(*child);
-                link.ok_or(OutputUnavailable::Waiting)
-            }
-            Some(LeaseStage::Arriving) => Err(OutputUnavailable::Ended),
-            Some(
-                LeaseStage::Parked
-                | LeaseStage::Staging { .. }
-                | LeaseStage::Waiting { .. }
-                | LeaseStage::Ready,
-            )
-            | None => Err(OutputUnavailable::Waiting),
-        }
     }
 
     /// Turns an answer into a frame: adds this site's status to that of the sites below.
@@ -80,9 +61,9 @@ impl Foreman {
     }
 
     fn status(&self, now: Time, below: SiteReplies) -> StatusReply {
-        let held = self.spool.results.len() as u64;
-        let leased = self.sched.counts().leased + self.arrivals.len() as u64;
-        let open = self.leases.len() as u64;
+        let held = self.journal.spool().results.len() as u64;
+        let leased = self.leases.sched.counts().leased + self.leases.arrivals.len() as u64;
+        let open = self.leases.by_task.len() as u64;
         let tasks = TaskCounts {
             submitted: open + held,
             waiting: open.saturating_sub(leased),
@@ -90,10 +71,11 @@ impl Foreman {
             accounted: held,
             delivered: 0,
             undelivered: held,
-            attempts: self.attempts.leased(),
+            attempts: self.leases.counts.leased(),
         };
-        let losses = Loss::count_by_name(self.attempts.losses());
+        let losses = Loss::count_by_name(self.leases.counts.losses());
         let parents = self
+            .links
             .parents
             .connected()
             .map(|(peer, _)| parent_link_status(peer));
@@ -101,9 +83,12 @@ impl Foreman {
             .map(|awaited| awaited.describe(now))
             .into_iter()
             .chain(self.full_disk_note())
-            .chain(self.rules.note.clone())
-            .chain(self.share_notes())
-            .chain(self.children.notes(now, &self.sched))
+            .chain(self.policy.rules.note.clone())
+            .chain(site_rules::share_notes(
+                &self.leases.sched,
+                self.journal.spool(),
+            ))
+            .chain(self.links.children.notes(now, &self.leases.sched))
             .chain(below.notes);
         StatusReply {
             epoch: 0,
@@ -111,15 +96,19 @@ impl Foreman {
             tasks: Box::new(tasks),
             losses,
             links: parents
-                .chain(self.children.link_statuses(&self.sched, |_| true))
+                .chain(
+                    self.links
+                        .children
+                        .link_statuses(&self.leases.sched, |_| true),
+                )
                 .collect(),
             notes: notes.collect(),
             cache: Box::new(self.cache.status()),
             sites: below.sites,
             certificates_left: below.certificates_left,
-            protection: self.children.protection().into(),
+            protection: self.links.children.protection().into(),
             pools: self.pools.summaries().into(),
-            activity: self.activity_summary(),
+            activity: (self.activity.as_ref()).map(|it| it.summary(&self.leases, &self.links)),
             ..StatusReply::default()
         }
         .cut()
@@ -129,5 +118,56 @@ impl Foreman {
         self.disk
             .is_full()
             .then(|| "the disk is full or fails: files wait until there is space".to_owned())
+    }
+
+    /// Answers a question about workers. Only masters answer the others.
+    pub(crate) fn inspect(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        inspect: Inspect,
+        out: &mut Vec<Effect>,
+    ) {
+        let ask = inspect.ask;
+        let (Question::Workers { master, after }, Some(activity)) =
+            (inspect.question, &self.activity)
+        else {
+            let answer = Answer::Unavailable;
+            return out.push(send_now(link, InspectReply { ask, answer }));
+        };
+        // A parent may see only the tasks that it has brought.
+        let master = master.filter(|master| self.links.parents.brings(link, *master));
+        let known = activity.known_workers(now, &self.leases, &self.links, master, after.as_ref());
+        let question = Question::Workers { master, after };
+        self.queries.ask_workers(
+            now,
+            link,
+            Inspect { ask, question },
+            known,
+            &self.links.children,
+            out,
+        );
+    }
+}
+
+/// The link to the child that has a task. A task without a lease has ended or is not here yet: its master knows.
+fn link_to_task(
+    by_task: &LeaseMap,
+    children: &ChildRegistry,
+    key: TaskKey,
+) -> Result<LinkId, OutputUnavailable> {
+    match by_task.get(&key).map(|lease| &lease.stage) {
+        Some(LeaseStage::Leased { child }) => {
+            let link = children.link_of(*child);
+            link.ok_or(OutputUnavailable::Waiting)
+        }
+        Some(LeaseStage::Arriving) => Err(OutputUnavailable::Ended),
+        Some(
+            LeaseStage::Parked
+            | LeaseStage::Staging { .. }
+            | LeaseStage::Waiting { .. }
+            | LeaseStage::Ready,
+        )
+        | None => Err(OutputUnavailable::Waiting),
     }
 }

@@ -1,16 +1,16 @@
 //! Tells the site's log who ran what.
 
-use muster_proto::AttemptId;
-use muster_proto::TaskId;
 use muster_proto::logs::site_task::SiteTask;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::machine::Output;
 use muster_proto::outcome::RunResult;
 use muster_proto::served_people::OWNER;
 use muster_proto::task::Argv;
+use muster_proto::{AttemptId, TaskId};
 
-use crate::attempts::leases::Lease;
-use crate::{DataRequest, Effect, Foreman};
+use crate::attempts::leases::{Lease, LeaseMap};
+use crate::links::projects;
+use crate::{DataRequest, Effect, Spool};
 
 /// What only a foreman's driver does.
 #[derive(Debug)]
@@ -21,39 +21,42 @@ pub enum LocalRequest {
     Log(Box<SiteTask>),
 }
 
-impl Foreman {
-    /// Adds a leased task that has run to the site's log, if there is one.
-    pub(crate) fn log_task(&self, attempt: AttemptId, ran: &RunResult, out: &mut Vec<Effect>) {
-        let lease = self.leases.get(&attempt.key).and_then(Lease::assigned);
-        let Some(task) = lease.filter(|_| self.config.has_task_log) else {
-            return;
-        };
-        let argv = task.template.command.listed(&task.body.argv);
-        let parent = self.spool.masters.get(&attempt.key.master);
-        let project = self
-            .project_of(attempt.key.master)
-            .or(parent.map(|peer| &*peer.name));
-        out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
-            ended_ms: 0,
-            site: String::new(),
-            person: task
-                .template
-                .submitter
-                .as_deref()
-                .unwrap_or(OWNER)
-                .to_owned(),
-            project: project.unwrap_or_default().to_owned(),
-            task: attempt.key.task,
-            host: ran.worker.clone(),
-            command: begin_of(attempt.key.task, &argv),
-            is_done: ran.result.is_ok(),
-            is_interrupted: task.template.checkpoint && ran.is_interrupted(),
-            wall: ran.measured.wall,
-            cpu: ran.measured.cpu,
-            cores_milli: task.template.resources.cores_milli,
-            memory_bytes: ran.measured.rss_bytes_max,
-        }))));
-    }
+/// Adds a leased task that has run to the site's log.
+pub(crate) fn log_task(
+    by_task: &LeaseMap,
+    spool: &Spool,
+    attempt: AttemptId,
+    ran: &RunResult,
+    out: &mut Vec<Effect>,
+) {
+    let lease = by_task.get(&attempt.key).and_then(Lease::assigned);
+    let Some(task) = lease else {
+        return;
+    };
+    let argv = task.template.command.listed(&task.body.argv);
+    let parent = spool.masters.get(&attempt.key.master);
+    let project =
+        projects::project_of(spool, attempt.key.master).or(parent.map(|peer| &*peer.name));
+    out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
+        ended_ms: 0,
+        site: String::new(),
+        person: task
+            .template
+            .submitter
+            .as_deref()
+            .unwrap_or(OWNER)
+            .to_owned(),
+        project: project.unwrap_or_default().to_owned(),
+        task: attempt.key.task,
+        host: ran.worker.clone(),
+        command: begin_of(attempt.key.task, &argv),
+        is_done: ran.result.is_ok(),
+        is_interrupted: task.template.checkpoint && ran.is_interrupted(),
+        wall: ran.measured.wall,
+        cpu: ran.measured.cpu,
+        cores_milli: task.template.resources.cores_milli,
+        memory_bytes: ran.measured.rss_bytes_max,
+    }))));
 }
 
 /// Returns the beginning of a command line, as in the records of masters.

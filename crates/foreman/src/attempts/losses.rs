@@ -1,0 +1,154 @@
+//! Attempts that end without a result: whether the site tries them again, or their parent decides.
+
+use muster_proto::outcome::{AttemptEnd, Loss};
+use muster_proto::{AttemptId, LinkId, TaskKey};
+use muster_sched::{Cache, ChildId, QueueEnd};
+
+use crate::attempts::arrivals;
+use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
+use crate::files::full_disk;
+use crate::links::offers::ChildOffers;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
+
+/// Returns why a leased attempt was lost, where the foreman knows more than the child.
+pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Loss {
+    // Neither the task nor the child is to blame for inputs that a full disk has dropped here.
+    let has_dropped_inputs = leases
+        .by_task
+        .get(&key)
+        .is_some_and(|it| !it.pins_inputs && it.assigned().is_some());
+    let loss = if loss == Loss::NotStaged && has_dropped_inputs {
+        Loss::Evicted
+    } else {
+        loss
+    };
+    let is_aborted = loss == Loss::Evicted && leases.sched.is_aborted(key);
+    if is_aborted { Loss::FastAbort } else { loss }
+}
+
+/// Handles the loss of a leased attempt. Another child of the site tries it if that is the host's fault and not the task's;
+/// otherwise the parent decides.
+pub(crate) fn retry_or_return(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    policy: &SitePolicy,
+    child: ChildId,
+    key: TaskKey,
+    loss: Loss,
+) {
+    if leases.promote_speculative_run(key) {
+        leases.counts.add_loss(loss);
+        return;
+    }
+    // With `--delay`, only the master can permit another start after one that was reported.
+    let is_paced = leases.by_task.get(&key).is_some_and(Lease::is_paced);
+    let is_tried_here = match loss {
+        // It is stranded if no other child takes it.
+        Loss::NotServed => {
+            leases.sched.exclude(child, key);
+            leases.may_have_stranded = true;
+            !(is_paced && leases.sched.is_running(key))
+        }
+        Loss::HostFault | Loss::DiskFull => leases.sched.can_run_elsewhere(key) && !is_paced,
+        Loss::Evicted
+        | Loss::LinkLost
+        | Loss::Forgotten
+        | Loss::FastAbort
+        | Loss::WorkerFault
+        | Loss::NoSpace
+        | Loss::NotStaged
+        | Loss::Returned => false,
+    };
+    if is_tried_here && leases.may_place_again(policy, key) {
+        leases.counts.add_loss(loss);
+        leases.sched.remove(key);
+        leases.enqueue(cache, key, QueueEnd::Front, Some(child));
+    } else if loss == Loss::NotServed {
+        // The parent must not conclude that the whole site refuses it.
+        leases.lose(cache, links, key, Loss::Evicted);
+    } else {
+        leases.lose(cache, links, key, loss);
+    }
+}
+
+/// Gives up what a child was assumed to hold of a task and does not: a lease, or an arriving result.
+pub(crate) fn give_up_held(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    key: TaskKey,
+    child: ChildId,
+    loss: Loss,
+) {
+    let link = links.children.link_of(child);
+    let of_child = leases
+        .arrivals
+        .iter()
+        .filter(|(attempt, result)| attempt.key == key && result.child == child);
+    let (current, stale): (Vec<_>, Vec<_>) = of_child
+        .map(|(attempt, result)| (*attempt, result.link))
+        .partition(|(_, from)| Some(*from) == link);
+    for (attempt, _) in stale {
+        if let Some(result) = leases.arrivals.remove(attempt) {
+            arrivals::unpin_arrived(cache, &result);
+        }
+    }
+    // The child may have reported another attempt on its present link.
+    if !current.is_empty() {
+        links.children.hold_without_slot(child, key);
+    }
+    let lease = leases.by_task.get(&key);
+    let is_held = match lease.map(|lease| (&lease.stage, lease.attempt_no)) {
+        Some((LeaseStage::Leased { child: holder }, _)) => *holder == child,
+        Some((LeaseStage::Waiting { child: holder }, _)) => *holder == Some(child),
+        Some((LeaseStage::Arriving, attempt_no)) => {
+            !leases.arrivals.contains(AttemptId { key, attempt_no })
+        }
+        Some((LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Ready, _)) | None => {
+            false
+        }
+    };
+    if is_held && !leases.promote_speculative_run(key) {
+        leases.lose(cache, links, key, loss);
+    }
+}
+
+/// Gives up a result because one of its files cannot be had: the child may drop it, and its master tries again.
+pub(crate) fn give_up_result(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    link: LinkId,
+    attempt: AttemptId,
+) {
+    let result = leases.arrivals.get(attempt);
+    if result.is_none_or(|result| result.link != link) {
+        return;
+    }
+    leases.arrivals.cancel(cache, links, attempt);
+    if leases.has_lease(attempt) {
+        leases.lose(cache, links, attempt.key, Loss::NotStaged);
+    } else {
+        let end = AttemptEnd::Lost(Loss::NotStaged);
+        links.report(attempt.key, attempt.attempt_no, end);
+    }
+}
+
+/// Returns leases that no child could run to their parents: other sites may.
+pub(crate) fn return_stranded(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    offers: &ChildOffers,
+) {
+    let may_have_stranded = std::mem::take(&mut leases.may_have_stranded);
+    if !offers.has_changed() && !may_have_stranded {
+        return;
+    }
+    full_disk::return_too_large(leases, cache, links);
+    for (key, loss) in leases.sched.take_stranded() {
+        leases.lose(cache, links, key, loss);
+    }
+}

@@ -1,0 +1,180 @@
+//! Gives ready leases to children, and passes on which of them have started.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
+use muster_proto::task::FileRef;
+use muster_proto::wire::{Assigned, HeldAttempt, Started};
+use muster_proto::{AttemptId, Capabilities, LinkId, MasterId, Span, TaskKey, Time};
+use muster_sched::{Assignment, ChildId, ChildRegistry, PlacementProgress, RunClock, TaskInputs};
+
+use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};
+use crate::durable::journal::SpoolJournal;
+use crate::links::site_links::SiteLinks;
+use crate::{Effect, SpoolEvent};
+
+/// Leases ready tasks to children with free slots.
+pub(crate) fn place_tasks(
+    now: Time,
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    out: &mut Vec<Effect>,
+) {
+    let mut placements = Vec::new();
+    let inputs = LeasedInputs(&leases.by_task);
+    let progress = leases
+        .sched
+        .place(PLACEMENTS_PER_CALL_MAX, &inputs, &mut placements);
+    if progress == PlacementProgress::BudgetSpent {
+        leases.needs_turn = true;
+    }
+    let mut batches: BTreeMap<(ChildId, MasterId), Vec<TaskKey>> = BTreeMap::new();
+    for placement in placements {
+        let (key, child) = (placement.key, placement.child);
+        if let Some(lease) = leases.by_task.get_mut(&key) {
+            lease.stage = LeaseStage::Leased { child };
+            let saved = lease
+                .assigned()
+                .map_or(Span::ZERO, |task| task.body.saved_time());
+            lease.clock = RunClock::start(now, saved);
+            // A master that spaces starts would wait in vain for the report of such a child.
+            if lease.is_paced() && !leases.sched.is_capable(child, Capabilities::START_REPORTS) {
+                let attempt_no = lease.attempt_no;
+                links.report_started(AttemptId { key, attempt_no });
+            }
+            leases.counts.add_lease();
+            leases.successors.note_placed(key);
+            batches.entry((child, key.master)).or_default().push(key);
+        }
+    }
+    for ((child, master), keys) in batches {
+        assign(leases, links, journal, child, master, &keys, out);
+    }
+}
+
+/// Sends leases of one master to a child.
+pub(crate) fn assign(
+    leases: &SiteLeases,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    child: ChildId,
+    master: MasterId,
+    keys: &[TaskKey],
+    out: &mut Vec<Effect>,
+) {
+    record_lessee(&links.children, journal, child, out);
+    let known = links.masters.get(&master);
+    let by_task = &leases.by_task;
+    let assigned = |key: &TaskKey| {
+        let lease = by_task.get(key)?;
+        let task = lease.assigned()?;
+        let mut body = task.body.clone();
+        if leases.successors.is_awaited(*key) {
+            body.progress.get_or_insert_default().is_awaited = true;
+        }
+        Some(Assigned {
+            task: key.task,
+            attempt_no: lease.attempt_no,
+            template: task.template_id,
+            body,
+        })
+    };
+    let assignment = Assignment {
+        master,
+        epoch: known.map(|known| known.epoch).unwrap_or_default(),
+        tasks: keys.iter().filter_map(assigned).collect(),
+    };
+    let template_of = |task: &Assigned| {
+        let task = task.task;
+        let lease = by_task.get(&TaskKey { master, task })?;
+        Some(Arc::clone(&lease.assigned()?.template))
+    };
+    let after = journal.assign_after();
+    links
+        .children
+        .assign(child, assignment, template_of, after, out);
+}
+
+/// Records that a child may hold leases, before its first task leaves.
+fn record_lessee(
+    children: &ChildRegistry,
+    journal: &mut SpoolJournal,
+    child: ChildId,
+    out: &mut Vec<Effect>,
+) {
+    let lessees = &journal.spool().lessees;
+    let lessee = children.unrecorded_lessee(child, |peer| lessees.contains(peer));
+    if let Some(peer) = lessee {
+        journal.record(SpoolEvent::Leased(peer), out);
+        journal.hold_assignments();
+    }
+}
+
+/// Leases an attempt that a child lists in its inventory to that child.
+pub(crate) fn adopt_run(
+    now: Time,
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    child: ChildId,
+    held: &HeldAttempt,
+    out: &mut Vec<Effect>,
+) {
+    // The child may have been away for so long that it is no recorded lessee any more.
+    record_lessee(&links.children, journal, child, out);
+    links.children.mark_held(child, held.attempt.key);
+    leases.adopt(child, held, RunClock::start(now, held.run_time));
+}
+
+/// Passes on to the scheduler which attempts have started.
+pub(crate) fn mark_started(
+    now: Time,
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    link: LinkId,
+    frame: &Started,
+) {
+    let Some(child) = links.children.child_at(link) else {
+        return;
+    };
+    for (task, attempt_no) in &frame.attempts {
+        let attempt = AttemptId::new(frame.master, *task, *attempt_no);
+        if leases.is_leased(attempt, child) {
+            note_start(now, leases, links, attempt);
+        } else if leases.sched.second_child_of(attempt.key) == Some(child) {
+            report_paced_start(&leases.by_task, links, attempt.key);
+        }
+    }
+}
+
+/// Notes that a leased attempt runs, and tells a parent that waits for that.
+pub(crate) fn note_start(
+    now: Time,
+    leases: &mut SiteLeases,
+    links: &mut SiteLinks,
+    attempt: AttemptId,
+) {
+    leases.sched.mark_started(now, attempt.key);
+    report_paced_start(&leases.by_task, links, attempt.key);
+}
+
+/// Tells a master that spaces the starts of a task's submit that it need not wait any longer.
+pub(crate) fn report_paced_start(by_task: &LeaseMap, links: &mut SiteLinks, key: TaskKey) {
+    if let Some(&Lease { attempt_no, .. }) = by_task.get(&key).filter(|it| it.is_paced()) {
+        links.report_started(AttemptId { key, attempt_no });
+    }
+}
+
+/// Gives the scheduler the inputs of leased tasks.
+struct LeasedInputs<'a>(&'a LeaseMap);
+
+impl TaskInputs for LeasedInputs<'_> {
+    fn for_each_input(&self, key: TaskKey, visit: &mut dyn FnMut(FileRef)) {
+        if let Some(task) = self.0.get(&key).and_then(Lease::assigned) {
+            let inputs = task.template.files().chain(task.body.files());
+            inputs.for_each(|input| visit(input.file));
+        }
+    }
+}

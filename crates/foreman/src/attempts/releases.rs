@@ -1,0 +1,119 @@
+//! Drops leases and results that their parent has acknowledged, cancelled or stopped.
+
+use muster_proto::machine::Output;
+use muster_proto::outcome::{AttemptEnd, Loss};
+use muster_proto::wire::{Ack, Cancel, CloseCode, Stop};
+use muster_proto::{AttemptId, LinkId};
+use muster_sched::Cache;
+
+use crate::attempts::leases::{LeaseStage, SiteLeases};
+use crate::durable::journal::SpoolJournal;
+use crate::links::parent_links::ParentLinks;
+use crate::links::site_links::SiteLinks;
+use crate::{Effect, SpoolEvent};
+
+/// Drops results that a parent has acknowledged.
+pub(crate) fn release_acknowledged(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    parents: &ParentLinks,
+    journal: &mut SpoolJournal,
+    link: LinkId,
+    ack: &Ack,
+    out: &mut Vec<Effect>,
+) {
+    if !parents.brings(link, ack.master) {
+        return;
+    }
+    let attempts = ack.attempts.iter();
+    let attempts =
+        attempts.map(|(task, attempt_no)| AttemptId::new(ack.master, *task, *attempt_no));
+    let spooled = attempts.filter(|attempt| journal.spool().results.contains_key(attempt));
+    release_results(leases, cache, journal, spooled.collect(), out);
+}
+
+/// Cancels attempts, whether they are leased, arriving or spooled.
+pub(crate) fn cancel_attempts(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    journal: &mut SpoolJournal,
+    link: LinkId,
+    cancel: &Cancel,
+    out: &mut Vec<Effect>,
+) {
+    if !links.parents.contains(link) {
+        let code = CloseCode::WrongRole;
+        return out.push(Output::Close { link, code });
+    }
+    if !links.parents.brings(link, cancel.master) {
+        return;
+    }
+    let mut spooled = Vec::new();
+    for (task, attempt_no) in &cancel.attempts {
+        let attempt = AttemptId::new(cancel.master, *task, *attempt_no);
+        if leases.has_lease(attempt) {
+            leases.cancel(cache, links, attempt.key);
+        }
+        leases.arrivals.cancel(cache, links, attempt);
+        if journal.spool().results.contains_key(&attempt) {
+            spooled.push(attempt);
+        }
+    }
+    release_results(leases, cache, journal, spooled, out);
+}
+
+/// Ends attempts. Those that a child holds are reported when they have ended.
+pub(crate) fn stop_attempts(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    link: LinkId,
+    stop: &Stop,
+) {
+    if !links.parents.brings(link, stop.master) {
+        return;
+    }
+    for (task, attempt_no) in &stop.attempts {
+        let attempt = AttemptId::new(stop.master, *task, *attempt_no);
+        let Some(lease) = leases.by_task.get_mut(&attempt.key) else {
+            continue;
+        };
+        if lease.attempt_no != *attempt_no || lease.stage == LeaseStage::Arriving {
+            continue;
+        }
+        if let LeaseStage::Leased { child } = lease.stage
+            && let Some(link) = links.children.link_of(child)
+        {
+            lease.is_revoked = true;
+            leases.end_speculative_run(links, attempt.key);
+            links.outbox.stop(link, attempt);
+        } else {
+            leases.cancel(cache, links, attempt.key);
+            let end = AttemptEnd::Lost(Loss::Evicted);
+            links.report(attempt.key, attempt.attempt_no, end);
+        }
+    }
+}
+
+/// Drops results from the spool. A frame may name one twice; its files are unpinned once.
+fn release_results(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    journal: &mut SpoolJournal,
+    mut attempts: Vec<AttemptId>,
+    out: &mut Vec<Effect>,
+) {
+    if attempts.is_empty() {
+        return;
+    }
+    attempts.sort_unstable();
+    attempts.dedup();
+    for attempt in &attempts {
+        leases.successors.take_followers(attempt.key);
+        if let Some(ran) = journal.spool().results.get(attempt) {
+            ran.files().for_each(|file| cache.unpin(file.digest));
+        }
+    }
+    journal.record(SpoolEvent::Released(attempts), out);
+}

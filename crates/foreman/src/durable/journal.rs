@@ -1,0 +1,56 @@
+//! The spool with its position in the journal: the only way to change the durable state.
+
+use muster_proto::Lsn;
+use muster_proto::machine::Output;
+use muster_sched::{Gates, JournalPosition};
+
+use crate::{Effect, Spool, SpoolEvent};
+
+/// The spool, and how far its records have got.
+#[derive(Debug)]
+pub(crate) struct SpoolJournal {
+    spool: Spool,
+    /// Assignments wait for the records that say which parent brought the tasks, and which child
+    /// may hold them.
+    position: JournalPosition,
+}
+
+impl SpoolJournal {
+    /// Continues a journal whose records up to `last` have made `spool`.
+    pub fn new(spool: Spool, last: Lsn) -> Self {
+        let position = JournalPosition::new(last);
+        Self { spool, position }
+    }
+
+    /// Returns the fold of all records, also of those that are not durable yet.
+    pub fn spool(&self) -> &Spool {
+        &self.spool
+    }
+
+    /// Applies an event to the spool and appends it to the journal.
+    pub fn record(&mut self, event: SpoolEvent, out: &mut Vec<Effect>) {
+        self.spool.apply(&event);
+        self.position.advance();
+        out.push(Output::Record(event));
+    }
+
+    /// Holds later assignments back until the last record is durable.
+    pub fn hold_assignments(&mut self) {
+        self.position.hold_assignments();
+    }
+
+    /// Returns the last record.
+    pub fn last(&self) -> Lsn {
+        self.position.last()
+    }
+
+    /// Returns the record that must be durable before an assignment leaves.
+    pub fn assign_after(&self) -> Lsn {
+        self.position.assign_after()
+    }
+
+    /// Returns the gates for the messages of this turn.
+    pub fn gates(&self) -> Gates {
+        self.position.gates()
+    }
+}

@@ -1,0 +1,159 @@
+//! The end of a fetch: the steps for an input from a parent, and for an output from a child.
+
+use muster_proto::machine::{FetchResult, Gate, Output};
+use muster_proto::wire::DataUnavailable;
+use muster_proto::{Digest, LinkId, Time};
+use muster_sched::{FetchCompletion, ResultFetchEnd};
+
+use crate::attempts::losses;
+use crate::files::{full_disk, inputs, retention, staging};
+use crate::{Effect, Foreman};
+
+impl Foreman {
+    /// Handles the end of a fetch, from a parent or a child.
+    pub(crate) fn finish_fetch(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        digest: Digest,
+        result: FetchResult,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.links.parents.contains(link) {
+            self.finish_input_fetch(link, digest, result, out);
+        } else {
+            self.finish_output_fetch(link, digest, result, out);
+        }
+        if result == FetchResult::Stored {
+            self.disk.note_stored();
+        } else if result == FetchResult::DiskFull {
+            self.disk.relieve(
+                &mut self.leases,
+                &mut self.cache,
+                &mut self.links,
+                self.journal.spool(),
+            );
+            if self.disk.take_stall(now) {
+                retention::free_outputs_of_absent(
+                    now,
+                    &mut self.cache,
+                    &self.links,
+                    &mut self.journal,
+                    self.config.wall.at,
+                    out,
+                );
+                full_disk::end_stall(
+                    now,
+                    &mut self.leases,
+                    &mut self.cache,
+                    &mut self.links,
+                    self.journal.spool(),
+                );
+            }
+        }
+    }
+
+    fn finish_input_fetch(
+        &mut self,
+        link: LinkId,
+        digest: Digest,
+        result: FetchResult,
+        out: &mut Vec<Effect>,
+    ) {
+        let Self {
+            leases,
+            cache,
+            links,
+            ..
+        } = self;
+        let is_disk_full = result == FetchResult::DiskFull;
+        if is_disk_full {
+            self.disk.note_refused_input(digest);
+            staging::park_all_but_first(leases, cache, links);
+        }
+        match cache.finish_fetch(link, digest, result) {
+            FetchCompletion::Stored(tasks) => {
+                let bytes = cache.bytes_of(digest).unwrap_or_default();
+                leases.admission.raise_limit(cache.bytes_needed(), bytes);
+                tasks
+                    .into_iter()
+                    .for_each(|key| inputs::add_input(leases, cache, key));
+            }
+            FetchCompletion::Retry(streamed_to) => {
+                inputs::stage_again(leases, streamed_to);
+                out.extend(cache.fetch_from(link, digest));
+            }
+            FetchCompletion::Failed(tasks) => {
+                for key in tasks {
+                    let is_final = inputs::is_authoritative(&links.parents, link, key);
+                    let result = if is_final {
+                        result
+                    } else {
+                        FetchResult::Failed
+                    };
+                    inputs::fail_input(
+                        leases,
+                        cache,
+                        links,
+                        &self.config.name,
+                        key,
+                        digest,
+                        result,
+                    );
+                }
+            }
+            FetchCompletion::Ignored => {}
+        }
+        if is_disk_full && cache.bytes_of(digest).is_none() {
+            // Nothing needs the file any more: the part that has arrived is deleted.
+            let gate = Gate::Durable(self.journal.last());
+            out.push(Output::Forget { digest, gate });
+        }
+    }
+
+    /// Handles the end of a fetch from a child.
+    fn finish_output_fetch(
+        &mut self,
+        link: LinkId,
+        digest: Digest,
+        result: FetchResult,
+        out: &mut Vec<Effect>,
+    ) {
+        let Self {
+            leases,
+            cache,
+            journal,
+            ..
+        } = self;
+        match leases.arrivals.finish_fetch(link, digest, result, out) {
+            ResultFetchEnd::Stored(file, waiting) => {
+                for attempt in waiting {
+                    if leases.arrivals.add_file(link, attempt, digest) {
+                        cache.insert_pinned(file);
+                    }
+                }
+                // If no result needs the file any more, the cache may evict it.
+                cache.insert_pinned(file);
+                self.data_requests
+                    .finish_fetch(cache, journal, link, digest, Ok(file), out);
+                cache.unpin(digest);
+            }
+
+            ResultFetchEnd::Failed(waiting) => {
+                // The site below has found the file, so another request may succeed.
+                self.data_requests.finish_fetch(
+                    cache,
+                    journal,
+                    link,
+                    digest,
+                    Err(DataUnavailable::NoSite),
+                    out,
+                );
+                for attempt in waiting {
+                    losses::give_up_result(leases, cache, &mut self.links, link, attempt);
+                }
+            }
+            ResultFetchEnd::Retried | ResultFetchEnd::Ignored => {}
+        }
+    }
+}

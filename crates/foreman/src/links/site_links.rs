@@ -1,0 +1,62 @@
+//! The peers of the site, and the messages that a turn collects for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss};
+use muster_proto::{AttemptId, AttemptNo, LinkId, MasterId, TaskKey, Time};
+use muster_sched::{ChildRegistry, Outbox};
+
+use crate::links::masters::KnownMaster;
+use crate::links::parent_links::ParentLinks;
+
+/// The peers of the site: where a message about a master or to a child goes.
+#[derive(Debug, Default)]
+pub(crate) struct SiteLinks {
+    /// The name of the foreman's own site.
+    pub site: Option<String>,
+    pub parents: ParentLinks,
+    pub masters: BTreeMap<MasterId, KnownMaster>,
+    pub children: ChildRegistry,
+    pub outbox: Outbox,
+}
+
+impl SiteLinks {
+    /// The sites below this one, as many as an offer may name.
+    pub fn sites_below(&self) -> Vec<String> {
+        let sites = self.children.sites().filter(|_| self.site.is_some());
+        let sites: BTreeSet<&String> = sites.map(|(site, _)| site).collect();
+        sites.into_iter().take(SITES_BELOW_MAX).cloned().collect()
+    }
+
+    /// Reports the end of an attempt to its parent. A disconnected parent learns it after the reconnect: a result from the
+    /// spool, a loss from the inventory.
+    pub fn report(&mut self, key: TaskKey, attempt_no: AttemptNo, end: AttemptEnd) {
+        if matches!(end, AttemptEnd::Lost(Loss::NotServed)) {
+            self.parents.note_refusal(key.master);
+        }
+        if let Some(link) = self.parents.link_to(key.master) {
+            let report = AttemptReport {
+                task: key.task,
+                attempt_no,
+                end,
+            };
+            self.outbox.report(link, key.master, report);
+        }
+    }
+
+    /// Tells the parent that an attempt has started.
+    pub fn report_started(&mut self, attempt: AttemptId) {
+        if let Some(link) = self.parents.link_to(attempt.key.master) {
+            self.outbox.report_started(link, attempt);
+        }
+    }
+
+    /// Notes the time at which the masters behind a link are lost.
+    pub fn note_absent_masters(&mut self, now: Time, link: LinkId) {
+        for (master, _) in self.parents.routes().filter(|(_, route)| *route == link) {
+            self.masters.entry(master).or_default().disconnected_at = Some(now);
+        }
+    }
+}
+
+const SITES_BELOW_MAX: usize = 256;

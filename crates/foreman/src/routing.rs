@@ -1,0 +1,262 @@
+//! Passes each input to the part that it concerns.
+//!
+//! An input that takes several steps has its handler in `links::parents`, `links::children`,
+//! `attempts::results` or `files::fetches`. Work that many inputs can share waits for `turn`.
+
+use muster_proto::machine::{Input, Output, Relation, StoreEvent};
+use muster_proto::wire::{CloseCode, ExplainSubject, Frame};
+use muster_proto::{LinkId, Time};
+use muster_sched::ActivityTable;
+
+use crate::attempts::{long_runs, placement, releases, stragglers};
+use crate::files::{inputs, retention, site_data};
+use crate::links::{masters, site_rules};
+use crate::views::demand;
+use crate::{Effect, Foreman, ForemanInput, SiteRules};
+
+impl Foreman {
+    /// Passes an input other than the tick to the part that it concerns.
+    pub(crate) fn route(&mut self, now: Time, input: Input<ForemanInput>, out: &mut Vec<Effect>) {
+        match input {
+            Input::LinkUp {
+                link,
+                peer,
+                relation,
+            } => match relation {
+                Relation::Parent => self.connect_parent(now, link, peer, out),
+                Relation::Child => self.connect_child(link, peer, out),
+                Relation::User => {}
+            },
+            Input::LinkDown { link } => self.disconnect(now, link, out),
+            Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
+            Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
+            Input::Arriving { digest } => {
+                inputs::start_streaming(&mut self.leases, &mut self.cache, digest)
+            }
+            Input::Missed { digest } => inputs::replace_missing_input(
+                &self.leases.by_task,
+                &mut self.cache,
+                &self.links.parents,
+                digest,
+                out,
+            ),
+            Input::Store(StoreEvent::Measured(space)) => {
+                self.cache.set_space(now, space);
+                // The write may have been that of a task on the same disk.
+                self.disk.is_clean_requested |= space.was_full;
+            }
+            Input::Store(StoreEvent::CleanRequested) => self.disk.is_clean_requested = true,
+            Input::Store(
+                StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),
+            )
+            | Input::Announced { .. }
+            | Input::Tick => {}
+            Input::Drain => self.policy.is_draining = true,
+            Input::Local(ForemanInput::Rules(rules)) => self.set_rules(rules),
+            Input::Local(ForemanInput::Found(request, found)) => {
+                site_data::answer_data(&mut self.cache, &mut self.journal, &request, found, out);
+            }
+        }
+    }
+
+    #[allow(clippy::too_many_lines, reason = "one arm for each kind of frame")]
+    fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
+        let Self {
+            leases,
+            cache,
+            links,
+            journal,
+            policy,
+            ..
+        } = self;
+        match frame {
+            Frame::MasterProcess(process) => {
+                self.copies.note_process(now, journal, link, process, out)
+            }
+            Frame::ProjectInfo(project) => self.note_project(link, project, out),
+            Frame::FoundData(found) => {
+                self.data_requests
+                    .fetch_found(&mut leases.arrivals, journal, link, found, out)
+            }
+            Frame::CopyStarted(copy) => {
+                self.copies.note_copy(now, journal.spool(), link, copy, out)
+            }
+            Frame::Assign(assign) => self.accept_assignment(now, link, assign, out),
+            Frame::Ack(ack) => releases::release_acknowledged(
+                leases,
+                cache,
+                &links.parents,
+                journal,
+                link,
+                &ack,
+                out,
+            ),
+            Frame::Cancel(cancel) => {
+                releases::cancel_attempts(leases, cache, links, journal, link, &cancel, out)
+            }
+            Frame::Stop(stop) => releases::stop_attempts(leases, cache, links, link, &stop),
+            Frame::Vacate(vacate) => {
+                long_runs::vacate_attempts(leases, cache, links, link, &vacate)
+            }
+            Frame::Speculate(frame) => {
+                stragglers::pass_speculation(leases, links, journal, policy, link, &frame, out)
+            }
+            Frame::Recall(recall) => self.recalls.note_recall(&links.parents, link, &recall),
+            Frame::RetainFiles(retain) => {
+                retention::set_retention(cache, &links.parents, journal, link, &retain, out)
+            }
+            Frame::Drains(drains) => {
+                masters::set_drains(leases, links, self.config.wall, link, drains, out)
+            }
+            Frame::RetireTemplates(retire) => {
+                masters::retire_templates(leases, links, link, &retire)
+            }
+            Frame::Offer(offer) => self.accept_offer(link, offer),
+            Frame::Activity(report) => self.note_activity(|it| it.set_report(now, link, report)),
+            Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
+            Frame::InspectReply(reply) => self.queries.add_workers(link, reply),
+            Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
+            Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
+            Frame::Started(started) => placement::mark_started(now, leases, links, link, &started),
+            Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
+            Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
+            Frame::Demand(demand) => demand::set_demand(
+                &self.pools,
+                &mut links.parents,
+                policy,
+                &self.config.name,
+                link,
+                demand.tasks,
+            ),
+            Frame::Pools(frame) => self.accept_pools(link, frame),
+            Frame::Status(_) => self.queries.ask_status(now, link, &links.children, out),
+            Frame::StatusReply(reply) => self.queries.add_status(link, reply, &links.children),
+            Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
+            Frame::ExplainReply(reply) => self.queries.add_file(link, reply, &links.children),
+            Frame::FindData(find) => self
+                .data_requests
+                .find_data(links, journal, policy, link, find, out),
+            Frame::ReadOutput(read) => self.read_output(link, read, out),
+            Frame::ReadOutputReply(reply) => self.queries.forward_output(link, reply, out),
+            Frame::Hello(_)
+            | Frame::RaiseEpoch(_)
+            | Frame::DescribeQueue(_)
+            | Frame::QueueInfo(_)
+            | Frame::QueryStates(_)
+            | Frame::QuerySubmit(_)
+            | Frame::SubmitInfo(_)
+            | Frame::KeyedTasks(_)
+            | Frame::ReleaseKeys(_)
+            | Frame::KeysReleased(_)
+            | Frame::RetryChanged(_)
+            | Frame::TaskStates(_)
+            | Frame::Submit(_)
+            | Frame::Submitted(_)
+            | Frame::Watch(_)
+            | Frame::Outcomes(_)
+            | Frame::Delivered(_)
+            | Frame::CancelTasks(_)
+            | Frame::StopTasks(_)
+            | Frame::RetryTasks(_)
+            | Frame::CancelWaiting(_)
+            | Frame::Retried(_)
+            | Frame::CatalogRequest(_)
+            | Frame::CatalogCancel(_)
+            | Frame::Trust(_)
+            | Frame::Follow(_)
+            | Frame::CatalogResponse(_)
+            | Frame::ReplicaHello(_)
+            | Frame::RaftMessage(_)
+            | Frame::Cancelled(_) => out.push(Output::Close {
+                link,
+                code: CloseCode::Protocol,
+            }),
+        }
+    }
+
+    fn explain(&mut self, now: Time, link: LinkId, subject: ExplainSubject, out: &mut Vec<Effect>) {
+        match subject {
+            ExplainSubject::File(digest) => {
+                let own = self.cache.explain(digest);
+                self.queries
+                    .ask_about_file(now, link, digest, own, &self.links.children, out);
+            }
+            ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => out.push(Output::Close {
+                link,
+                code: CloseCode::Protocol,
+            }),
+        }
+    }
+
+    /// Answers a pool, or a foreman below, that says how many workers it can still start.
+    fn answer_demand(&mut self, link: LinkId, workers: u32, out: &mut Vec<Effect>) {
+        let Self { links, policy, .. } = self;
+        demand::set_room(&mut self.pools, &links.parents, policy, link, workers, out);
+        demand::send_demand(
+            &mut self.pools,
+            &self.leases.sched,
+            links,
+            &self.offers,
+            policy,
+            link,
+            out,
+        );
+    }
+
+    /// Handles a lost link, of a parent, a child or a user.
+    fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
+        self.links.outbox.disconnect(link);
+        self.copies.disconnect(link);
+        self.data_requests.disconnect(&self.journal, link, out);
+        self.queries.disconnect(link);
+        self.note_activity(|table| table.disconnect(link));
+        if self.pools.disconnect(link) {
+            demand::send_room(&self.pools, &self.links.parents, out);
+        }
+        if self.links.parents.contains(link) {
+            self.links.note_absent_masters(now, link);
+            self.disconnect_parent(link, out);
+        } else {
+            self.disconnect_child(now, link);
+        }
+    }
+
+    /// Changes the table of what children do, if there is one.
+    pub(crate) fn note_activity(&mut self, change: impl FnOnce(&mut ActivityTable)) {
+        if let Some(activity) = &mut self.activity {
+            change(&mut activity.table);
+        }
+    }
+
+    /// Applies new rules.
+    fn set_rules(&mut self, rules: SiteRules) {
+        let Self {
+            leases,
+            links,
+            journal,
+            policy,
+            ..
+        } = self;
+        let serves_others =
+            rules.people != policy.rules.people || rules.projects != policy.rules.projects;
+        let has_new_limit = rules.cores_milli_max != policy.rules.cores_milli_max;
+        policy.rules = rules;
+        links.parents.request_update();
+        if serves_others {
+            links.parents.withdraw_refusals();
+        }
+        if has_new_limit {
+            site_rules::limit_offers(
+                &mut self.offers,
+                &mut leases.sched,
+                links,
+                &mut self.pools,
+                policy,
+            );
+        }
+        for master in journal.spool().masters.keys() {
+            policy.set_weight(&mut leases.sched, journal.spool(), *master);
+        }
+        site_rules::vacate_forbidden(leases, &mut self.cache, links, journal.spool(), policy);
+    }
+}

@@ -1,0 +1,130 @@
+//! The end of a turn: the order in which the parts do the work that inputs have left for them.
+
+use muster_proto::Time;
+use muster_sched::send_now;
+
+use crate::attempts::{leases_ahead, losses, placement, stragglers};
+use crate::files::staging;
+use crate::links::{masters, projects};
+use crate::views::demand;
+use crate::{Effect, Foreman};
+
+impl Foreman {
+    /// Ends a turn: hands out the effects that its inputs called for.
+    ///
+    /// Each step comes after those that give it work, and frames come after the records that they
+    /// wait for. A step that leaves work for an earlier one asks for another turn.
+    pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
+        self.leases.needs_turn = false;
+
+        // 1. Timers change which children can run what. Leases that none can run go back.
+        self.expire_children(now, out);
+        self.update_children(now);
+
+        // 2. Free space goes to deferred results first, then to the inputs of parked leases.
+        self.use_free_space(out);
+
+        // 3. Ready leases get slots.
+        if self.policy.is_open() {
+            self.fill_slots(now, out);
+        }
+
+        // 4. Leases end. A parent's recall takes only what has got no slot above.
+        self.end_leases(now, out);
+
+        // 5. Frames leave, behind the records above.
+        self.send_frames(out);
+
+        // 6. Files are deleted when no step can pin one any more. The offer says whether the disk
+        // is still full then, and must not overtake the report of a refused task.
+        self.evict_and_offer(out);
+
+        // 7. Summaries describe the state that the turn leaves.
+        if let Some(activity) = &mut self.activity {
+            activity.report_if_due(now, &self.leases, &self.links, out);
+        }
+        // After the reports, so that an inventory that follows them need not list their attempts.
+        self.finish_restart(now, out);
+        for (link, answer) in self.queries.take_answers(now, &self.links.children) {
+            out.push(send_now(link, self.complete_answer(now, answer)));
+        }
+        self.needs_tick = self.leases.needs_turn;
+    }
+
+    /// Begins and ends drains and quarantines, and returns the leases that no child can run.
+    fn update_children(&mut self, now: Time) {
+        let Self { leases, links, .. } = self;
+        if leases.sched.advance_drains(now) {
+            masters::note_changed_drains(leases, &mut links.parents);
+        }
+        self.offers.end_quarantines(now, &mut leases.sched);
+        losses::return_stranded(leases, &mut self.cache, links, &self.offers);
+    }
+
+    fn use_free_space(&mut self, out: &mut Vec<Effect>) {
+        let Self {
+            leases,
+            cache,
+            links,
+            ..
+        } = self;
+        self.disk.update(leases, cache, &links.children, out);
+        staging::admit_parked(leases, cache, &links.parents, &self.disk, out);
+    }
+
+    fn fill_slots(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Self {
+            leases,
+            cache,
+            links,
+            journal,
+            ..
+        } = self;
+        let awaited = self.awaited.as_ref();
+        projects::yield_replaced(now, leases, cache, links, journal, awaited, out);
+        placement::place_tasks(now, leases, links, journal, out);
+        // Slots that are free now are free for long runs, too.
+        stragglers::handle_stragglers(now, leases, cache, links, journal, &self.policy, out);
+        self.recalls
+            .recall_tasks(now, leases, &links.children, journal, out);
+    }
+
+    fn end_leases(&mut self, now: Time, out: &mut Vec<Effect>) {
+        self.recalls.return_recalled(
+            &mut self.leases,
+            &mut self.cache,
+            &mut self.links,
+            &self.journal,
+            out,
+        );
+        self.spool_complete(now, out);
+        // Each end may orphan leases ahead, which must not be passed on to a foreman below.
+        leases_ahead::return_orphaned(&mut self.leases, &mut self.cache, &mut self.links);
+        leases_ahead::forward_waiting(&mut self.leases, &mut self.links, &mut self.journal, out);
+    }
+
+    fn send_frames(&mut self, out: &mut Vec<Effect>) {
+        let Self { links, journal, .. } = self;
+        demand::send_pools(
+            &mut self.pools,
+            &mut links.parents,
+            &self.policy,
+            &self.config.name,
+            out,
+        );
+        links.outbox.flush(journal.gates(), out);
+        links.parents.end_turn(journal.gates().recorded);
+    }
+
+    fn evict_and_offer(&mut self, out: &mut Vec<Effect>) {
+        self.disk.evict_files(&mut self.cache, &self.journal, out);
+        self.offers.send(
+            &mut self.links,
+            &self.cache,
+            &self.disk,
+            &self.policy,
+            &self.config.name,
+            out,
+        );
+    }
+}
