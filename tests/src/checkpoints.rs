@@ -392,7 +392,13 @@ fn a_continued_task_finds_its_directory_as_it_left_it() {
             for name in ["f", "todo/a", "todo/b"] {
                 fixture.write(name, format!("{name}\n"));
             }
-            fixture.write("s", format!("set -e; [ -e st ] || {{ {before}; touch st; {end}; }}; {after}; cat r; {describe}"));
+            fixture.write(
+                "s",
+                format!(
+                    "set -e; [ -e st ] || {{ {before}; touch st; {end}; }}; {after}; cat \
+                     r; {describe}"
+                ),
+            );
             let line = format!("run --quiet --checkpoint st {options} -- sh s");
             fixture.run(line, SOON).ended_with(0).stdout
         });
@@ -480,12 +486,21 @@ fn the_filters_of_a_pipeline_get_all_that_a_stopped_program_writes() {
     let fixture = Fixture::new();
     fixture.write(
         "program",
-        "n=$(cat state 2>/dev/null || echo 0); trap 'stop=1' TERM; \
-         while [ $n -lt 6 ] && [ -z \"$stop\" ]; do sleep 0.4; n=$((n + 1)); echo $n > state; echo $n; done",
+        "n=$(cat state 2>/dev/null || echo 0); trap 'stop=1' TERM; while [ $n \
+         -lt 6 ] && [ -z \"$stop\" ]; do sleep 0.4; n=$((n + 1)); echo $n > \
+         state; echo $n; done",
     );
     let script = sh("mkfifo p; gzip -c < p >> log.gz & sh program | tee -a log > p; wait");
 
-    fixture.run(format!("run --quiet --input program --checkpoint state --checkpoint-every 1s --output log --output log.gz -- {script}"), SOON).ended_with(0);
+    fixture
+        .run(
+            format!(
+                "run --quiet --input program --checkpoint state --checkpoint-every 1s \
+                 --output log --output log.gz -- {script}"
+            ),
+            SOON,
+        )
+        .ended_with(0);
 
     assert_eq!(fixture.read("log"), "1\n2\n3\n4\n5\n6\n");
     assert_eq!(

@@ -17,9 +17,10 @@ pub fn group_commands(command: Command) -> Command {
         list.push('\n');
     }
     command.help_template(format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{list}{style}Options:{style:#}\n{{options}}\n\n\
-         To begin:  muster run echo hello {{}} ::: world\n\
-         More:      muster COMMAND --help"
+        "{{about}}\n\n{{usage-heading}} \
+         {{usage}}\n\n{list}{style}Options:{style:#}\n{{options}}\n\nTo \
+         begin:  muster run echo hello {{}} ::: world\nMore:      muster \
+         COMMAND --help"
     ))
 }
 

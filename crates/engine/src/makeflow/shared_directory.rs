@@ -31,7 +31,10 @@ impl SharedDirectory {
         }
         if !(options.in_place || is_usual && options.has_original_name) {
             if is_usual {
-                reporter.message("rules run in sandboxes with the files that they name; --in-place runs them in this directory");
+                reporter.message(
+                    "rules run in sandboxes with the files that they name; --in-place \
+                     runs them in this directory",
+                );
             }
             return None;
         }

@@ -118,7 +118,8 @@ impl OutcomeReceiver {
             {
                 warning.get_or_insert_with(|| {
                     format!(
-                        "its output {} has replaced that of task {other}; give each task its own output directory",
+                        "its output {} has replaced that of task {other}; give each task its \
+                         own output directory",
                         path.display()
                     )
                 });

@@ -3,18 +3,40 @@
 /// Returns why a call or a parameter of `tune` does not do what it does in Work Queue. Calls have the names of Python's methods.
 pub fn limitation(name: &str) -> Option<&'static str> {
     of_parameter(name).or(match name {
-        "specify_max_retries" => Some("the loss of a worker is never charged to a task; after 100 it is given up"),
-        "specify_running_time_min" => Some("workers get tasks by their time limits; give the task one"),
-        "specify_start_time_min" => Some("a master starts what it can; submit the task when it may start"),
-        "specify_snapshot_file" | "specify_monitor_output" | "enable_monitoring_full" | "enable_monitoring with a directory" | "initialize_categories" => {
+        "specify_max_retries" => Some(
+            "the loss of a worker is never charged to a task; after 100 it is \
+             given up",
+        ),
+        "specify_running_time_min" => {
+            Some("workers get tasks by their time limits; give the task one")
+        }
+        "specify_start_time_min" => {
+            Some("a master starts what it can; submit the task when it may start")
+        }
+        "specify_snapshot_file"
+        | "specify_monitor_output"
+        | "enable_monitoring_full"
+        | "enable_monitoring with a directory"
+        | "initialize_categories" => {
             Some("there is no resource monitor that writes files; see resources_measured")
         }
-        "specify_category_autolabel_resource" => Some("the mode of a category holds for all its resources"),
-        "specify_priority of a queue" => Some("sites give weights to projects; give the tasks priorities"),
-        "specify_manager_preferred_connection" => Some("workers connect to the address that they are told"),
+        "specify_category_autolabel_resource" => {
+            Some("the mode of a category holds for all its resources")
+        }
+        "specify_priority of a queue" => {
+            Some("sites give weights to projects; give the tasks priorities")
+        }
+        "specify_manager_preferred_connection" => {
+            Some("workers connect to the address that they are told")
+        }
         "specify_num_tasks_left" => Some("nothing is planned by the number of tasks to come"),
-        "specify_keepalive_interval" | "specify_keepalive_timeout" => of_parameter("keepalive-interval"),
-        "shutdown_workers" => Some("workers are stopped by the user who started them; work_queue_worker ends after its --timeout"),
+        "specify_keepalive_interval" | "specify_keepalive_timeout" => {
+            of_parameter("keepalive-interval")
+        }
+        "shutdown_workers" => Some(
+            "workers are stopped by the user who started them; work_queue_worker \
+             ends after its --timeout",
+        ),
         "ssl=(key, cert)" => Some("every link has mutual TLS, with keys of Muster's own"),
         _ => None,
     })

@@ -249,7 +249,8 @@ impl Comparison {
         });
         StackedBarChart {
             title: "Core time of workers.".to_owned(),
-            description: "In runs whose results count (busy), in runs whose results do not (lost), in no run (idle)."
+            description: "In runs whose results count (busy), in runs whose results do not \
+                (lost), in no run (idle)."
                 .to_owned(),
             x_title: "core days".to_owned(),
             segments: ["busy", "lost", "idle"].map(str::to_owned).to_vec(),

@@ -228,7 +228,9 @@ pub fn links(report: &RunReport) -> StackedBarChart {
     let names = ["files down", "files up", "messages down", "messages up"];
     StackedBarChart {
         title: "Bytes per link.".to_owned(),
-        description: "Down is away from the master. All links of one kind together; the table has the numbers.".to_owned(),
+        description: "Down is away from the master. All links of one kind together; the \
+            table has the numbers."
+            .to_owned(),
         x_title: unit.to_owned(),
         segments: names.map(str::to_owned).to_vec(),
         rows: rows.collect(),
@@ -248,7 +250,8 @@ pub fn caches(report: &RunReport) -> StackedBarChart {
     });
     StackedBarChart {
         title: "Cache hits.".to_owned(),
-        description: "Files that were there when an attempt needed them, and files that were not or were on their way."
+        description: "Files that were there when an attempt needed them, and files that \
+            were not or were on their way."
             .to_owned(),
         x_title: "share of the files needed".to_owned(),
         segments: vec!["hits".to_owned(), "misses".to_owned()],
@@ -264,9 +267,10 @@ pub fn latency(report: &RunReport) -> PercentileChart {
     });
     let names = ["median", "9 of 10 within", "99 of 100 within"];
     PercentileChart {
-limits: Vec::new(),
+        limits: Vec::new(),
         title: "Latency by hop.".to_owned(),
-        description: "From one moment of an attempt to the next. Each line across is ten times the one to its left."
+        description: "From one moment of an attempt to the next. Each line across is ten \
+            times the one to its left."
             .to_owned(),
         x_title: "seconds".to_owned(),
         names: names.map(str::to_owned).to_vec(),

@@ -92,8 +92,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
         self.get(key, |value| match value.as_str() {
             Some(name) if is_name(name) => Ok(name.to_owned()),
             _ => Err(format!(
-                "must be a name of 1 to {NAME_BYTES_MAX} letters, digits, dots, dashes and underscores, no dot or dash in \
-                 front, not {}",
+                "must be a name of 1 to {NAME_BYTES_MAX} letters, digits, dots, \
+                 dashes and underscores, no dot or dash in front, not {}",
                 describe_value(value)
             )),
         })

@@ -42,15 +42,19 @@ pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
         .any(|entry| matches!(entry.system, System::WorkQueue | System::WorkQueueForeman))
     {
         text.push_str(
-            "\nWork Queue is driven by makeflow, whose rules each start a shell and bring back one empty file;\n\
-             its clock starts when its worker has connected, and makeflow may have queued tasks by then.\n",
+            "\nWork Queue is driven by makeflow, whose rules each start a shell \
+             and bring back one empty file;\nits clock starts when its worker has \
+             connected, and makeflow may have queued tasks by then.\n",
         );
     }
     if entries
         .iter()
         .any(|entry| entry.system == System::HyperQueue)
     {
-        text.push_str("\nHyperQueue's server and worker share one process here, as its Python package starts them.\n");
+        text.push_str(
+            "\nHyperQueue's server and worker share one process here, as its \
+             Python package starts them.\n",
+        );
     }
     text
 }

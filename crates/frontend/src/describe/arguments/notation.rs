@@ -178,7 +178,8 @@ impl Check<'_> {
                 ));
             } else if word.len() > 2 && word.starts_with('\'') && word.ends_with('\'') {
                 self.warn(format!(
-                    "{} gets {word} with these quotes, because no shell reads a command of several words",
+                    "{} gets {word} with these quotes, because no shell reads a command \
+                     of several words",
                     words[0]
                 ));
             }

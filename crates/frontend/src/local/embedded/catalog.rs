@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::child_process::{ChildProcess, ProcessSpec};
 use super::{EmbeddedError, create_private_dir, loopback_address};
 
-/// The replicas of a catalog on loopback. The rules of [`Federation`](super::Federation) apply.
+/// The replicas of a catalog on loopback. The rules of [`super::EmbeddedFederation`] apply.
 #[derive(Debug)]
 pub struct EmbeddedCatalog {
     /// The addresses of the replicas.

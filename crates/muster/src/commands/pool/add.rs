@@ -291,8 +291,10 @@ impl AddArgs {
             }
             other => {
                 return Err(PoolError::BadOption(format!(
-                    "{other:?} is none of slurm, pbs, gridengine, htcondor, ec2, ssh, local and command"
-                )).into());
+                    "{other:?} is none of slurm, pbs, gridengine, htcondor, ec2, ssh, \
+                     local and command"
+                ))
+                .into());
             }
         };
         let has_hosts = matches!(system, BatchSystem::Ssh { .. });

@@ -42,7 +42,11 @@ impl Ec2Args {
     /// Returns the settings of the pool.
     pub fn settings(&self) -> Result<Ec2Settings, CommandError> {
         let missing = || {
-            PoolError::BadOption("instances share no disk with this host: put a copy of this program on a web server or in a bucket, and give --program-url".to_owned())
+            PoolError::BadOption(
+                "instances share no disk with this host: put a copy of this program \
+                 on a web server or in a bucket, and give --program-url"
+                    .to_owned(),
+            )
         };
         Ok(Ec2Settings {
             program_url: self.program_url.clone().ok_or_else(missing)?,

@@ -92,9 +92,19 @@ impl RunPlan {
                 self.kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
             }
         }
-        print_warnings(changed.into_iter().find(|it| local_path(it).is_file()).map(|name| format!(
-                "{} changed while the earlier tasks ran, so it is taken for a log file and is not \
-                 compared; if it is an input, run the tasks without --resume-changed", escape_control(name))));
+        print_warnings(
+            changed
+                .into_iter()
+                .find(|it| local_path(it).is_file())
+                .map(|name| {
+                    format!(
+                        "{} changed while the earlier tasks ran, so it is taken for a log \
+                         file and is not compared; if it is an input, run the tasks without \
+                         --resume-changed",
+                        escape_control(name)
+                    )
+                }),
+        );
         ensemble.skip(kept);
         Ok(())
     }

@@ -40,8 +40,9 @@ impl Expression {
         parsed.filter(|_| parser.rest.is_empty()).ok_or_else(|| {
             let place = parser.rest.first().unwrap_or(&"the end");
             format!(
-                "the filter is not understood at {place}: it compares fields, numbers and strings with ==, !=, <, <=, > or >=, \
-                 and joins comparisons with && and ||"
+                "the filter is not understood at {place}: it compares fields, numbers \
+                 and strings with ==, !=, <, <=, > or >=, and joins comparisons with \
+                 && and ||"
             )
         })
     }

@@ -60,8 +60,10 @@ pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
         .any(|entry| makeflow.contains(&entry.contender))
     {
         text.push_str(
-            "Work Queue and TaskVine are driven by makeflow. Without foremen contents make one step less to the workers,\n\
-             and one less back; what TaskVine's workers send each other, across sites too, is not counted.\n",
+            "Work Queue and TaskVine are driven by makeflow. Without foremen \
+             contents make one step less to the workers,\nand one less back; what \
+             TaskVine's workers send each other, across sites too, is not \
+             counted.\n",
         );
     }
     text
