@@ -229,7 +229,8 @@ impl Harness {
     pub fn assign(
         &mut self,
         link: LinkId,
-        (master, epoch): (MasterId, u32),
+        master: MasterId,
+        epoch: u32,
         tried: &[TaskAttempt],
         files: &[u8],
     ) {

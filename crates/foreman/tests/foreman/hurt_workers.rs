@@ -28,7 +28,7 @@ fn what_a_hurt_worker_loses_another_of_the_site_runs() {
     let master = harness.connect_parent("m1");
     let hurt = harness.add_worker("w1", 1);
     let good = harness.add_worker("w2", 1);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.tick();
     assert_eq!(summarize(&harness.take_frames(hurt)).assigned, [first(1)]);
     assert_eq!(summarize(&harness.take_frames(good)).assigned, [first(2)]);
@@ -50,7 +50,7 @@ fn a_site_without_another_worker_returns_its_tasks() {
         let mut harness = Harness::new();
         let master = harness.connect_parent("m1");
         let hurt = harness.add_worker("w1", 1);
-        harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
+        harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
         harness.tick();
         harness.take_frames(master);
         harness.lose(hurt, first(1), loss);
@@ -78,7 +78,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 1);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.tick();
     harness.take_frames(master);
     harness.disconnect(worker);
@@ -95,7 +95,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
         [(first(1), Loss::LinkLost), (first(2), Loss::Evicted)]
     );
     let large = harness.add_worker("w2", 4);
-    harness.assign(master, (MASTER, 1), &[first(3)], &[]);
+    harness.assign(master, MASTER, 1, &[first(3)], &[]);
     harness.receive(
         large,
         Offer {

@@ -54,7 +54,7 @@ fn site_with_chain() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 4);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     lease_ahead(&mut harness, master, &[2, 3]);
     assert_eq!(harness.take_summary(worker).assigned, [first(1)]);
     (harness, master, worker)
@@ -93,7 +93,7 @@ fn a_successor_goes_to_the_worker_that_has_made_its_input() {
         let mut harness = Harness::new();
         let master = harness.connect_parent("m1");
         let workers = ["w1", "w2", "w3"].map(|name| harness.add_worker(name, 1));
-        harness.assign(master, (MASTER, 1), &[1, 3, 5].map(first), &[]);
+        harness.assign(master, MASTER, 1, &[1, 3, 5].map(first), &[]);
         let held = workers.map(|worker| harness.take_summary(worker).assigned[0]);
         let next = held[maker].0.0 + 1;
         lease_ahead(&mut harness, master, &[next]);
@@ -113,7 +113,7 @@ fn a_lease_that_comes_after_the_result_before_it_starts_at_once() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.finish(worker, first(1), &[9]);
     harness.finish_fetch(worker, 9, FetchResult::Stored);
     harness.take_frames(worker);
@@ -175,7 +175,7 @@ fn a_foreman_below_gets_the_successors_of_its_tasks() {
     let below = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
     harness.receive(below, offer(1));
     harness.list_held(below, &[]);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
 
     lease_ahead(&mut harness, master, &[2, 3]);
 

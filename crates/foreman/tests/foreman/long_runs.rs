@@ -60,7 +60,7 @@ fn a_new_attempt_replaces_only_a_short_run_and_the_master_learns_which_has_ended
         let (mut harness, master, worker) = with_run();
         harness.advance(Span::secs(seconds));
 
-        harness.assign(master, (MASTER, 1), &[second], &[]);
+        harness.assign(master, MASTER, 1, &[second], &[]);
 
         let told = harness.take_summary(master);
         assert_eq!(told.lost, [(ended, Loss::Evicted)]);
@@ -77,7 +77,7 @@ fn with_run() -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.checkpoint = true;
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     assert_eq!(harness.take_summary(worker).assigned, [first(1)]);
     harness.take_frames(master);
     (harness, master, worker)

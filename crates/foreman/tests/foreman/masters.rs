@@ -17,8 +17,8 @@ fn each_master_learns_of_its_own_tasks_only() {
     let mut harness = Harness::new();
     let (one, two) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
-    harness.assign(one, (MASTER, 1), &[first(1)], &[]);
-    harness.assign(two, (OTHER, 1), &[first(1)], &[]);
+    harness.assign(one, MASTER, 1, &[first(1)], &[]);
+    harness.assign(two, OTHER, 1, &[first(1)], &[]);
     assert_eq!(
         summarize(&harness.take_frames(worker)).assigned,
         [first(1), first(1)]
@@ -44,8 +44,8 @@ fn an_input_of_two_masters_comes_from_the_other_when_one_leaves() {
     let mut harness = Harness::new();
     let (one, two) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
-    harness.assign(one, (MASTER, 1), &[first(1)], &[9]);
-    harness.assign(two, (OTHER, 1), &[first(1)], &[9]);
+    harness.assign(one, MASTER, 1, &[first(1)], &[9]);
+    harness.assign(two, OTHER, 1, &[first(1)], &[9]);
     assert_eq!(
         harness.fetches,
         [(one, digest(9))],
@@ -65,7 +65,7 @@ fn a_master_cannot_change_the_tasks_of_another() {
     let mut harness = Harness::new();
     let (one, two) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
-    harness.assign(one, (MASTER, 1), &[first(1), first(2)], &[]);
+    harness.assign(one, MASTER, 1, &[first(1), first(2)], &[]);
     harness.finish(worker, first(1), &[]);
     harness.take_frames(worker);
     harness.acknowledge(two, MASTER, &[first(1)]);
@@ -89,7 +89,7 @@ fn a_master_reads_the_live_output_of_its_own_tasks_only() {
     let mut harness = Harness::new();
     let (one, two) = (harness.connect_parent("m1"), harness.connect_parent("m2"));
     let worker = harness.add_worker("w1", 2);
-    harness.assign(one, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(one, MASTER, 1, &[first(1)], &[]);
     for link in [one, two, worker] {
         harness.take_frames(link);
     }
@@ -144,7 +144,7 @@ fn a_child_foreman_cannot_assign_tasks() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.finish(worker, first(1), &[]);
     let below = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
     harness.acknowledge(below, MASTER, &[first(1)]);
@@ -187,7 +187,7 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
     );
     harness.list_held(below, &[]);
     harness.tick();
-    harness.assign(above, (MASTER, 3), &[(TaskId(1), attempt_no(3, 1))], &[]);
+    harness.assign(above, MASTER, 3, &[(TaskId(1), attempt_no(3, 1))], &[]);
     assert_eq!(
         summarize(&harness.take_frames(below)).assigned,
         [(TaskId(1), attempt_no(3, 1))],
@@ -211,7 +211,7 @@ fn reports_about_the_lease_of_another_child_change_nothing() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.take_frames(worker);
     harness.take_frames(master);
     let liar = harness.add_worker("w2", 1);

@@ -61,7 +61,7 @@ fn with_started() -> (Harness, LinkId, LinkId) {
         harness.template.speculation,
     ) = (Some(Span::secs(2)), true);
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.receive(worker, started());
     assert!(is_told(&mut harness, master));
     (harness, master, worker)

@@ -18,7 +18,7 @@ fn a_replaced_project_yields_only_the_slots_that_are_needed_and_its_results_stay
 
     let new = connect_project(&mut harness, NEW_MASTER, "ada");
     assert_eq!(harness.take_summary(worker).cancelled, []);
-    harness.assign(new, (NEW_MASTER, 1), &[first(9)], &[]);
+    harness.assign(new, NEW_MASTER, 1, &[first(9)], &[]);
 
     let told = harness.take_summary(worker);
     assert_eq!(
@@ -27,7 +27,7 @@ fn a_replaced_project_yields_only_the_slots_that_are_needed_and_its_results_stay
     );
     harness.disconnect(new);
     let old = connect_project(&mut harness, MASTER, "ada");
-    harness.assign(old, (MASTER, 1), &[], &[]);
+    harness.assign(old, MASTER, 1, &[], &[]);
     assert_eq!(harness.take_summary(old).ran, [first(1)]);
 }
 
@@ -36,7 +36,7 @@ fn another_persons_project_of_the_same_name_takes_no_slot() {
     let (mut harness, worker) = with_earlier_project();
 
     let new = connect_project(&mut harness, NEW_MASTER, "eve");
-    harness.assign(new, (NEW_MASTER, 1), &[first(9)], &[]);
+    harness.assign(new, NEW_MASTER, 1, &[first(9)], &[]);
 
     assert_eq!(harness.take_summary(worker).cancelled, []);
 }
@@ -55,7 +55,7 @@ fn a_site_below_a_foreman_refuses_a_banned_project() {
     })));
     harness.receive(upper, project(MASTER, "ada"));
 
-    harness.assign(upper, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(upper, MASTER, 1, &[first(1)], &[]);
 
     assert_eq!(
         harness.take_summary(upper).lost,
@@ -84,7 +84,7 @@ fn with_earlier_project() -> (Harness, LinkId) {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 2);
     let old = connect_project(&mut harness, MASTER, "ada");
-    harness.assign(old, (MASTER, 1), &[1, 2, 3].map(first), &[]);
+    harness.assign(old, MASTER, 1, &[1, 2, 3].map(first), &[]);
     harness.disconnect(old);
     harness.finish(worker, first(1), &[]);
     harness.take_frames(worker);

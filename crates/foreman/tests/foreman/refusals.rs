@@ -70,7 +70,7 @@ fn a_closed_site_returns_a_task_that_was_on_its_way() {
     let (mut harness, master, _) = with_tasks(1);
     harness.set_state(SiteState::Closed);
 
-    harness.assign(master, (MASTER, 1), &[first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(2)], &[]);
 
     assert_eq!(
         harness.take_summary(master).lost,
@@ -83,12 +83,7 @@ fn a_closed_site_rests_although_a_straggler_is_due() {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 11));
-    harness.assign(
-        master,
-        (MASTER, 1),
-        &Vec::from_iter((1..=11).map(first)),
-        &[],
-    );
+    harness.assign(master, MASTER, 1, &Vec::from_iter((1..=11).map(first)), &[]);
     (1..=10).for_each(|task| harness.finish(worker, first(task), &[]));
     harness.receive(
         worker,
@@ -154,7 +149,8 @@ fn with_tasks(count: u64) -> (Harness, LinkId, LinkId) {
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
     harness.assign(
         master,
-        (MASTER, 1),
+        MASTER,
+        1,
         &Vec::from_iter((1..=count).map(first)),
         &[],
     );

@@ -86,8 +86,8 @@ fn an_offer_of_too_many_shapes_is_folded_and_loses_no_worker() {
 #[test]
 fn a_file_that_many_tasks_need_crosses_the_link_once() {
     let (mut harness, master, worker) = site(3);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[9]);
-    harness.assign(master, (MASTER, 1), &[first(3)], &[9]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[9]);
+    harness.assign(master, MASTER, 1, &[first(3)], &[9]);
     assert_eq!(harness.fetches, [(master, digest(9))]);
     assert_eq!(
         summarize(&harness.take_frames(worker)).assigned,
@@ -106,7 +106,7 @@ fn a_file_is_as_urgent_as_the_first_of_the_tasks_that_need_it() {
     let (mut harness, master, worker) = site(3);
     let assigns = |harness: &mut Harness, (task, priority, file)| {
         harness.template.policy.priority = priority;
-        harness.assign(master, (MASTER, 1), &[first(task)], &[file]);
+        harness.assign(master, MASTER, 1, &[first(task)], &[file]);
     };
     for task in [(1, -5, 7), (2, 0, 8), (3, 1, 9)] {
         assigns(&mut harness, task);
@@ -134,7 +134,7 @@ fn a_file_is_as_urgent_as_the_first_of_the_tasks_that_need_it() {
 #[test]
 fn a_result_is_acknowledged_and_reported_only_after_it_is_durable() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.take_frames(worker);
     harness.take_frames(master);
     harness.finish(worker, first(1), &[5]);
@@ -167,7 +167,7 @@ fn a_result_is_acknowledged_and_reported_only_after_it_is_durable() {
 #[test]
 fn spooled_results_are_sent_before_the_inventory_on_every_new_link() {
     let (mut harness, master, worker) = site(2);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.disconnect(master);
     harness.finish(worker, first(1), &[]);
     for _ in 0..2 {
@@ -194,7 +194,7 @@ fn spooled_results_are_sent_before_the_inventory_on_every_new_link() {
 #[test]
 fn a_foreman_without_its_master_goes_on() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.disconnect(master);
     harness.take_frames(worker);
     harness.finish(worker, first(1), &[]);
@@ -208,7 +208,7 @@ fn a_foreman_without_its_master_goes_on() {
 #[test]
 fn a_restarted_foreman_waits_for_its_workers_before_its_inventory_is_settled() {
     let (mut harness, master, worker) = site(2);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2), first(3)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2), first(3)], &[]);
     harness.finish(worker, first(3), &[]);
     let mut harness = harness.restart();
     let master = harness.connect_parent("m1");
@@ -244,7 +244,7 @@ fn a_restarted_foreman_waits_for_its_workers_before_its_inventory_is_settled() {
 #[test]
 fn a_result_is_reported_before_the_settled_inventory_that_lacks_its_attempt() {
     let (mut harness, master, _) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     let mut harness = harness.restart();
     let master = harness.connect_parent("m1");
     harness.tick();
@@ -268,7 +268,7 @@ fn a_result_is_reported_before_the_settled_inventory_that_lacks_its_attempt() {
 #[test]
 fn a_worker_that_does_not_come_back_is_awaited_until_the_timeout() {
     let (mut harness, master, _) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     let mut harness = harness.restart();
     let master = harness.connect_parent("m1");
     harness.tick();
@@ -288,11 +288,11 @@ fn a_worker_that_does_not_come_back_is_awaited_until_the_timeout() {
 #[test]
 fn an_expired_worker_that_came_back_with_work_is_awaited_again() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.disconnect(worker);
     harness.advance(WORKER_GRACE);
     harness.add_worker("w2", 1);
-    harness.assign(master, (MASTER, 1), &[first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(2)], &[]);
     let mut harness = harness.restart();
     let noted = |harness: &Harness| {
         let leased = SpoolEvent::Leased(peer(Role::Worker, "w1"));
@@ -311,7 +311,7 @@ fn an_expired_worker_that_came_back_with_work_is_awaited_again() {
 #[test]
 fn a_connected_worker_with_a_late_inventory_is_awaited_after_the_next_start() {
     let (mut harness, master, _) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     let mut harness = harness.restart();
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
     harness.send_inventory(worker, &[first(1)], false);
@@ -323,7 +323,7 @@ fn a_connected_worker_with_a_late_inventory_is_awaited_after_the_next_start() {
 #[test]
 fn the_attempt_of_a_lost_worker_is_reported_as_lost_and_not_repeated() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     let other = harness.add_worker("w2", 1);
     harness.disconnect(worker);
     harness.take_frames(master);
@@ -338,14 +338,14 @@ fn the_attempt_of_a_lost_worker_is_reported_as_lost_and_not_repeated() {
         "attempts have one author, and it is not the foreman"
     );
     let again = (TaskId(1), attempt_no(1, 2));
-    harness.assign(master, (MASTER, 1), &[again], &[]);
+    harness.assign(master, MASTER, 1, &[again], &[]);
     assert_eq!(summarize(&harness.take_frames(other)).assigned, [again]);
 }
 
 #[test]
 fn a_worker_that_reconnects_within_its_grace_keeps_its_leases() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.disconnect(worker);
     harness.advance(muster_proto::Span(WORKER_GRACE.0 - 1));
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
@@ -361,7 +361,7 @@ fn a_worker_that_reconnects_within_its_grace_keeps_its_leases() {
 #[test]
 fn missing_attempts_of_an_inventory_are_lost_and_surplus_ones_cancelled() {
     let (mut harness, master, worker) = site(2);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     harness.disconnect(worker);
     harness.take_frames(master);
     let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
@@ -380,8 +380,8 @@ fn missing_attempts_of_an_inventory_are_lost_and_surplus_ones_cancelled() {
 #[test]
 fn a_task_can_be_cancelled_in_every_stage() {
     let (mut harness, master, worker) = site(2);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
-    harness.assign(master, (MASTER, 1), &[first(3)], &[9]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(3)], &[9]);
     harness.finish(worker, first(2), &[5]);
     harness.take_frames(worker);
     harness.cancel(master, MASTER, &[first(1), first(2), first(3)]);
@@ -404,8 +404,8 @@ fn a_task_can_be_cancelled_in_every_stage() {
 #[test]
 fn a_stopped_attempt_is_reported_by_the_node_that_runs_it() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
-    harness.assign(master, (MASTER, 1), &[first(3)], &[9]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(3)], &[9]);
     harness.take_frames(worker);
     let stop = Stop {
         master: MASTER,
@@ -431,11 +431,12 @@ fn a_stopped_attempt_is_reported_by_the_node_that_runs_it() {
 fn assignments_of_an_earlier_epoch_are_ignored() {
     let (mut harness, master, worker) = site(4);
     let newer = (TaskId(1), attempt_no(2, 1));
-    harness.assign(master, (MASTER, 2), &[newer], &[]);
+    harness.assign(master, MASTER, 2, &[newer], &[]);
     harness.take_frames(worker);
     harness.assign(
         master,
-        (MASTER, 1),
+        MASTER,
+        1,
         &[first(2), (TaskId(1), attempt_no(1, 5))],
         &[],
     );
@@ -448,10 +449,10 @@ fn assignments_of_an_earlier_epoch_are_ignored() {
 #[test]
 fn a_newer_attempt_replaces_the_one_that_runs() {
     let (mut harness, master, worker) = site(2);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.take_frames(worker);
     let newer = (TaskId(1), attempt_no(1, 2));
-    harness.assign(master, (MASTER, 1), &[newer], &[]);
+    harness.assign(master, MASTER, 1, &[newer], &[]);
     let said = summarize(&harness.take_frames(worker));
     assert_eq!(
         (said.assigned, said.cancelled),
@@ -462,8 +463,8 @@ fn a_newer_attempt_replaces_the_one_that_runs() {
 #[test]
 fn an_absent_input_fails_the_attempt_and_a_failed_fetch_loses_it() {
     let (mut harness, master, _) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[8]);
-    harness.assign(master, (MASTER, 1), &[first(2)], &[9]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[8]);
+    harness.assign(master, MASTER, 1, &[first(2)], &[9]);
     harness.take_frames(master);
     harness.finish_fetch(master, 8, FetchResult::Absent);
     assert_eq!(
@@ -485,7 +486,7 @@ fn an_absent_input_fails_the_attempt_and_a_failed_fetch_loses_it() {
 fn a_task_is_placed_while_its_input_streams_and_waits_again_if_that_stops() {
     let (mut harness, master, worker) = site(1);
     let assigned = |harness: &mut Harness| summarize(&harness.take_frames(worker)).assigned;
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[9]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[9]);
     assert_eq!(assigned(&mut harness), []);
     harness.start_streaming(9);
     assert_eq!(
@@ -503,7 +504,7 @@ fn a_task_is_placed_while_its_input_streams_and_waits_again_if_that_stops() {
 #[test]
 fn an_unplaced_attempt_is_lost_when_its_streaming_input_fails() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[9]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[9]);
     harness.start_streaming(9);
     harness.take_frames(worker);
     harness.finish_fetch(master, 9, FetchResult::Absent);
@@ -518,8 +519,8 @@ fn an_unplaced_attempt_is_lost_when_its_streaming_input_fails() {
 #[test]
 fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
     let (mut harness, master, worker) = site(2);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[7]);
-    harness.assign(master, (MASTER, 2), &[first(2)], &[8]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[7]);
+    harness.assign(master, MASTER, 2, &[first(2)], &[8]);
     harness.finish_fetch(master, 7, FetchResult::DiskFull);
     harness.finish_fetch(master, 8, FetchResult::DiskFull);
     assert_eq!(
@@ -556,7 +557,7 @@ fn on_a_full_disk_tasks_get_their_inputs_one_after_the_other() {
 #[test]
 fn a_result_waits_at_its_worker_while_the_disk_is_full() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.finish(worker, first(1), &[5]);
     for _ in 0..9 {
         harness.finish_fetch(worker, 5, FetchResult::DiskFull);
@@ -573,7 +574,7 @@ fn a_result_waits_at_its_worker_while_the_disk_is_full() {
 #[test]
 fn a_foreman_refuses_results_of_unknown_masters() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.disconnect(worker);
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
@@ -586,7 +587,7 @@ fn a_foreman_refuses_results_of_unknown_masters() {
     );
     assert!(harness.foreman.is_idle() && harness.fetches.is_empty());
     let again = (TaskId(1), attempt_no(1, 2));
-    harness.assign(master, (MASTER, 1), &[again], &[]);
+    harness.assign(master, MASTER, 1, &[again], &[]);
     harness.finish(worker, again, &[]);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [again]);
 }
@@ -594,7 +595,7 @@ fn a_foreman_refuses_results_of_unknown_masters() {
 #[test]
 fn a_retained_output_stays_until_its_master_frees_it() {
     let (mut harness, master, worker) = site(1);
-    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1)], &[]);
     harness.finish(worker, first(1), &[107]);
     harness.finish_fetch(worker, 107, FetchResult::Stored);
     let tell = |harness: &mut Harness, link, retentions| {
@@ -625,7 +626,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w2", 1);
     harness.advance(SETTLE);
-    harness.assign(master, (MASTER, 1), &[first(2)], &[107]);
+    harness.assign(master, MASTER, 1, &[first(2)], &[107]);
     assert_eq!(harness.fetches, [], "it is here");
     assert_eq!(summarize(&harness.take_frames(worker)).assigned, [first(2)]);
     tell(&mut harness, master, Retention::Freed);

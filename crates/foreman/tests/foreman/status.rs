@@ -22,9 +22,9 @@ fn the_status_reports_what_the_cache_has_saved() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     harness.add_worker("w1", 4);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[7]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[7]);
     harness.finish_fetch(master, 7, FetchResult::Stored);
-    harness.assign(master, (MASTER, 1), &[first(3)], &[7]);
+    harness.assign(master, MASTER, 1, &[first(3)], &[7]);
     harness.take_frames(master);
     harness.receive(master, Status {});
     let CacheStatus {
@@ -137,7 +137,7 @@ fn a_result_that_is_acknowledged_twice_unpins_its_files_once() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 2);
-    harness.assign(master, (MASTER, 1), &[first(1), first(2)], &[]);
+    harness.assign(master, MASTER, 1, &[first(1), first(2)], &[]);
     for task in [1, 2] {
         harness.finish(worker, first(task), &[5]);
         harness.finish_fetch(worker, 5, FetchResult::Stored);

@@ -16,7 +16,7 @@ fn run_twice() -> (Harness, LinkId, LinkId, LinkId) {
     let master = harness.connect_parent("m1");
     let slow = harness.add_worker("slow", 11);
     let attempts: Vec<_> = (1..=11).map(first).collect();
-    harness.assign(master, (MASTER, 1), &attempts, &[]);
+    harness.assign(master, MASTER, 1, &attempts, &[]);
     (1..=10).for_each(|task| harness.finish(slow, first(task), &[]));
     let quick = harness.add_worker("quick", 1);
     let started = Started {
@@ -90,12 +90,7 @@ fn a_task_that_is_being_returned_gets_no_speculative_run() {
     harness.template.policy.fast_abort_percent = Some(200);
     (harness.template.speculation, harness.template.checkpoint) = (true, true);
     let (master, slow) = (harness.connect_parent("m1"), harness.add_worker("slow", 11));
-    harness.assign(
-        master,
-        (MASTER, 1),
-        &Vec::from_iter((1..=11).map(first)),
-        &[],
-    );
+    harness.assign(master, MASTER, 1, &Vec::from_iter((1..=11).map(first)), &[]);
     (1..=10).for_each(|task| harness.finish(slow, first(task), &[]));
     let quick = harness.add_worker("quick", 1);
     let attempts = vec![first(11)];

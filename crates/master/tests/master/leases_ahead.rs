@@ -16,12 +16,13 @@ use crate::harness::{Harness, TaskAttempt, acked, attempt_no, cancelled, peer, r
 fn submit_after(
     harness: &mut Harness,
     template: Template,
-    tasks: (u64, u64),
+    first: u64,
+    last: u64,
     kind: DependencyKind,
 ) {
     let dependency = Dependency {
-        first: TaskId(tasks.0),
-        last: TaskId(tasks.1),
+        first: TaskId(first),
+        last: TaskId(last),
         kind,
     };
     let user = harness.add_user();
@@ -44,7 +45,7 @@ fn chain(steps: u64) -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
     for task in 1..steps {
-        submit_after(&mut harness, template(0), (task, task), Succeeded);
+        submit_after(&mut harness, template(0), task, task, Succeeded);
     }
     let site = harness.add_foreman("f1");
     (harness, site)
@@ -287,7 +288,7 @@ fn what_only_the_master_can_decide_waits_for_it() {
     for (number, (predecessor, successor, kind, leased)) in cases.into_iter().enumerate() {
         let mut harness = Harness::new();
         harness.submit_tasks(predecessor.clone(), 1);
-        submit_after(&mut harness, successor.clone(), (1, 1), kind);
+        submit_after(&mut harness, successor.clone(), 1, 1, kind);
 
         let site = harness.add_foreman("f1");
 
@@ -299,7 +300,7 @@ fn what_only_the_master_can_decide_waits_for_it() {
 fn a_task_whose_predecessors_are_at_two_sites_waits_until_one_site_has_the_rest() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 2);
-    submit_after(&mut harness, template(0), (1, 2), Succeeded);
+    submit_after(&mut harness, template(0), 1, 2, Succeeded);
     let sites = ["f1", "f2"].map(|name| harness.add_foreman(name));
     let held = sites.map(|site| harness.take_assigned(site));
     assert_eq!(held.each_ref().map(Vec::len), [1, 1]);
@@ -315,7 +316,7 @@ fn a_worker_or_a_foreman_of_an_earlier_release_gets_no_lease_ahead() {
     for (role, capabilities) in [(Role::Foreman, earlier), (Role::Worker, Capabilities::ALL)] {
         let mut harness = Harness::new();
         harness.submit_tasks(template(0), 1);
-        submit_after(&mut harness, template(0), (1, 1), Succeeded);
+        submit_after(&mut harness, template(0), 1, 1, Succeeded);
         let child = harness.connect(&peer(role, "c1"));
         let mut offer = samples::offer(4);
         offer.capabilities = capabilities;

@@ -6,9 +6,9 @@ use muster_proto::machine::{FetchResult, Input};
 use muster_proto::outcome::{AttemptEnd, Failure};
 use muster_proto::task::{InputFile, InputKind, TaskBody, Template};
 use muster_proto::wire::{Frame, Retention, Submit};
-use muster_proto::{AttemptNo, LinkId, RelPath, Role, Span, TaskId};
+use muster_proto::{LinkId, RelPath, Role, Span, TaskId};
 
-use crate::harness::{Harness, attempt_no, digest, file, peer, ran, template};
+use crate::harness::{Harness, TaskAttempt, attempt_no, digest, file, peer, ran, template};
 
 /// An output that stays at its site.
 pub const SITE_OUTPUT: u8 = 107;
@@ -61,7 +61,7 @@ impl Harness {
         );
     }
 
-    pub fn fail_without_input(&mut self, link: LinkId, attempt: (TaskId, AttemptNo)) {
+    pub fn fail_without_input(&mut self, link: LinkId, attempt: TaskAttempt) {
         let name = RelPath::new("in").expect("a good path");
         let end = AttemptEnd::Ran(ran(Err(Failure::InputMissing(name)), &[]));
         self.end(link, attempt, end);
