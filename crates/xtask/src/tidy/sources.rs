@@ -59,6 +59,7 @@ pub fn check(file: &File) -> Vec<Finding> {
     if file.is_rust() {
         findings.extend(shape(file));
         findings.extend(forbidden(file));
+        findings.extend(tuple_parameters(file));
     }
     if is_pure(&file.path) {
         findings.extend(worldly(file));
@@ -106,6 +107,29 @@ fn forbidden(file: &File) -> Vec<Finding> {
             )
         })
         .collect()
+}
+
+/// Finds parameters whose type is written as a tuple: they hide a long list from Clippy. A pair that
+/// is one value, such as `TaskRange`, has a name. Relies on the line breaks of rustfmt.
+fn tuple_parameters(file: &File) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut is_signature = false;
+    for (number, line) in file.lines().filter(|(_, line)| !is_comment(line)) {
+        is_signature |= begins_function(line);
+        if is_signature && line.contains(": (") && !line.contains(": ()") {
+            let what = "pass the parts of this tuple as parameters, or give its type a name.";
+            findings.push(Finding::at(file, number, what));
+        }
+        is_signature &= !line.ends_with(['{', '}', ';']);
+    }
+    findings
+}
+
+fn begins_function(line: &str) -> bool {
+    let is_qualifier = |word: &&str| {
+        word.starts_with("pub") || ["const", "async", "unsafe", "extern", "\"C\""].contains(word)
+    };
+    line.split_whitespace().find(|word| !is_qualifier(word)) == Some("fn")
 }
 
 fn homes(file: &File) -> Vec<Finding> {
@@ -211,6 +235,24 @@ mod tests {
             ),
             [""; 0]
         );
+    }
+
+    #[test]
+    fn a_tuple_parameter_is_found_with_its_line() {
+        let one_line = "pub(crate) async fn a((b, c): (u8, u8)) {}\n";
+        let several = "fn a(\n    b: u8,\n    pair: (u8, u8),\n) {\n}\n";
+        for (text, line) in [(one_line, 1), (several, 3)] {
+            let found = found("tests/src/a.rs", text);
+            assert_eq!(found.len(), 1, "{found:?}");
+            let start = format!("tests/src/a.rs:{line}: pass the parts");
+            assert!(found[0].starts_with(&start), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn closures_results_and_named_pairs_may_be_tuples() {
+        let text = "fn a((b, c): TaskRange) -> (u8, u8) {\n    let f = |(d, e): (u8, u8)| d;\n}\n";
+        assert_eq!(found("tests/src/a.rs", text), [""; 0]);
     }
 
     #[test]
