@@ -66,7 +66,7 @@ pub struct History {
     /// The work of each category.
     pub categories: BTreeMap<String, Work>,
     /// Equal failures, by what they have in common.
-    pub failures: BTreeMap<String, FailureGroup>,
+    pub failures: BTreeMap<String, EqualFailures>,
     /// The tasks that ran longest, the shortest of them first.
     slowest: BinaryHeap<Reverse<(u64, u64, String)>>,
     /// Lines that were no events.
@@ -98,7 +98,7 @@ pub struct Work {
 
 /// Tasks that failed for the same reason.
 #[derive(Clone, Debug)]
-pub struct FailureGroup {
+pub struct EqualFailures {
     /// Their number.
     pub count: u64,
     /// The first of them.
@@ -257,7 +257,7 @@ impl History {
             known.count += 1;
         } else if self.failures.len() < GROUPS_MAX {
             let first = record.clone();
-            self.failures.insert(key, FailureGroup { count: 1, first });
+            self.failures.insert(key, EqualFailures { count: 1, first });
         }
     }
 
