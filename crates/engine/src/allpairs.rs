@@ -210,7 +210,8 @@ impl Run<'_> {
                 BlockEvent::Nothing => {}
                 BlockEvent::Interrupted => {
                     self.reporter.message(&format!(
-                        "interrupted after {done} of {} pairs; run the same command again to resume",
+                        "interrupted after {done} of {} pairs; run the same command again to \
+                         resume",
                         self.open
                     ));
                     return Ok(ExitCode::Interrupted);

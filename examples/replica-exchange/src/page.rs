@@ -90,7 +90,9 @@ fn energy(exchange: &Exchange) -> Markup {
         });
     let figure = ErrorBarPlot {
         title: "Energy by temperature.".to_owned(),
-        description: "Mean potential energy at the end of a round; bars are one standard deviation. It must rise.".to_owned(),
+        description: "Mean potential energy at the end of a round; bars are one standard \
+            deviation. It must rise."
+            .to_owned(),
         x_title: "temperature (depth of a contact)".to_owned(),
         y_title: "energy".to_owned(),
         points: points.collect(),
@@ -110,7 +112,8 @@ fn acceptance(exchange: &Exchange) -> Markup {
         });
     let figure = StackedBarChart {
         title: "Acceptance of exchanges.".to_owned(),
-        description: "Accepted share of the exchanges tried between neighbouring temperatures. It must be neither 0 nor 1."
+        description: "Accepted share of the exchanges tried between neighbouring \
+            temperatures. It must be neither 0 nor 1."
             .to_owned(),
         x_title: "accepted share".to_owned(),
         segments: vec!["accepted".to_owned()],
@@ -128,8 +131,9 @@ fn paths(exchange: &Exchange) -> Markup {
         .map(|t| format!("{t:.4}"));
     let figure = RankPlot {
         title: "Walks of the replicas.".to_owned(),
-        description: "Each line is a replica; two lines cross where an exchange was accepted. Hot rungs carry a replica over \
-               barriers that hold it when it is cold."
+        description: "Each line is a replica; two lines cross where an exchange was \
+            accepted. Hot rungs carry a replica over barriers that hold it when \
+            it is cold."
             .to_owned(),
         ranks: rungs.collect(),
         paths: exchange.paths().to_vec(),

@@ -107,7 +107,11 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
                         .run_control_link(link, LinkSide::Listener, relation, None)
                         .await
                     {
-                        tracing::warn!(%peer, %why, "a connection was closed before its first message");
+                        tracing::warn!(
+                            %peer,
+                            %why,
+                            "a connection was closed before its first message"
+                        );
                     }
                 });
             }

@@ -39,7 +39,8 @@ fn fall(
         .hypot(energies[hot].standard_error());
     (rise <= errors_wanted * error).then(|| {
         format!(
-            "the mean energy does not rise from temperature {:.4} to {:.4}: {:.3} to {:.3}, each difference good to {error:.3}",
+            "the mean energy does not rise from temperature {:.4} to {:.4}: {:.3} \
+             to {:.3}, each difference good to {error:.3}",
             temperatures[cold],
             temperatures[hot],
             energies[cold].mean(),

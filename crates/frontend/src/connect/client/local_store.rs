@@ -46,7 +46,11 @@ impl LocalStore {
             let sent_bytes = Arc::clone(sent_bytes);
             copies.push_back(spawn_blocking(move || {
                 if let Err(why) = copy_to_store(&store, digest, &path, &sent_bytes) {
-                    tracing::debug!(path = %path.display(), %why, "a file cannot be copied to the master's store; sending it");
+                    tracing::debug!(
+                        path = %path.display(),
+                        %why,
+                        "a file cannot be copied to the master's store; sending it"
+                    );
                 }
             }));
         }
