@@ -4,6 +4,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,6 +67,14 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
         Ok(())
     } else {
         file.sync_all()
+    }
+}
+
+/// Starts to write a file's contents to its disk, and does not wait. The next sync reports any error.
+pub(crate) fn start_writeback(file: &File) {
+    if !IS_TEMPORARY.load(Ordering::Relaxed) {
+        // SAFETY: the call takes no pointer, and `file` keeps the descriptor open.
+        unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
     }
 }
 

@@ -50,6 +50,10 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
             .map(|it| flush(it.file(), durability).and_then(|()| it.rename()))
             .collect();
     }
+    // The disk writes all contents at once, so that each sync has little left to wait for.
+    drafts
+        .iter()
+        .for_each(|it| disk::start_writeback(it.file()));
     let flushed = in_parallel(drafts, |it| flush(it.file(), durability));
     let rename =
         |(draft, flushed): (_, io::Result<()>)| flushed.and_then(|()| Draft::rename(draft));

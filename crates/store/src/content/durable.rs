@@ -14,6 +14,7 @@ use std::sync::{MutexGuard, PoisonError};
 use muster_proto::Digest;
 
 use super::{ContentError, ContentStore, FileUse, Stamp};
+use crate::disk;
 use crate::publish::{Durability, in_parallel, sync};
 
 /// What a process knows of the durability of its store.
@@ -46,6 +47,9 @@ impl ContentStore {
             .filter(|(digest, stamp)| self.sync_state().synced.get(digest) != Some(stamp))
             .collect();
         let mut paths: Vec<PathBuf> = files.iter().map(|(digest, _)| self.path(*digest)).collect();
+        // The disk writes all contents at once, so that each sync has little left to wait for.
+        let opened = paths.iter().filter_map(|path| File::open(path).ok());
+        opened.for_each(|file| disk::start_writeback(&file));
         let directories: BTreeSet<PathBuf> = paths
             .iter()
             .filter_map(|it| it.parent())
