@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -329,6 +329,13 @@ fn copy_program(program: &Path, copy: &Path) -> io::Result<()> {
     if copy.exists() {
         return Ok(());
     }
+    if let Some(dir) = copy.parent() {
+        // A purge of the scratch disk may have removed it.
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)?;
+    }
     muster_store::publish::write_file(copy, muster_store::Durability::Synced, |file| {
         io::copy(&mut fs::File::open(program)?, file)?;
         file.set_permissions(fs::Permissions::from_mode(0o755))
@@ -359,3 +366,30 @@ const IDENTITY: &str = "identity";
 const NOBODY: u32 = 65_534;
 /// The life of an identity beyond the queue if jobs have no time limit: a month.
 const UNLIMITED_MS: u64 = 30 * 86_400_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_program_is_copied_again_after_a_purge_of_its_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let (program, copy) = (
+            dir.path().join("muster"),
+            dir.path().join("purged/store/muster"),
+        );
+        fs::write(&program, "program").unwrap();
+
+        copy_program(&program, &copy).unwrap();
+
+        assert_eq!(fs::read_to_string(copy).unwrap(), "program");
+        assert_eq!(
+            fs::metadata(dir.path().join("purged"))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o77,
+            0
+        );
+    }
+}
