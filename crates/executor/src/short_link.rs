@@ -50,9 +50,10 @@ impl Drop for ShortLink {
 }
 
 fn create_link(base: &Path, target: &Path) -> io::Result<PathBuf> {
-    remove_dangling(base)?;
+    let prefix = own_prefix();
+    remove_dangling(base, &prefix)?;
     let hash = blake3::hash(target.as_os_str().as_encoded_bytes());
-    let link = base.join(format!("{PREFIX}{}", &hash.to_hex()[..12]));
+    let link = base.join(format!("{prefix}{}", &hash.to_hex()[..8]));
     if is_own_link(&link) {
         // Left by a worker that was killed.
         fs::remove_file(&link)?;
@@ -61,10 +62,17 @@ fn create_link(base: &Path, target: &Path) -> io::Result<PathBuf> {
     Ok(link)
 }
 
+/// Returns the start of the names of links from this mount namespace. The target of a link from
+/// another one may be invisible here, and yet in use.
+fn own_prefix() -> String {
+    let namespace = fs::metadata("/proc/self/ns/mnt").map_or(0, |it| it.ino());
+    format!("{PREFIX}{:04x}", namespace & 0xffff)
+}
+
 /// Removes this user's links whose workers were killed and whose directories are gone.
-fn remove_dangling(base: &Path) -> io::Result<()> {
+fn remove_dangling(base: &Path, prefix: &str) -> io::Result<()> {
     for entry in fs::read_dir(base)?.take(ENTRIES_MAX).flatten() {
-        let is_ours = entry.file_name().to_string_lossy().starts_with(PREFIX);
+        let is_ours = entry.file_name().to_string_lossy().starts_with(prefix);
         if is_ours && is_own_link(&entry.path()) && fs::metadata(entry.path()).is_err() {
             // Another worker may remove it at the same time.
             let _ = fs::remove_file(entry.path());
@@ -90,3 +98,21 @@ const TARGET_BYTES_MAX: usize = 48;
 const BASE_BYTES_MAX: usize = 28;
 /// Entries that are looked at to find links without a target.
 const ENTRIES_MAX: usize = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_dangling_links_from_this_mount_namespace_are_removed() {
+        let base = tempfile::tempdir().unwrap();
+        let own = base.path().join(own_prefix() + "00000000");
+        let foreign = base.path().join(format!("{PREFIX}other0000000"));
+        symlink("invisible", &own).unwrap();
+        symlink("invisible", &foreign).unwrap();
+
+        create_link(base.path(), base.path()).unwrap();
+
+        assert_eq!((own.is_symlink(), foreign.is_symlink()), (false, true));
+    }
+}
