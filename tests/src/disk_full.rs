@@ -2,13 +2,10 @@
 //!
 //! The disk is a small tmpfs. Only root may mount one.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::path::PathBuf;
-use std::process::Command;
+use std::fs;
 
 use muster_proto::Time;
-use muster_testkit::{require_root, skip};
+use muster_testkit::SmallDisk;
 use muster_transport::clock::Clock;
 use serde_json::Value;
 
@@ -16,55 +13,11 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, finished, sh};
 use crate::wait::{LONG, SOON, until_true};
 
-/// A small file system, which is mounted until it is dropped.
-struct Disk {
-    at: PathBuf,
-}
-
-impl Disk {
-    /// Mounts a file system of `mebibytes`.
-    fn mount_or_skip(at: PathBuf, mebibytes: u32) -> Option<Disk> {
-        if !require_root("mounting a disk") {
-            return None;
-        }
-        fs::create_dir_all(&at).expect("a directory");
-        let size = format!("mode=700,size={mebibytes}m");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &size, "none"])
-            .arg(&at)
-            .status();
-        if mounted.is_ok_and(|status| status.success()) {
-            return Some(Disk { at });
-        }
-        skip("mounting a disk", "mounts are refused");
-        None
-    }
-
-    /// Fills the file system.
-    fn fill(&self) {
-        let mut file = File::create(self.at.join("filler")).expect("a file");
-        let piece = vec![1; 64 << 10];
-        while file.write_all(&piece).is_ok() {}
-        while file.write_all(&[1]).is_ok() {}
-    }
-
-    fn free(&self) {
-        fs::remove_file(self.at.join("filler")).expect("it was filled");
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        // Processes with open files keep them until they end.
-        let _unmounted = Command::new("umount").arg("-l").arg(&self.at).status();
-    }
-}
-
 /// M6: while the master's disk is full, running tasks continue and results wait; then all arrive, and no task runs twice.
 #[test]
 fn a_master_with_a_full_disk_loses_no_result() {
     let fixture = Fixture::new();
-    let Some(disk) = Disk::mount_or_skip(fixture.path("master-p"), 32) else {
+    let Some(disk) = SmallDisk::mount_or_skip(fixture.path("master-p"), 32) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -120,7 +73,7 @@ fn a_master_with_a_full_disk_loses_no_result() {
 #[test]
 fn a_master_whose_journal_is_full_refuses_submits() {
     let fixture = Fixture::new();
-    let Some(disk) = Disk::mount_or_skip(fixture.path("master-p"), 96) else {
+    let Some(disk) = SmallDisk::mount_or_skip(fixture.path("master-p"), 96) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -159,7 +112,7 @@ fn a_master_whose_journal_is_full_refuses_submits() {
 #[test]
 fn a_foreman_whose_journal_is_full_loses_no_result() {
     let fixture = Fixture::new();
-    let Some(disk) = Disk::mount_or_skip(fixture.path("foreman-campus"), 96) else {
+    let Some(disk) = SmallDisk::mount_or_skip(fixture.path("foreman-campus"), 96) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -199,7 +152,7 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
 #[test]
 fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.path("foreman-campus"), 24) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("foreman-campus"), 24) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -213,7 +166,7 @@ fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
 #[test]
 fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-w"), 30) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("worker-w"), 30) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -229,7 +182,7 @@ fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
 #[test]
 fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-small"), 6) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("worker-small"), 6) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -257,7 +210,7 @@ fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
 #[test]
 fn no_output_is_cut_short_on_a_small_disk() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-w"), 12) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("worker-w"), 12) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -278,7 +231,7 @@ fn no_output_is_cut_short_on_a_small_disk() {
 #[test]
 fn a_task_for_which_no_worker_has_room_fails_and_says_what_it_needs() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-w"), 12) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("worker-w"), 12) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -296,7 +249,7 @@ fn a_task_for_which_no_worker_has_room_fails_and_says_what_it_needs() {
 #[test]
 fn a_task_in_place_that_fills_its_disk_fails() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.work(), 4) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.work(), 4) else {
         return;
     };
 
@@ -313,7 +266,7 @@ fn a_task_in_place_that_fills_its_disk_fails() {
 #[test]
 fn a_run_whose_files_together_exceed_its_disk_is_right() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.path("state"), 40) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("state"), 40) else {
         return;
     };
     let names = Vec::from_iter((0..6).map(|n| format!("in{n}")));
@@ -341,7 +294,7 @@ fn a_run_whose_files_together_exceed_its_disk_is_right() {
 #[test]
 fn a_task_that_fills_the_disk_with_temporary_files_or_its_stream_fails() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-w"), 12) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("worker-w"), 12) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -361,7 +314,7 @@ fn a_task_that_fills_the_disk_with_temporary_files_or_its_stream_fails() {
 #[test]
 fn a_local_rule_that_fills_its_disk_fails() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.work(), 4) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.work(), 4) else {
         return;
     };
     fixture.write("Makeflow", "a:\n\tyes > a 2>&1; true\n");
@@ -375,7 +328,7 @@ fn a_local_rule_that_fills_its_disk_fails() {
 #[test]
 fn site_outputs_go_home_from_a_full_site() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount_or_skip(fixture.path("foreman-campus"), 24) else {
+    let Some(_disk) = SmallDisk::mount_or_skip(fixture.path("foreman-campus"), 24) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");

@@ -10,7 +10,7 @@ use muster_client::blocking::{Queue, TimedOut};
 use muster_client::{ConnectOptions, Error, FailureKind, LocalOptions, Outcome, Task};
 use muster_frontend::local::local_sites::StopMode;
 use muster_frontend::queue::{LocalWorkers, MasterSettings, QueueHandle};
-use muster_testkit::built_program;
+use muster_testkit::{SmallDisk, built_program};
 use tempfile::{TempDir, tempdir};
 
 #[test]
@@ -229,6 +229,63 @@ fn a_task_with_a_key_is_continued_by_the_next_queue() {
     assert_eq!(second.wait().unwrap().unwrap().stdout().unwrap(), "1\n");
     second.close().unwrap();
     master.close(StopMode::Kill);
+}
+
+/// X11: the master and its worker share a disk that holds less than the inputs of all tasks.
+#[test]
+fn inputs_that_together_exceed_the_disk_follow_as_tasks_end() {
+    let dir = tempdir().unwrap();
+    let Some(_disk) = SmallDisk::mount_or_skip(dir.path().join("small"), 40) else {
+        return;
+    };
+    let queue = Queue::local_with(local_options(&dir.path().join("small"))).unwrap();
+    let mebibytes = [5, 5, 5, 50, 5, 5, 5, 5, 5, 5, 5];
+
+    let mut numbers = Vec::new();
+    for (byte, size) in (b'a'..).zip(mebibytes) {
+        let input = dir.path().join(byte.to_string());
+        fs::write(&input, vec![byte; size << 20]).unwrap();
+        let task = Task::shell("tail -c 1 in").input_as(input, "in");
+        numbers.push(queue.submit(task).unwrap());
+    }
+
+    let (mut printed, mut refused) = (Vec::new(), Vec::new());
+    for outcome in queue.outcomes() {
+        match outcome {
+            Ok(finished) => printed.push(finished.stdout().unwrap()),
+            Err(Error::Task(failure)) => refused.push(failure.task().number()),
+            Err(error) => panic!("{error}"),
+        }
+    }
+    printed.sort();
+    assert_eq!(
+        (printed.concat(), refused),
+        ("abcefghijk".to_owned(), vec![numbers[3]])
+    );
+}
+
+#[test]
+fn a_task_that_waits_for_room_holds_up_no_other_and_can_be_cancelled() {
+    let dir = tempdir().unwrap();
+    let Some(_disk) = SmallDisk::mount_or_skip(dir.path().join("small"), 40) else {
+        return;
+    };
+    let queue = Queue::local_with(local_options(&dir.path().join("small"))).unwrap();
+    let large = dir.path().join("large");
+    fs::write(&large, vec![1; 50 << 20]).unwrap();
+    let long = queue
+        .submit(Task::shell("sleep 1000").input_bytes("1", "in"))
+        .unwrap();
+    queue.flush().unwrap();
+
+    let waiting = queue.submit(Task::new("true").input(large)).unwrap();
+    let later = queue.submit(Task::new("true")).unwrap();
+
+    assert_eq!(queue.wait().unwrap().unwrap().number(), later);
+    for task in [waiting, long] {
+        queue.cancel(task).unwrap();
+        assert_eq!(failure_of(queue.wait()), FailureKind::Cancelled);
+    }
 }
 
 #[test]

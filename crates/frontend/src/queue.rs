@@ -24,6 +24,7 @@ mod submission_log;
 mod task_error;
 mod task_inputs;
 mod task_keys;
+mod unsent_tasks;
 
 use std::io;
 use std::path::PathBuf;

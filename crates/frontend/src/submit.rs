@@ -3,6 +3,7 @@
 //! Every front end sends files with `send_inputs`, and then tasks with its [`Client`](crate::Client).
 //! `submit_ensemble` does so for the rows of a command, and a queue for the tasks of a program.
 
+pub(crate) mod input_groups;
 pub(crate) mod send_inputs;
 mod small_master;
 pub mod submit_ensemble;

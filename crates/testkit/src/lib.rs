@@ -1,9 +1,10 @@
-//! Helpers for tests: skips, golden files, sample values, and a directory tree that must not change.
+//! Helpers for tests: skips, golden files, sample values, small disks, and a directory tree that must not change.
 //!
 //! The tree is outside of all directories that a test uses. It has secrets, programs, links, pipes, files with several names, and
 //! directories with names that Muster removes elsewhere. `docs/hostile.md` lists the cases, and [`assert_listed`] compares the
 //! tables of the tests with that page.
 
+mod disk;
 pub mod golden;
 mod program;
 pub mod samples;
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps, XattrFlags};
 
+pub use crate::disk::SmallDisk;
 pub use crate::program::{built_program, enter_test_home};
 pub use crate::skips::{require_program, require_root, require_unprivileged, skip};
 

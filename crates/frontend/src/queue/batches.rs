@@ -1,8 +1,10 @@
 //! Divides the pending tasks of a queue into the batches that are submitted with one request each.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_proto::Digest;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::task::Template;
 
@@ -46,6 +48,14 @@ pub(super) fn into_batches(tasks: Vec<PendingTask>, templates: Templates) -> Vec
 /// Whether two tasks share their template.
 pub(super) fn has_same_template(one: &PendingTask, other: &PendingTask) -> bool {
     Arc::ptr_eq(&one.template, &other.template)
+}
+
+/// Returns the files that tasks need, each once.
+pub(super) fn unique_files<'a>(
+    tasks: impl Iterator<Item = &'a PendingTask>,
+) -> Vec<(Digest, PathBuf)> {
+    let files = tasks.flat_map(|task| task.files.iter().cloned());
+    files.collect::<BTreeMap<_, _>>().into_iter().collect()
 }
 
 /// Groups tasks by template and by whether they have keys, in the order of their first tasks.

@@ -1,29 +1,31 @@
 //! Serves a queue at its master, with four concurrent loops over one client.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::io::{self, Write as _};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskState;
-use muster_proto::task_set::tasks_of;
-use muster_proto::wire::{ExplainSubject, ReleaseKeys, TaskGroup};
+use muster_proto::outcome::Failure;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup};
 use muster_proto::{Digest, TaskId};
-use tokio::time::{sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::awaited::awaited_by;
-use super::batches::{Templates, has_same_template, into_batches};
+use super::batches::{Templates, has_same_template, into_batches, unique_files};
 use super::ended_tasks::OutcomeReceiver;
 use super::legacy_keys::{Earlier, LegacyKeys};
 use super::live_output::LiveOutputReader;
 use super::submission_log::SubmissionLog;
 use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
+use super::unsent_tasks::{UnsentTasks, WhenFull};
 use super::{
-    PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, ReplySender,
-    TaskError,
+    PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, TaskError,
 };
 use crate::describe::url_inputs::UrlInputs;
+use crate::submit::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, InputGroups};
 use crate::submit::send_inputs::send_inputs;
 use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, TaskRange, to_ranges};
 
@@ -46,6 +48,7 @@ pub(super) struct SubmitPosition {
     pub(super) next_task: TaskId,
     pub(super) keys: TaskKeys,
     legacy_keys: LegacyKeys,
+    unsent: UnsentTasks,
 }
 
 impl QueueSession<'_> {
@@ -94,35 +97,41 @@ impl QueueSession<'_> {
 
     /// Handles the program's requests until it closes the queue.
     async fn handle_requests(&self, position: &mut SubmitPosition) -> Result<(), QueueError> {
-        let mut cancelled = BTreeSet::new();
+        let (mut cancelled, mut next_group) = (BTreeSet::new(), interval(GROUP_POLL_INTERVAL));
+        next_group.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let requests = self.state.take_requests();
             if requests.is_empty() {
-                self.state.requests_added.notified().await;
-                continue;
+                let has_waiting = !position.unsent.waiting.is_empty();
+                tokio::select! {
+                    () = self.state.requests_added.notified() => {}
+                    _ = next_group.tick(), if has_waiting => self.submit_next_group(position).await?,
+                }
             }
-            let mut pending = Vec::new();
             for request in requests {
                 // A reply cannot be sent if the caller has stopped waiting.
                 match request {
-                    QueueRequest::Submit(task) => pending.push(*task),
+                    QueueRequest::Submit(task) => position.unsent.unchecked.push_back(*task),
                     QueueRequest::Cancel(numbers, reply) => {
-                        self.submit(&mut pending, position).await?;
-                        self.cancel(&numbers, &reply, &mut cancelled).await?;
+                        self.submit(position, WhenFull::Wait).await?;
+                        let unsent = self.cancel_unsent(position.unsent.remove(&numbers));
+                        reply
+                            .send(unsent + self.cancel(&numbers, &mut cancelled).await?)
+                            .ok();
                     }
                     QueueRequest::Flush(reply) => {
-                        self.submit(&mut pending, position).await?;
+                        self.submit(position, WhenFull::Fail).await?;
                         reply.send(()).ok();
                     }
                     QueueRequest::Status(reply) => {
-                        self.submit(&mut pending, position).await?;
+                        self.submit(position, WhenFull::Wait).await?;
                         reply.send(self.client.status().await?).ok();
                     }
                     QueueRequest::Events(position, reply) => {
                         reply.send(self.client.events(position).await?).ok();
                     }
                     QueueRequest::Explain(number, reply) => {
-                        self.submit(&mut pending, position).await?;
+                        self.submit(position, WhenFull::Wait).await?;
                         let lines = match self.state.task_id(number) {
                             Some(task) => self.client.explain(ExplainSubject::Task(task)).await?,
                             None => Vec::new(),
@@ -130,7 +139,7 @@ impl QueueSession<'_> {
                         reply.send(lines).ok();
                     }
                     QueueRequest::FindRunning(numbers, reply) => {
-                        self.submit(&mut pending, position).await?;
+                        self.submit(position, WhenFull::Wait).await?;
                         reply.send(self.find_running(&numbers).await?).ok();
                     }
                     QueueRequest::Drain(change, windows, reply) => {
@@ -138,23 +147,22 @@ impl QueueSession<'_> {
                         reply.send(drained.is_some()).ok();
                     }
                     QueueRequest::Close => {
-                        self.submit(&mut pending, position).await?;
+                        self.submit(position, WhenFull::Fail).await?;
                         return Ok(());
                     }
                 }
             }
-            self.submit(&mut pending, position).await?;
+            self.submit(position, WhenFull::Wait).await?;
         }
     }
 
-    /// Cancels tasks that are not among the `cancelled`, and adds them. A second cancellation would end them before they have
-    /// saved.
+    /// Cancels tasks that are not among the `cancelled`, adds them, and returns their number. A
+    /// second cancellation would end them before they have saved.
     async fn cancel(
         &self,
         numbers: &[u64],
-        reply: &ReplySender<u64>,
         cancelled: &mut BTreeSet<TaskId>,
-    ) -> Result<(), QueueError> {
+    ) -> Result<u64, QueueError> {
         let open = self.state.open_tasks(Some(numbers)).into_iter();
         let open = open.flat_map(|(first, last)| (first.0..=last.0).map(TaskId));
         let new: Vec<TaskId> = open.filter(|task| cancelled.insert(*task)).collect();
@@ -163,8 +171,16 @@ impl QueueSession<'_> {
             // Their outcomes come like all others, with what they save.
             self.client.begin_stop(ranges.to_vec()).await?;
         }
-        reply.send(count).ok();
-        Ok(())
+        Ok(count)
+    }
+
+    /// Ends tasks that the master has never had as cancelled, and returns their number.
+    fn cancel_unsent(&self, tasks: Vec<PendingTask>) -> u64 {
+        let count = tasks.len() as u64;
+        for task in tasks {
+            self.fail(task, TaskError::Failed(Failure::Cancelled));
+        }
+        count
     }
 
     /// Returns those of these tasks that a worker or foreman has. A master of an earlier release does not tell.
@@ -187,28 +203,45 @@ impl QueueSession<'_> {
         Ok(running)
     }
 
-    /// Submits all `pending` tasks. One that waits for another follows it.
+    /// Submits the unsent tasks. One that waits for another follows it.
     async fn submit(
         &self,
-        pending: &mut Vec<PendingTask>,
         position: &mut SubmitPosition,
+        when_full: WhenFull,
     ) -> Result<(), QueueError> {
+        if when_full == WhenFull::Fail {
+            let waiting = position.unsent.take_waiting(usize::MAX);
+            self.submit_part(waiting, position, when_full).await?;
+        }
+        loop {
+            let part = self.check_next_part(position).await?;
+            if part.is_empty() {
+                return Ok(());
+            }
+            self.submit_part(part, position, when_full).await?;
+        }
+    }
+
+    /// Takes unchecked tasks up to the first whose predecessor is not sent yet. Returns those of
+    /// them that the master needs.
+    async fn check_next_part(
+        &self,
+        position: &mut SubmitPosition,
+    ) -> Result<Vec<PendingTask>, QueueError> {
         let (mut part, mut numbers, mut replaced) = (Vec::new(), BTreeSet::new(), Vec::new());
-        for mut task in std::mem::take(pending) {
-            if awaited_by(&task.body).any(|number| numbers.contains(&number)) {
-                self.submit_part(&mut part, position).await?;
-                numbers.clear();
+        while let Some(mut task) = position.unsent.unchecked.pop_front() {
+            let is_unsent =
+                |number| numbers.contains(&number) || position.unsent.waiting.contains_key(&number);
+            if awaited_by(&task.body).any(is_unsent) {
+                position.unsent.unchecked.push_front(task);
+                break;
             }
             if let Err(missing) = self.state.resolve_dependencies(task.number, &mut task.body) {
-                self.state
-                    .fail_task(task.number, TaskError::PredecessorNotSubmitted(missing));
-                self.release_buffers(task.buffers);
+                self.fail(task, TaskError::PredecessorNotSubmitted(missing));
                 continue;
             }
             if let Some(detail) = self.check_key(&task, &mut position.keys) {
-                self.state
-                    .fail_task(task.number, TaskError::Refused(detail.to_owned()));
-                self.release_buffers(task.buffers);
+                self.fail(task, TaskError::Refused(detail.to_owned()));
                 continue;
             }
             match position
@@ -228,7 +261,56 @@ impl QueueSession<'_> {
             part.push(task);
         }
         self.discard(replaced).await?;
-        self.submit_part(&mut part, position).await
+        Ok(part)
+    }
+
+    /// Submits the next group of the tasks that wait for room, if the group before it has ended.
+    async fn submit_next_group(&self, position: &mut SubmitPosition) -> Result<(), QueueError> {
+        let unsent = &mut position.unsent;
+        unsent.awaited = self.find_open(&unsent.awaited).await?;
+        if !unsent.awaited.is_empty() {
+            return Ok(());
+        }
+        let with_inputs = self.find_open(&self.state.tasks_with_inputs()).await?;
+        let count = match unsent
+            .groups
+            .send_next(&self.client, &unsent.waiting)
+            .await?
+        {
+            GroupUpload::Sent(count) => count,
+            GroupUpload::FirstRefused(error @ ClientError::NoRoom { .. })
+                if !with_inputs.is_empty() =>
+            {
+                if !std::mem::replace(&mut unsent.has_warned, true) {
+                    writeln!(
+                        io::stderr(),
+                        "muster: warning: {error}; the task waits until earlier tasks have ended"
+                    )
+                    .ok();
+                }
+                unsent.awaited = with_inputs;
+                return Ok(());
+            }
+            // `submit_part` fails the task.
+            GroupUpload::FirstRefused(_) => 1,
+        };
+        let group = unsent.take_waiting(count);
+        let numbers = Vec::from_iter(group.iter().map(|task| task.number));
+        self.submit_part(group, position, WhenFull::Fail).await?;
+        if position.unsent.waiting.is_empty() {
+            // The disk may have been full only for a while.
+            position.unsent.groups = InputGroups::default();
+        } else {
+            position.unsent.awaited = self.state.open_tasks(Some(&numbers)).into_iter().collect();
+        }
+        Ok(())
+    }
+
+    /// Returns those of `tasks` that have no outcome at the master.
+    async fn find_open(&self, tasks: &TaskSet) -> Result<TaskSet, ClientError> {
+        let states = self.client.task_states(tasks).await?.into_iter();
+        let open = states.filter(|it| it.state == KnownState::Open);
+        Ok(open.map(|it| it.range).collect())
     }
 
     /// Returns why a task is refused because of its key, if it is.
@@ -259,16 +341,31 @@ impl QueueSession<'_> {
     /// Submits tasks that wait for none of each other.
     async fn submit_part(
         &self,
-        pending: &mut Vec<PendingTask>,
+        tasks: Vec<PendingTask>,
         position: &mut SubmitPosition,
+        when_full: WhenFull,
     ) -> Result<(), QueueError> {
         let templates = if self.client.keeps_keys() {
             Templates::Several
         } else {
             Templates::One
         };
-        for mut batch in into_batches(std::mem::take(pending), templates) {
-            self.send_files(&mut batch).await?;
+        for mut batch in into_batches(tasks, templates) {
+            let refused = self.send_files(&batch).await?;
+            let is_full = refused
+                .values()
+                .any(|it| matches!(it, ClientError::NoRoom { .. }));
+            if is_full && when_full == WhenFull::Wait {
+                // The inputs that have arrived would leave no room for results.
+                self.client.release_files().await;
+                let with_inputs = batch.extract_if(.., |task| !task.files.is_empty());
+                position
+                    .unsent
+                    .waiting
+                    .extend(with_inputs.map(|task| (task.number, task)));
+            } else if !refused.is_empty() {
+                self.fail_refused(&mut batch, &refused).await?;
+            }
             if !batch.is_empty() {
                 self.submit_batch(&batch, position).await?;
             }
@@ -347,14 +444,24 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Sends the files of a batch. A task with a file that cannot be sent fails, and leaves the batch.
-    async fn send_files(&self, batch: &mut Vec<PendingTask>) -> Result<(), QueueError> {
-        let files = unique_files(batch);
+    /// Sends the files of a batch, and returns the errors of those that cannot be sent.
+    async fn send_files(
+        &self,
+        batch: &[PendingTask],
+    ) -> Result<BTreeMap<Digest, ClientError>, ClientError> {
+        let files = unique_files(batch.iter());
         if files.is_empty() {
-            return Ok(());
+            return Ok(BTreeMap::new());
         }
-        let source_urls = self.url_inputs.take_source_urls();
-        let unsent = send_inputs(&self.client, &files, &source_urls).await?;
+        send_inputs(&self.client, &files, &self.url_inputs.take_source_urls()).await
+    }
+
+    /// Fails each task with one of the `unsent` files, and removes it from the batch.
+    async fn fail_refused(
+        &self,
+        batch: &mut Vec<PendingTask>,
+        unsent: &BTreeMap<Digest, ClientError>,
+    ) -> Result<(), QueueError> {
         let cause_of =
             |task: &PendingTask| task.files.iter().find_map(|(digest, _)| unsent.get(digest));
         for task in std::mem::take(batch) {
@@ -376,10 +483,14 @@ impl QueueSession<'_> {
                 Some(_) => TaskError::InputUnreadable(cause.to_string()),
                 None => TaskError::Refused(cause.to_string()),
             };
-            self.state.fail_task(task.number, error);
-            self.release_buffers(task.buffers);
+            self.fail(task, error);
         }
         Ok(())
+    }
+
+    fn fail(&self, task: PendingTask, error: TaskError) {
+        self.state.fail_task(task.number, error);
+        self.release_buffers(task.buffers);
     }
 
     fn release_buffers(&self, buffers: Vec<Digest>) {
@@ -445,12 +556,6 @@ impl QueueSession<'_> {
         }
         Ok(())
     }
-}
-
-/// Returns the files that tasks need, each once.
-fn unique_files(tasks: &[PendingTask]) -> Vec<(Digest, PathBuf)> {
-    let files = tasks.iter().flat_map(|task| task.files.iter().cloned());
-    files.collect::<BTreeMap<_, _>>().into_iter().collect()
 }
 
 /// The time that an accepted outcome waits for others. A program killed meanwhile receives it again, as if killed earlier.

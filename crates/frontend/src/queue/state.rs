@@ -97,6 +97,7 @@ pub struct OpenQueueTask {
     note: Option<String>,
     task: Option<TaskId>,
     producers: Vec<TaskId>,
+    has_inputs: bool,
 }
 
 #[derive(Debug)]
@@ -274,6 +275,7 @@ impl QueueState {
                 destinations: pending.destinations.clone(),
                 submitted_ms: wall_ms(),
                 note: pending.note.clone(),
+                has_inputs: !pending.files.is_empty(),
                 ..OpenQueueTask::default()
             };
             state.tasks.insert(pending.number, open_task);
@@ -398,6 +400,13 @@ impl QueueState {
         drop(state);
         tasks.sort_unstable();
         to_ranges(tasks)
+    }
+
+    /// Returns the submitted tasks without an outcome here for which inputs were sent.
+    pub(super) fn tasks_with_inputs(&self) -> TaskSet {
+        let state = self.lock();
+        let tasks = state.tasks.values().filter(|it| it.has_inputs);
+        tasks.filter_map(|it| Some((it.task?, it.task?))).collect()
     }
 
     /// Puts the master's ids into what a task waits for. Returns the number of a task that has none.

@@ -12,6 +12,7 @@ use muster_transport::clock::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::input_groups::InputGroups;
 use super::send_inputs::send_inputs;
 use super::small_master::InputBudget;
 use crate::describe::ensemble::{
@@ -259,7 +260,7 @@ impl FileSender<'_> {
         match self
             .budget
             .as_mut()
-            .filter(|it| it.group_bytes.is_some() && !part.tasks.is_empty())
+            .filter(|it| it.groups.is_some() && !part.tasks.is_empty())
         {
             Some(budget) => {
                 budget
@@ -274,7 +275,7 @@ impl FileSender<'_> {
     fn add<T>(&mut self, prepared: &Prepared<T>) {
         if let Some(budget) = &mut self.budget {
             budget.paths.extend(prepared.files.iter().cloned());
-            if budget.group_bytes.is_some() {
+            if budget.groups.is_some() {
                 return;
             }
         }
@@ -293,8 +294,7 @@ impl FileSender<'_> {
         if let ClientError::NoRoom { .. } = error {
             self.client.release_files().await;
             self.unsent.clear();
-            // The first group finds out how much fits.
-            self.budget.as_mut().ok_or(error)?.group_bytes = Some(u64::MAX);
+            self.budget.as_mut().ok_or(error)?.groups = Some(InputGroups::default());
             return Ok(None);
         }
         let changed = error

@@ -1,0 +1,80 @@
+//! The tasks of a queue that its master does not have yet.
+//!
+//! Usually there are none for long. But if the master's disk is too small for all inputs, the
+//! tasks wait here, and follow in groups as earlier ones end (X11).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::path::PathBuf;
+
+use muster_proto::Digest;
+use muster_proto::task::FileRef;
+use muster_proto::task_set::TaskSet;
+
+use super::PendingTask;
+use super::batches::unique_files;
+use crate::submit::input_groups::{GroupedTasks, InputGroups};
+
+/// The tasks that a program has submitted, and that are not sent yet.
+#[derive(Debug, Default)]
+pub(super) struct UnsentTasks {
+    /// Tasks whose predecessors and keys are not checked yet, oldest first.
+    pub unchecked: VecDeque<PendingTask>,
+    /// Checked tasks that wait for room for their inputs, by number.
+    pub waiting: BTreeMap<u64, PendingTask>,
+    /// The tasks that must end before the next group of `waiting` is sent.
+    pub awaited: TaskSet,
+    pub groups: InputGroups,
+    /// Whether the program's user has been told that tasks wait.
+    pub has_warned: bool,
+}
+
+/// What becomes of a task whose input the master has no room for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WhenFull {
+    /// It waits until earlier tasks have ended.
+    Wait,
+    /// It fails. A program that flushes or closes its queue takes no results meanwhile, so the
+    /// room might never come.
+    Fail,
+}
+
+impl UnsentTasks {
+    /// Removes and returns the tasks with these numbers.
+    pub fn remove(&mut self, numbers: &[u64]) -> Vec<PendingTask> {
+        let waiting = numbers.iter().filter_map(|it| self.waiting.remove(it));
+        let mut removed = Vec::from_iter(waiting);
+        if !self.unchecked.is_empty() {
+            let numbers = BTreeSet::from_iter(numbers);
+            for task in std::mem::take(&mut self.unchecked) {
+                if numbers.contains(&task.number) {
+                    removed.push(task);
+                } else {
+                    self.unchecked.push_back(task);
+                }
+            }
+        }
+        removed
+    }
+
+    /// Removes and returns the first `count` waiting tasks.
+    pub fn take_waiting(&mut self, count: usize) -> Vec<PendingTask> {
+        let first = std::iter::from_fn(|| self.waiting.pop_first());
+        first.take(count).map(|(_, task)| task).collect()
+    }
+}
+
+impl GroupedTasks for BTreeMap<u64, PendingTask> {
+    fn inputs(&self) -> impl Iterator<Item = impl Iterator<Item = FileRef>> {
+        // The tasks of a program need not share a template, so its files count too.
+        self.values().map(|task| {
+            task.template
+                .files()
+                .chain(task.body.files())
+                .map(|it| it.file)
+        })
+    }
+
+    fn paths(&self, count: usize) -> Vec<(Digest, PathBuf)> {
+        unique_files(self.values().take(count))
+    }
+}

@@ -1,0 +1,95 @@
+//! Sends the inputs of tasks in groups, after a master has refused one for lack of space (X11).
+//!
+//! The caller submits a group, and asks for the next when its tasks have ended. By then the master
+//! has deleted their inputs.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use muster_proto::Digest;
+use muster_proto::task::FileRef;
+
+use super::send_inputs::send_inputs;
+use crate::{Client, ClientError};
+
+/// The time between two questions whether the tasks of a group have ended.
+pub(crate) const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Learns from refusals how many bytes of inputs a master has room for.
+#[derive(Debug, Default)]
+pub(crate) struct InputGroups {
+    /// The bytes of the inputs of a group. None until the first group has found out what fits.
+    bytes_max: Option<u64>,
+}
+
+/// Tasks whose inputs are sent in groups, in order.
+pub(crate) trait GroupedTasks {
+    /// Iterates over the inputs of each task that count against a group.
+    fn inputs(&self) -> impl Iterator<Item = impl Iterator<Item = FileRef>>;
+
+    /// Returns all files that the first `count` tasks need.
+    fn paths(&self, count: usize) -> Vec<(Digest, PathBuf)>;
+}
+
+/// The result of an attempt to send the inputs of the first tasks.
+#[derive(Debug)]
+pub(crate) enum GroupUpload {
+    /// The master has the inputs of so many tasks.
+    Sent(usize),
+    /// An input of the first task cannot be sent, even alone.
+    FirstRefused(ClientError),
+}
+
+impl InputGroups {
+    /// Sends the inputs of as many of the first tasks as leave room for their results.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses the user.
+    pub async fn send_next(
+        &mut self,
+        client: &Client,
+        tasks: &impl GroupedTasks,
+    ) -> Result<GroupUpload, ClientError> {
+        let mut count_max = usize::MAX;
+        loop {
+            let (count, mut files) = self.select(tasks, count_max);
+            let mut unsent = send_inputs(client, &tasks.paths(count), &[]).await?;
+            if unsent.is_empty() || count <= 1 {
+                let refused = unsent.pop_first();
+                return Ok(refused.map_or(GroupUpload::Sent(count), |(_, it)| {
+                    GroupUpload::FirstRefused(it)
+                }));
+            }
+            files.retain(|digest, _| !unsent.contains_key(digest));
+            let mut inputs_of_first = tasks.inputs().take(1).flatten();
+            if files.is_empty() || inputs_of_first.any(|it| unsent.contains_key(&it.digest)) {
+                // A single large file says nothing about the room for others. Its task is tried alone.
+                count_max = 1;
+            } else {
+                // Sandboxes and results need room too, perhaps on the same disk.
+                self.bytes_max = Some(files.values().sum::<u64>() / 4);
+            }
+            client.release_files().await;
+        }
+    }
+
+    /// Returns the number of the first tasks that form a group, and the lengths of their inputs.
+    fn select(
+        &self,
+        tasks: &impl GroupedTasks,
+        count_max: usize,
+    ) -> (usize, BTreeMap<Digest, u64>) {
+        let (mut files, mut count, mut bytes) = (BTreeMap::new(), 0, 0);
+        for inputs in tasks.inputs().take(count_max) {
+            let new = Vec::from_iter(inputs.filter(|it| !files.contains_key(&it.digest)));
+            bytes += new.iter().map(|it| it.bytes).sum::<u64>();
+            if count > 0 && self.bytes_max.is_some_and(|bytes_max| bytes >= bytes_max) {
+                break;
+            }
+            files.extend(new.iter().map(|it| (it.digest, it.bytes)));
+            count += 1;
+        }
+        (count, files)
+    }
+}

@@ -1,0 +1,63 @@
+//! A small disk for tests: a tmpfs, which only root may mount.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::{require_root, skip};
+
+/// A small file system, which is mounted until it is dropped.
+#[derive(Debug)]
+pub struct SmallDisk {
+    at: PathBuf,
+}
+
+impl SmallDisk {
+    /// Mounts a file system of `mebibytes`.
+    ///
+    /// # Panics
+    /// If `at` cannot be created.
+    pub fn mount_or_skip(at: PathBuf, mebibytes: u32) -> Option<SmallDisk> {
+        if !require_root("mounting a disk") {
+            return None;
+        }
+        fs::create_dir_all(&at).expect("a directory");
+        let size = format!("mode=700,size={mebibytes}m");
+        let mounted = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, "none"])
+            .arg(&at)
+            .status();
+        if mounted.is_ok_and(|status| status.success()) {
+            return Some(SmallDisk { at });
+        }
+        skip("mounting a disk", "mounts are refused");
+        None
+    }
+
+    /// Fills the file system.
+    ///
+    /// # Panics
+    /// If no file can be created.
+    pub fn fill(&self) {
+        let mut file = File::create(self.at.join("filler")).expect("a file");
+        let piece = vec![1; 64 << 10];
+        while file.write_all(&piece).is_ok() {}
+        while file.write_all(&[1]).is_ok() {}
+    }
+
+    /// Frees what [`fill`](Self::fill) has taken.
+    ///
+    /// # Panics
+    /// If it was not filled.
+    pub fn free(&self) {
+        fs::remove_file(self.at.join("filler")).expect("it was filled");
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // Processes with open files keep them until they end.
+        let _unmounted = Command::new("umount").arg("-l").arg(&self.at).status();
+    }
+}
