@@ -214,7 +214,7 @@ fn people_may_do_what_their_role_says() {
     let history = run("eve", &format!("explain {of_carol}"))
         .ended_with(0)
         .stdout;
-    for line in ["submitted by carol", "dave may not cancel it"] {
+    for line in ["submitted by carol", "dave may not cancel the task"] {
         assert!(history.contains(line), "{history}");
     }
     assert!(

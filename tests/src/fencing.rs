@@ -94,7 +94,9 @@ fn a_foreman_with_both_addresses_leaves_a_replaced_master_and_tells_it() {
         );
         let at = format!("--master {}", master.address);
         until_true("the site is linked", SOON, || {
-            owner.output(format!("status {at}")).contains("lab/")
+            owner
+                .output(format!("status --verbose {at}"))
+                .contains("lab/")
         });
 
         if is_paused {
@@ -102,7 +104,7 @@ fn a_foreman_with_both_addresses_leaves_a_replaced_master_and_tells_it() {
         }
         successor.start();
         until_true("the site has moved", SOON, || {
-            owner.output("status").contains("lab/")
+            owner.output("status --verbose").contains("lab/")
         });
         if is_paused {
             master.signal(Signal::CONT);

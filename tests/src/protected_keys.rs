@@ -67,8 +67,8 @@ fn a_confined_worker_limits_all_tasks_to_the_named_paths() {
     }
     assert!(
         owner
-            .output("status")
-            .contains("1 worker(s) confine all tasks")
+            .output("status --verbose")
+            .contains("1 worker: all tasks are confined")
     );
 }
 

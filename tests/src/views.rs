@@ -331,7 +331,7 @@ fn a_second_run_of_a_straggler_takes_nothing_from_the_queued_tasks() {
     assert!(
         owner
             .output("explain 14 --project p")
-            .contains("it asks for cores=1 gpus=1")
+            .contains("the task asks for cores=1 gpus=1")
     );
     until_true("the report names the open tasks", SOON, || {
         owner.run("report p").stderr.contains("4 tasks are open")

@@ -197,6 +197,33 @@ fn a_task_that_takes_too_much_memory_ends_alone_with_both_numbers() {
     assert_eq!(others.stdout.lines().count(), 3);
 }
 
+#[test]
+fn the_status_says_why_a_task_fits_no_worker() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let address = master.address();
+    let _worker = Daemon::worker(&fixture, "small", &address, 2);
+    let submit = format!("submit --master {address} --cores 64 -- echo {{}} ::: 1 2");
+    fixture.run(submit, SOON).ended_with(0);
+    let status = |options: &str| fixture.run(format!("status --master {address} {options}"), SOON);
+
+    let reason = "no worker is large enough: the task asks for cores=64";
+    until_true("the reason is shown", SOON, || {
+        let line = format!("wait   2 tasks such as t1: {reason}");
+        status("").stdout.contains(&line)
+    });
+
+    assert_eq!(status("--tasks").stdout.matches(reason).count(), 2);
+    assert_eq!(
+        status("--json").json_lines()[0]["queues"][0]["kind"],
+        "nothing_fits"
+    );
+    assert_eq!(
+        status("--tasks 2 --json").json_lines()[0]["wait"]["kind"],
+        "nothing_fits"
+    );
+}
+
 /// A foreman's only worker lacks what the tasks need, until another one comes.
 #[test]
 fn tasks_run_where_the_features_are_that_they_need() {
@@ -208,7 +235,7 @@ fn tasks_run_where_the_features_are_that_they_need() {
     let line = format!("run --master {address} --json --feature matlab -- echo {{}} ::: 1 2 3 4");
     let run = Running::start(fixture.muster(line));
     let why = || { fixture.run(format!("explain --master {address} 4"), SOON) }.stdout;
-    let missing = "has all features that it needs: matlab";
+    let missing = "has all features that the task needs: matlab";
     until_true("the reason is known", SOON, || why().contains(missing));
     let line = format!(
         "worker {} --name licensed --feature matlab",

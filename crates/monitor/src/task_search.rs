@@ -55,7 +55,7 @@ pub(crate) async fn find_tasks(
         None => None,
     };
     let mut found = FoundTasks {
-        notes: places.notes().to_vec(),
+        notes: places.notes().iter().map(ToString::to_string).collect(),
         ..FoundTasks::default()
     };
     let last = within

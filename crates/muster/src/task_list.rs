@@ -1,7 +1,9 @@
 //! Lists tasks of a master, for `muster status --tasks` and for commands that need their states.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
+use muster_frontend::connect::status_json;
 use muster_frontend::connect::task_places::TaskPlaces;
 use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::{Client, TaskRange, to_ranges};
@@ -9,6 +11,7 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::numbering::Numbering;
 use muster_proto::phase::Phase;
+use muster_proto::wire::WaitingQueue;
 use muster_proto::{Span, TaskId};
 use muster_report::csv;
 use muster_report::escape::escape_control;
@@ -219,7 +222,7 @@ async fn ask_places(client: &Client) -> Result<TaskPlaces, CommandError> {
     for note in places.notes() {
         eprintln!(
             " warning: the phases of some tasks are unknown: {}",
-            escape_control(note)
+            escape_control(&note.to_string())
         );
     }
     Ok(places)
@@ -262,11 +265,19 @@ pub fn print_tasks(
             ListFormat::Csv => write(csv::file([CSV_HEADER.to_vec()]))?,
             ListFormat::Json => {}
         }
+        let blocked = blocked_queues(client).await?;
         let print = |record: &TaskRecord| {
+            let queue = record.first_in_queue.and_then(|first| blocked.get(&first));
             write(match format {
-                ListFormat::Table => table_line(record),
+                ListFormat::Table => table_line(record, queue),
                 ListFormat::Csv => csv::file([csv_cells(record)]),
-                ListFormat::Json => format!("{}\n", to_json(record)),
+                ListFormat::Json => {
+                    let mut line = to_json(record);
+                    if let Some(queue) = queue {
+                        line["wait"] = status_json::waiting_queue(queue);
+                    }
+                    format!("{line}\n")
+                }
             })
         };
         filter
@@ -279,6 +290,15 @@ pub fn print_tasks(
     }
 }
 
+/// Returns the queues that no present worker can serve, by their first tasks.
+async fn blocked_queues(client: &Client) -> Result<BTreeMap<TaskId, WaitingQueue>, CommandError> {
+    let queues = client.overview().await?.unwrap_or_default().queues;
+    let blocked = queues.into_iter().filter(|queue| queue.is_blocked);
+    Ok(blocked
+        .filter_map(|queue| Some((queue.reason.wait()?.0, queue)))
+        .collect())
+}
+
 /// Returns why a task failed, or nothing.
 fn cause(record: &TaskRecord) -> String {
     record
@@ -287,7 +307,7 @@ fn cause(record: &TaskRecord) -> String {
         .map_or_else(String::new, describe_failure)
 }
 
-fn table_line(record: &TaskRecord) -> String {
+fn table_line(record: &TaskRecord, blocked: Option<&WaitingQueue>) -> String {
     let exit = record.exit_code();
     let seconds = match record.state {
         TaskState::Waiting | TaskState::Running if record.wall == Span::ZERO => String::new(),
@@ -309,6 +329,9 @@ fn table_line(record: &TaskRecord) -> String {
     let mut command = escape_control(&shell_quote(&record.command));
     if exit.is_none() && record.state == TaskState::Failed && record.failure.is_some() {
         command += &format!("  # {}", escape_control(&cause(record)));
+    }
+    if let Some((_, wait)) = blocked.and_then(|queue| queue.reason.wait()) {
+        command += &format!("  # {}", escape_control(&wait.to_string()));
     }
     if let Some(new) = record.retried_as {
         command += &format!("  # runs again as {new}");

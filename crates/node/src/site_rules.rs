@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use jiff::ZonedDateTime;
+use muster_proto::reason::NoteKind;
 use muster_proto::served_people::ServedPeople;
 use serde::Deserialize;
 
@@ -190,10 +191,7 @@ impl RulesFile {
     /// Returns what a foreman is to do now.
     pub fn now(&self, order: Option<&StopOrder>) -> ForemanRules {
         let is_open = self.is_open_at(&local_now());
-        let ask = match &self.contact {
-            Some(contact) => format!("; ask {contact}"),
-            None => String::new(),
-        };
+        let contact = self.contact.clone();
         let (state, note) = match order {
             Some(order) => {
                 let state = if order.at_once {
@@ -201,15 +199,10 @@ impl RulesFile {
                 } else {
                     SiteState::Closed
                 };
-                (
-                    state,
-                    Some(format!("stopped by the site: {}{ask}", order.reason)),
-                )
+                let reason = order.reason.clone();
+                (state, Some(NoteKind::SiteStopped { reason, contact }))
             }
-            None if !is_open => (
-                SiteState::Closed,
-                Some(format!("closed at this hour by the site{ask}")),
-            ),
+            None if !is_open => (SiteState::Closed, Some(NoteKind::SiteClosed { contact })),
             None => (SiteState::Open, None),
         };
         let pattern = |text: &Option<String>| text.as_ref().and_then(|text| text.parse().ok());
@@ -226,7 +219,7 @@ impl RulesFile {
                     served: self.people.clone(),
                     banned: self.banned_people.clone(),
                 },
-                note: note.map(|note| note.replace(char::is_control, " ")),
+                note,
             },
             projects: ProjectRules {
                 served: pattern(&self.projects),
@@ -315,7 +308,7 @@ mod tests {
         let now = rules.now(StopOrder::read(dir.path()).as_ref());
         assert_eq!(now.site.state, SiteState::Stopped);
         assert_eq!(
-            now.site.note.as_deref(),
+            now.site.note.map(|note| note.to_string()).as_deref(),
             Some("stopped by the site: power cut; ask root")
         );
         for text in [

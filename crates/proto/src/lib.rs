@@ -31,6 +31,7 @@ mod path;
 pub mod peer;
 pub mod phase;
 pub mod protection;
+pub mod reason;
 pub mod record;
 mod resources;
 pub mod rng;

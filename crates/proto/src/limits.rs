@@ -243,6 +243,10 @@ pub const FAN_OUT_TIMEOUT: Span = Span::millis(500);
 pub const EXPLAINED_MAX: usize = 512;
 /// Bytes of one of these, so that they fit a frame.
 pub const EXPLAINED_BYTES_MAX: usize = 1 << 10;
+/// Bytes of the type of one sentence. A longer one travels as text alone.
+pub const KIND_BYTES_MAX: usize = 4 << 10;
+/// Bytes of the types of one list of sentences. With the texts, they fit a frame.
+pub const KINDS_BYTES_MAX: usize = 128 << 10;
 
 // The catalog.
 

@@ -34,15 +34,15 @@ impl Protection {
         }
     }
 
-    /// What workers with it do, for people.
+    /// Says what it means for the tasks of a worker.
     pub fn describe(self) -> &'static str {
         match self {
-            Protection::None => "let all tasks read the keys of their account",
+            Protection::None => "all tasks can read the keys of the worker's account",
             Protection::Landlock => {
-                "deny keys to invited people's tasks by Landlock, except in images"
+                "Landlock denies keys to invited people's tasks, except in images"
             }
-            Protection::Namespace => "hide keys from invited people's tasks by a mount namespace",
-            Protection::Confined => "confine all tasks",
+            Protection::Namespace => "a mount namespace hides keys from invited people's tasks",
+            Protection::Confined => "all tasks are confined",
         }
     }
 

@@ -16,6 +16,9 @@ use crate::wire::bounded_decoder;
 /// `fixed` fields are frozen with a release. A new field is `required` if a reader that dropped it
 /// would give a wrong result, and otherwise `ignorable`. Its name in Rust is its name in the format.
 ///
+/// `kinds` names an ignorable field with the [`Kinds`](crate::reason::Kinds) of a list of
+/// sentences. JSON has only their texts.
+///
 /// JSON has the fields by name. With `json`, the fields of that type stand for the fixed ones.
 #[macro_export]
 macro_rules! tagged_fields {
@@ -23,6 +26,7 @@ macro_rules! tagged_fields {
         fixed: [$($fixed:ident $(as $fixed_name:literal)?),* $(,)?],
         required: [$($required:ident),* $(,)?],
         ignorable: [$($ignorable:ident),* $(,)?],
+        $(kinds: $kinds:ident of $sentences:ident,)?
         $(json: $json:ty,)?
     }) => {
         #[allow(unused_imports, unused_mut, clippy::match_single_binding, reason = "some types have no tagged field yet")]
@@ -69,7 +73,8 @@ macro_rules! tagged_fields {
                     let $name { $($fixed,)* $($required,)* $($ignorable,)* } = self;
                     let fields = Fields::default()
                         $(.with(stringify!($required), true, $required))*
-                        $(.with(stringify!($ignorable), false, $ignorable))*;
+                        $(.with(stringify!($ignorable), false, $ignorable))*
+                        $(.with(stringify!($kinds), false, &$crate::reason::Kinds::of(&self.$sentences)))?;
                     let mut tuple = serializer.serialize_tuple(LENGTH)?;
                     $(tuple.serialize_element($fixed)?;)*
                     tuple.serialize_element(&fields)?;
@@ -99,6 +104,9 @@ macro_rules! tagged_fields {
                         match field.name {
                             $(stringify!($required) => value.$required = field.read::<_, A::Error>()?,)*
                             $(stringify!($ignorable) => value.$ignorable = field.read::<_, A::Error>()?,)*
+                            $(stringify!($kinds) => field
+                                .read::<$crate::reason::Kinds, A::Error>()?
+                                .apply_to(&mut value.$sentences),)?
                             _ => field.skip::<A::Error>()?,
                         }
                     }
@@ -183,16 +191,6 @@ impl postcard::ser_flavors::Flavor for Appender<'_> {
         Ok(())
     }
 }
-
-/// The tagged fields behind a type that has none in this release.
-#[derive(Debug)]
-pub struct NoFields {}
-
-tagged_fields!(NoFields {
-    fixed: [],
-    required: [],
-    ignorable: [],
-});
 
 /// The tagged fields of a value that is written.
 #[doc(hidden)]

@@ -200,10 +200,6 @@ pub const SLOT_MARK: char = '\u{ee00}';
 /// The time that a program may take by default to exit after SIGTERM.
 pub const GRACE_DEFAULT: Span = Span::secs(10);
 
-/// Ends the explanation of a call that no connected worker accepts. Clients look for it.
-pub const SERVER_REFUSED: &str =
-    "or none can run its server, for example for lack of the right Python";
-
 /// Listings show the words of a call before this one.
 const UNLISTED: &str = "--data";
 

@@ -4,7 +4,10 @@
 
 pub mod csv;
 pub mod escape;
+pub mod explanation_text;
 pub mod failure_text;
 pub mod glob;
+mod note_text;
 pub mod quantity;
 pub mod shell;
+mod wait_text;

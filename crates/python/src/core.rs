@@ -13,7 +13,6 @@ use muster_frontend::queue::{
     ReplySender, WatchedOutput,
 };
 use muster_proto::TaskId;
-use muster_proto::task::SERVER_REFUSED;
 use muster_proto::wire::{LogPosition, OutputSource};
 use pyo3::prelude::*;
 
@@ -242,13 +241,14 @@ impl Core {
 
     /// Returns the history of a task, oldest event first.
     fn explain(&self, py: Python<'_>, number: u64) -> PyResult<Vec<String>> {
-        self.request(py, |reply| QueueRequest::Explain(number, reply))
+        let lines = self.request(py, |reply| QueueRequest::Explain(number, reply))?;
+        Ok(lines.iter().map(ToString::to_string).collect())
     }
 
     /// Returns whether a call waits, and no connected worker accepts it.
     fn is_refused(&self, py: Python<'_>, number: u64) -> PyResult<bool> {
-        let lines = self.explain(py, number)?;
-        Ok(lines.iter().any(|line| line.ends_with(SERVER_REFUSED)))
+        let lines = self.request(py, |reply| QueueRequest::Explain(number, reply))?;
+        Ok(lines.iter().any(|line| line.is_refused_call()))
     }
 
     /// Returns those of these tasks that a worker or foreman has.

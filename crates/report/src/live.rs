@@ -9,13 +9,14 @@ pub mod tables;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_proto::TaskId;
 use muster_proto::logs::load_history::{LoadHistory, LoadSample};
-use muster_proto::logs::task_record::{TaskRecord, without_numbers};
-use muster_proto::phase::PhaseCounts;
+use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::phase::{Phase, PhaseCounts};
+use muster_proto::reason::{Note, NoteKind, Sentence};
 use muster_proto::wire::{Overview, SiteActivity, StatusReply, SubmitProgress};
 
 use crate::amounts::{about, count, number};
@@ -38,7 +39,7 @@ pub struct LiveProject {
     /// Why the master does not answer, if it does not.
     pub trouble: Option<String>,
     /// The notes of the full status that an overview lacks.
-    site_notes: Vec<String>,
+    site_notes: Vec<Sentence<Note>>,
 }
 
 impl LiveProject {
@@ -79,12 +80,8 @@ impl LiveProject {
 
     /// Replaces the full status.
     pub fn set_status(&mut self, status: StatusReply) {
-        let own = self.overview.status.notes.iter();
-        let own: BTreeSet<String> = own.map(|note| without_numbers(note)).collect();
-        let further = status
-            .notes
-            .iter()
-            .filter(|note| !own.contains(&without_numbers(note)));
+        let own = &self.overview.status.notes;
+        let further = (status.notes.iter()).filter(|note| !own.iter().any(|it| it.is_like(note)));
         self.site_notes = further.cloned().collect();
         self.status = status;
     }
@@ -104,21 +101,21 @@ impl LiveProject {
     }
 
     /// Returns the notes of the master and of its sites that say what is wrong or in the way.
-    pub fn warnings(&self) -> impl Iterator<Item = &str> {
-        self.notes().filter(|note| !is_share_note(note))
+    pub fn warnings(&self) -> impl Iterator<Item = Sentence<Note>> {
+        let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
+        let warnings = self.notes().filter(|note| !note.is_share()).cloned();
+        warnings.chain(is_estimate.then(|| NoteKind::RunningEstimated.into()))
     }
 
     /// Returns the notes that state what a project uses of a site, and what it is due.
-    pub fn share_notes(&self) -> impl Iterator<Item = &str> {
-        self.notes().filter(|note| is_share_note(note))
+    pub fn share_notes(&self) -> impl Iterator<Item = &Sentence<Note>> {
+        self.notes().filter(|note| note.is_share())
     }
 
-    fn notes(&self) -> impl Iterator<Item = &str> {
+    fn notes(&self) -> impl Iterator<Item = &Sentence<Note>> {
         let own = &self.overview.status.notes;
-        let further = self.site_notes.iter().filter(|note| !own.contains(note));
-        let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
-        let notes = own.iter().chain(further).map(String::as_str);
-        notes.chain(is_estimate.then_some(ESTIMATE_NOTE))
+        own.iter()
+            .chain(self.site_notes.iter().filter(|note| !own.contains(note)))
     }
 
     /// Returns the time between two requests for the full status. Such a request makes each link of
@@ -198,7 +195,9 @@ impl LiveProject {
 
 /// Says how many tasks are in each phase.
 pub fn describe_phases(phases: &PhaseCounts) -> String {
-    let shown = phases.shown().map(|(phase, tasks)| (phase.label(), tasks));
+    // "0 waiting for tasks, 35 queued" would seem to contradict itself.
+    let shown = phases.shown().filter(|it| *it != (Phase::Waiting, 0));
+    let shown = shown.map(|(phase, tasks)| (phase.label(), tasks));
     let forgotten = (phases.forgotten > 0).then_some((FORGOTTEN, phases.forgotten));
     let parts = shown
         .chain(forgotten)
@@ -206,14 +205,6 @@ pub fn describe_phases(phases: &PhaseCounts) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-/// Whether a note states the share of a project at a site, which is no warning.
-fn is_share_note(note: &str) -> bool {
-    note.contains(" of what is used here, and is due ")
-}
-
-/// The note for a count of running tasks that is not exact.
-pub const ESTIMATE_NOTE: &str =
-    "running tasks are estimated from slots for workers and sites that run an earlier release";
 /// The name of ended tasks whose end is not known.
 const FORGOTTEN: &str = "ended with an unknown result";
 /// A silent peer is noticed by the third request, which is within two seconds.

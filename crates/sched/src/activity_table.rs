@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use muster_proto::limits::{ACTIVE_TASKS_MAX, PAUSED_POOLS_MAX, SITES_LISTED_MAX};
+use muster_proto::reason::NoteKind;
 use muster_proto::wire::{
     ActiveTask, Activity, Offer, Pools, SiteActivity, WorkerActivity, WorkerInfo, WorkerKey,
     WorkerPage, WorkerTask,
@@ -184,8 +185,8 @@ impl ActivityTable {
         }));
         let earlier = self.foremen().filter(|(_, child)| child.report.is_none());
         page.notes.extend(earlier.map(|(_, child)| {
-            let peer = &child.peer;
-            format!("{peer} is of an earlier release, which lists no workers")
+            let foreman = child.peer.clone();
+            NoteKind::ListsNoWorkers { foreman }.into()
         }));
         let reporting = self.foremen().filter(|(_, child)| child.report.is_some());
         let foremen = reporting.map(|(link, child)| {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{BUSIEST_MAX, DISK_BLOCK_BYTES};
 use muster_proto::machine::{FetchResult, Urgency};
+use muster_proto::reason::{CacheState, Explanation, FileInCache};
 use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
 use muster_proto::wire::{CacheStatus, FileStatistics};
 use muster_proto::{Digest, LinkId, TaskKey};
@@ -585,25 +586,24 @@ impl Cache {
     }
 
     /// Describes the state of one file, for `muster explain`.
-    pub fn explain(&self, digest: Digest) -> String {
-        let Some(entry) = self.files.get(&digest) else {
-            return "not here".to_owned();
-        };
-        let state = match &entry.state {
-            FileState::Stored => "here",
-            FileState::Fetching(fetch) if fetch.is_streaming => "arriving, and served on meanwhile",
-            FileState::Fetching(fetch) if fetch.link.is_some() => "on its way",
-            FileState::Fetching(_) => "missing; no connected process has it",
-        };
-        let stays = if self.retentions.contains_key(&digest) {
-            ", to stay"
-        } else {
-            ""
-        };
-        format!(
-            "{state}{stays}, {} bytes; needed by {} now, wanted {} time(s), fetched {} time(s)",
-            entry.bytes, entry.pins, entry.wanted, entry.fetches
-        )
+    pub fn explain(&self, digest: Digest) -> Explanation {
+        let cached = self.files.get(&digest).map(|entry| FileInCache {
+            state: match &entry.state {
+                FileState::Stored => CacheState::Stored,
+                FileState::Fetching(fetch) if fetch.is_streaming => CacheState::Streaming,
+                FileState::Fetching(fetch) if fetch.link.is_some() => CacheState::Fetching,
+                FileState::Fetching(_) => CacheState::Missing,
+            },
+            is_retained: self.retentions.contains_key(&digest),
+            bytes: entry.bytes,
+            pins: entry.pins,
+            wanted: entry.wanted,
+            fetches: entry.fetches,
+        });
+        Explanation::FileAtForeman {
+            foreman: None,
+            cached,
+        }
     }
 
     /// Checks the invariants.

@@ -152,7 +152,12 @@ mod tests {
             resources: Resources::cores(1),
             ..WaitingTasks::default()
         };
-        let note = PoolNote::new(Some(&tasks), "too small");
+        let note = PoolNote::new(
+            Some(&tasks),
+            muster_proto::reason::NoteKind::SubmitterExcluded {
+                foreman: "head".to_owned(),
+            },
+        );
 
         shares.set_notes(LinkId(2), vec![note.clone()]);
 

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use muster_proto::batch::cut;
 use muster_proto::machine::{Deadline, Gate, Output};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, RunResult};
+use muster_proto::reason::Restart;
 use muster_proto::wire::{Frame, HeldAttempt, Inventory, Reports};
 use muster_proto::{AttemptId, LinkId, MasterId, Peer, Time};
 
@@ -96,23 +97,13 @@ impl AwaitedInventories {
         self.peers.contains(peer)
     }
 
-    /// Says whose inventories are missing, and for how long they are awaited.
-    pub fn describe(&self, now: Time) -> String {
-        let first = self
-            .peers
-            .first()
-            .map(|it| format!("{}/{}", it.site, it.name));
-        let more = self.peers.len().saturating_sub(1);
-        let more = if more > 0 {
-            format!(" and {more} more")
-        } else {
-            String::new()
-        };
-        format!(
-            "restarted: waiting at most {} s for {}{more}, which may still run earlier tasks",
-            self.until.since(now).0.div_ceil(1_000_000),
-            first.as_deref().unwrap_or("the last reports")
-        )
+    /// Returns whose inventories are missing, and for how long they are awaited.
+    pub fn to_restart(&self, now: Time) -> Restart {
+        Restart {
+            first: self.peers.first().cloned(),
+            others: self.peers.len().saturating_sub(1) as u64,
+            wait: self.until.since(now),
+        }
     }
 
     /// Whether all inventories have come, or the timeout has passed.
@@ -153,7 +144,7 @@ mod tests {
         });
         let awaited = AwaitedInventories::new(peers, Time(0) + Span::secs(46));
 
-        let note = awaited.describe(Time(0) + Span::secs(6));
+        let note = awaited.to_restart(Time(0) + Span::secs(6)).to_string();
 
         assert!(
             note.contains("at most 40 s for a/head and 1 more"),

@@ -71,8 +71,7 @@ pub use recall_timer::RecallTimer;
 pub use run_clock::RunClock;
 pub use scheduler::{
     ChildId, ChildKind, ClassId, ClassSpec, Counts, LimitGroup, Placement, PlacementProgress,
-    Quarantine, QuarantineCause, QueueEnd, QueuedTasks, Scheduler, Stragglers, TaskInputs,
-    WaitReason,
+    Quarantine, QueueEnd, QueuedTasks, Scheduler, Stragglers, TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;

@@ -54,7 +54,7 @@ pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
 pub use explain::{QueuedTasks, WaitReason};
 pub use placement::{Placement, PlacementProgress, TaskInputs};
-pub use quarantine::{Quarantine, QuarantineCause};
+pub use quarantine::Quarantine;
 pub use stragglers::Stragglers;
 
 use std::cmp::Reverse;

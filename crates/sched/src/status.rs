@@ -1,6 +1,7 @@
 //! Describes links for `muster status`. The driver adds what it measures: bytes and round trips.
 
 use muster_proto::limits::NOTES_PER_SITE_MAX;
+use muster_proto::reason::{NoteKind, OmittedItems};
 use muster_proto::wire::LinkStatus;
 use muster_proto::{Peer, Role, Time};
 
@@ -26,35 +27,35 @@ impl ChildRegistry {
 
     /// Says which children do nothing at present although they hold or should get tasks, and why: silent ones, and those in
     /// quarantine.
-    pub fn notes(&self, now: Time, sched: &Scheduler) -> Vec<String> {
+    pub fn notes(&self, now: Time, sched: &Scheduler) -> Vec<NoteKind> {
         let mut silent = self.disconnected();
         let named = silent.by_ref().take(NAMED_MAX);
-        let mut notes: Vec<String> = named
+        let mut notes: Vec<NoteKind> = named
             .filter_map(|(child, until)| {
-                let peer = self.peer_of(child)?;
-                let (leases, wait) = (sched.lease_count(child), until.since(now));
-                Some(format!(
-                    "{peer} is silent: its {leases} task(s) are given to others in {wait}"
-                ))
+                Some(NoteKind::ChildSilent {
+                    child: self.peer_of(child)?.clone(),
+                    tasks: sched.lease_count(child),
+                    wait: until.since(now),
+                })
             })
             .collect();
-        let more = silent.count();
-        notes.extend((more > 0).then(|| format!("{more} more child process(es) are silent")));
+        notes.extend(NoteKind::omitted(
+            silent.count(),
+            OmittedItems::SilentChildren,
+        ));
         let mut quarantined = sched.quarantined();
         let named = quarantined.by_ref().take(NAMED_MAX);
-        let named = named.filter_map(|quarantine| {
-            let peer = self.peer_of(quarantine.child)?;
-            let wait = quarantine.until.since(now);
-            let cause = quarantine.cause;
-            Some(format!("{peer} gets its next task in {wait}: {cause}"))
-        });
-        notes.extend(named);
-        let more = quarantined.count();
-        notes.extend(
-            (more > 0).then(|| {
-                format!("{more} more child process(es) get tasks at growing intervals only")
-            }),
-        );
+        notes.extend(named.filter_map(|quarantine| {
+            Some(NoteKind::Quarantined {
+                child: self.peer_of(quarantine.child)?.clone(),
+                wait: quarantine.until.since(now),
+                cause: quarantine.cause,
+            })
+        }));
+        notes.extend(NoteKind::omitted(
+            quarantined.count(),
+            OmittedItems::QuarantinedChildren,
+        ));
         notes
     }
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use muster_proto::limits::{NOTES_MAX, NOTES_PER_SITE_MAX};
 use muster_proto::machine::{Deadline, Output};
 use muster_proto::phase::Phase;
+use muster_proto::reason::{Explanation, Note, NoteKind, OmittedItems, Sentence};
 use muster_proto::wire::{
     Answer, Explain, ExplainReply, ExplainSubject, Frame, Inspect, InspectReply, OutputChunk,
     OutputUnavailable, ReadOutput, ReadOutputReply, SiteStatus, Status, StatusReply, WorkerPage,
@@ -26,7 +27,7 @@ const NAMED_MAX: usize = 4;
 #[derive(Debug, Default)]
 pub struct UserQueries {
     status: FanOut<StatusRow>,
-    files: FanOut<String>,
+    files: FanOut<Sentence<Explanation>>,
     /// The first row has the number of the question.
     workers: FanOut<(u64, KnownWorkers)>,
     output_reads: ForwardedRequests,
@@ -45,7 +46,7 @@ pub struct KnownWorkers {
 #[derive(Debug)]
 enum StatusRow {
     Site(SiteStatus),
-    Note(String),
+    Note(Sentence<Note>),
     CertificatesLeft(Span),
 }
 
@@ -54,8 +55,8 @@ enum StatusRow {
 pub struct SiteReplies {
     /// Each site.
     pub sites: Vec<SiteStatus>,
-    /// Sentences for the user: the foremen's notes, and who has not replied.
-    pub notes: Vec<String>,
+    /// The foremen's notes, and who has not replied.
+    pub notes: Vec<Sentence<Note>>,
     /// The time until their first certificate expires.
     pub certificates_left: Option<Span>,
 }
@@ -91,14 +92,14 @@ impl UserQueries {
         now: Time,
         link: LinkId,
         digest: Digest,
-        own: String,
+        own: Explanation,
         children: &ChildRegistry,
         out: &mut Vec<Output<E, C>>,
     ) {
         let foremen = children.foreman_links();
         let asked = self
             .files
-            .open(after_nested(now, children), link, vec![own], foremen);
+            .open(after_nested(now, children), link, vec![own.into()], foremen);
         let subject = ExplainSubject::File(digest);
         out.extend(
             asked
@@ -151,8 +152,7 @@ impl UserQueries {
         if let Some(peer) = child.and_then(|child| children.peer_of(child)) {
             let own = reply.site(peer.clone());
             let notes = reply.notes.into_iter().take(NOTES_PER_SITE_MAX);
-            let notes =
-                notes.map(|note| StatusRow::Note(ExplainReply::line(format!("{peer}: {note}"))));
+            let notes = notes.map(|note| StatusRow::Note(note.relayed_from(peer)));
             let below = reply.sites.into_iter().map(StatusRow::Site);
             let rows = [StatusRow::Site(own)].into_iter().chain(notes).chain(below);
             let rows = rows.chain(reply.certificates_left.map(StatusRow::CertificatesLeft));
@@ -165,7 +165,7 @@ impl UserQueries {
         let child = children.child_at(link);
         if let Some(peer) = child.and_then(|child| children.peer_of(child)) {
             let lines = reply.lines.into_iter();
-            let lines = lines.map(|line| format!("{peer}: {line}"));
+            let lines = lines.map(|line| line.relayed_from(peer));
             self.files.add_reply(link, lines);
         }
     }
@@ -228,8 +228,9 @@ impl UserQueries {
             answers.push((link, UserAnswer::Status(below)));
         }
         for replies in self.files.take_finished(now) {
-            let missing = note_missing(&replies, children).into_iter().collect();
-            let reply = ExplainReply::cut(replies.rows, missing);
+            let missing = notes_of_missing(&replies, children).into_iter();
+            let missing = missing.map(|kind| Explanation::Note(Note { origin: None, kind }).into());
+            let reply = ExplainReply::cut(replies.rows, missing.collect());
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));
         }
         for replies in self.workers.take_finished(now) {
@@ -237,9 +238,10 @@ impl UserQueries {
             let silent = leases.filter(|(link, _)| replies.missing.contains(link));
             let silent = silent.flat_map(|(_, tasks)| tasks);
             let missing = WorkerPage {
-                notes: note_missing(&replies, children)
+                notes: notes_of_missing(&replies, children)
                     .into_iter()
                     .chain(notes_of_lost(children))
+                    .map(Sentence::from)
                     .collect(),
                 tasks_at_sites: silent.map(|task| (*task, Phase::Unreachable)).collect(),
                 ..WorkerPage::default()
@@ -285,7 +287,7 @@ const NESTED_SITE_WAIT: Span = Span(250_000);
 const NESTED_SITES_MAX: u64 = 4;
 
 fn summarize_sites(replies: Replies<StatusRow>, children: &ChildRegistry) -> SiteReplies {
-    let missing = note_missing(&replies, children);
+    let missing = notes_of_missing(&replies, children);
     let mut below = SiteReplies::default();
     for row in replies.rows {
         match row {
@@ -302,10 +304,10 @@ fn summarize_sites(replies: Replies<StatusRow>, children: &ChildRegistry) -> Sit
     }
     let more = below.notes.len().saturating_sub(NOTES_MAX);
     below.notes.truncate(NOTES_MAX);
+    let omitted = NoteKind::omitted(more, OmittedItems::SiteNotes);
     below
         .notes
-        .extend((more > 0).then(|| format!("{more} more note(s) of sites")));
-    below.notes.extend(missing);
+        .extend(omitted.into_iter().chain(missing).map(Sentence::from));
     below
 }
 
@@ -318,32 +320,31 @@ fn output_reply(
 }
 
 /// Names the foremen whose links are lost while their tasks may still run.
-fn notes_of_lost(children: &ChildRegistry) -> impl Iterator<Item = String> {
+fn notes_of_lost(children: &ChildRegistry) -> impl Iterator<Item = NoteKind> {
     let lost = children
         .disconnected()
         .filter_map(|(child, _)| children.peer_of(child));
     let foremen = lost
         .filter(|peer| peer.role == Role::Foreman)
         .take(NAMED_MAX);
-    foremen.map(|peer| format!("no answer from {peer}: its link is lost"))
+    foremen.map(|peer| NoteKind::LinkLost {
+        foreman: peer.clone(),
+    })
 }
 
-/// Says in a sentence which foremen have not replied, if any.
-fn note_missing<T>(replies: &Replies<T>, children: &ChildRegistry) -> Option<String> {
+/// Names the foremen that have not replied.
+fn notes_of_missing<T>(replies: &Replies<T>, children: &ChildRegistry) -> Vec<NoteKind> {
     let count = replies.missing.len() + replies.skipped;
-    let missing = replies
-        .missing
-        .iter()
-        .filter_map(|link| children.child_at(*link));
-    let named: Vec<String> = missing
-        .filter_map(|child| children.peer_of(child))
+    let mut notes: Vec<NoteKind> = (replies.missing.iter())
+        .filter_map(|link| children.peer_of(children.child_at(*link)?))
         .take(NAMED_MAX)
-        .map(ToString::to_string)
+        .map(|peer| NoteKind::NoAnswer {
+            foreman: peer.clone(),
+        })
         .collect();
-    let others = match (named.len(), count - named.len()) {
-        (_, 0) => String::new(),
-        (0, more) => format!("{more} foremen"),
-        (_, more) => format!(" and {more} more"),
-    };
-    (count > 0).then(|| format!("no answer from {}{others}", named.join(", ")))
+    notes.extend(NoteKind::omitted(
+        count - notes.len(),
+        OmittedItems::SilentForemen,
+    ));
+    notes
 }

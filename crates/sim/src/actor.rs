@@ -143,7 +143,7 @@ pub enum OperatorAction {
     /// It gets SIGTERM.
     Terminate,
     /// A foreman gets these rules.
-    SetRules(SiteRules),
+    SetRules(Box<SiteRules>),
     /// A worker starts again under another name.
     Rename,
     /// Its journal is compacted.

@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use muster_proto::limits::UNNEEDED_GRACE;
+use muster_proto::reason::Explanation;
 use muster_proto::{Role, Span, TaskKey, Time};
 
 pub use fault_plan::{AllowedFaults, FaultKind, FaultPlan, Quality};
@@ -368,8 +369,11 @@ fn explain(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
             let RoleMachine::Master(master) = world.state_machine(actor)? else {
                 return None;
             };
-            (master.state().master == key.master)
-                .then(|| master.describe_state(world.local_time(actor), key.task))
+            (master.state().master == key.master).then(|| {
+                let (task, now) = (key.task, world.local_time(actor));
+                let state = master.current_state(now, task);
+                Explanation::State { task, state }.to_string()
+            })
         })
     };
     Vec::from_iter(tasks.iter().filter_map(state).take(20)).join("; ")

@@ -8,6 +8,7 @@ use muster_foreman::{Foreman, ForemanInput, SiteRules};
 use muster_master::{Master, MasterEvent};
 use muster_proto::counted::Counted;
 use muster_proto::machine::{Deadline, Input, Machine, Output, Record, RecordedState};
+use muster_proto::reason::{CurrentState, WaitCause};
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::FileRef;
 use muster_proto::wire::QueueSize;
@@ -159,7 +160,8 @@ impl RoleMachine {
         // In the middle of a turn, a task may be on its way to its queue.
         let is_at_rest = master.deadline().is_none_or(|it| it.at > now);
         let mut open = master.state().open.keys().filter(|_| is_at_rest);
-        let task = open.find(|task| master.describe_state(now, *task).ends_with("waits"))?;
+        let unexplained = CurrentState::Waiting(WaitCause::Unknown.into());
+        let task = open.find(|task| master.current_state(now, *task) == unexplained)?;
         Some(TaskKey {
             master: master.state().master,
             task,

@@ -102,6 +102,16 @@ impl Authority {
         Authority::create(dir, Authority::generate()?)
     }
 
+    /// Opens the authority in `dir`, if there is one.
+    ///
+    /// # Errors
+    /// As for [`Authority::open_or_create`].
+    pub fn open(dir: &Path) -> Result<Option<Authority>, IdentityError> {
+        let text = key_files::read(&dir.join(KEY_FILE))?;
+        text.map(|text| Authority::open_existing(dir, &text))
+            .transpose()
+    }
+
     /// Opens the authority in `dir`, or creates the one derived from `secret`. A process that knows the secret controls
     /// the authority, so it must be as hard to guess as a key. For launchers that pass a password to every host.
     ///

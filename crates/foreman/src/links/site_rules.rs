@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use muster_proto::outcome::Loss;
+use muster_proto::reason::NoteKind;
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::Template;
 use muster_proto::wire::{Offer, WaitingTasks};
@@ -34,7 +35,7 @@ pub struct SiteRules {
     /// The weights of projects, by which masters share the site, in thousandths; 1000 for each that is not named.
     pub weights: BTreeMap<String, u32>,
     /// What users are told about a site that is not open, and whom to ask.
-    pub note: Option<String>,
+    pub note: Option<NoteKind>,
 }
 
 /// A rule about the names of projects.
@@ -157,11 +158,12 @@ pub(crate) fn vacate_forbidden(
 }
 
 /// Says which parts of the site masters have, if there are several.
-pub(crate) fn share_notes(sched: &Scheduler, spool: &Spool) -> impl Iterator<Item = String> {
+pub(crate) fn share_notes(sched: &Scheduler, spool: &Spool) -> impl Iterator<Item = NoteKind> {
     let shares = sched.shares().into_iter();
-    shares.map(|(master, part, due)| {
-        let name = projects::project_of(spool, master).unwrap_or("a project of another site");
-        format!("{name} uses {part} % of what is used here, and is due {due} %")
+    shares.map(|(master, used_percent, due_percent)| NoteKind::Share {
+        project: projects::project_of(spool, master).map(str::to_owned),
+        used_percent,
+        due_percent,
     })
 }
 

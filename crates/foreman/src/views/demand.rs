@@ -2,6 +2,7 @@
 
 use muster_proto::LinkId;
 use muster_proto::limits::POOL_NOTES_MAX;
+use muster_proto::reason::NoteKind;
 use muster_proto::wire::{Demand, PoolCapacity, PoolNote, Pools, WaitingTasks};
 use muster_sched::{PoolTracker, Scheduler, send_now};
 
@@ -55,14 +56,13 @@ fn pool_notes(
     policy: &SitePolicy,
     foreman_name: &str,
 ) -> Vec<PoolNote> {
-    let text = format!(
-        "the rules of the site of {} exclude the submitter of waiting tasks, so its pools start no workers for them",
-        foreman_name
-    );
+    let kind = NoteKind::SubmitterExcluded {
+        foreman: foreman_name.to_owned(),
+    };
     let excluded = parents
         .demand()
         .filter(|tasks| !policy.serves_waiting(tasks));
-    let excluded = excluded.map(|tasks| PoolNote::new(Some(tasks), &text));
+    let excluded = excluded.map(|tasks| PoolNote::new(Some(tasks), kind.clone()));
     pools
         .notes()
         .iter()

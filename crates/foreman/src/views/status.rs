@@ -1,6 +1,7 @@
 //! Reports the site's status, and passes on requests for the live output of tasks.
 
 use muster_proto::outcome::Loss;
+use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::wire::{
     Answer, Frame, Inspect, InspectReply, OutputUnavailable, Question, ReadOutput, StatusReply,
     TaskCounts,
@@ -80,15 +81,16 @@ impl Foreman {
             .connected()
             .map(|(peer, _)| parent_link_status(peer));
         let notes = (self.awaited.as_ref())
-            .map(|awaited| awaited.describe(now))
+            .map(|awaited| NoteKind::Restarted(awaited.to_restart(now)))
             .into_iter()
-            .chain(self.full_disk_note())
+            .chain(self.disk.is_full().then_some(NoteKind::ForemanDiskFull))
             .chain(self.policy.rules.note.clone())
             .chain(site_rules::share_notes(
                 &self.leases.sched,
                 self.journal.spool(),
             ))
             .chain(self.links.children.notes(now, &self.leases.sched))
+            .map(Sentence::from)
             .chain(below.notes);
         StatusReply {
             epoch: 0,
@@ -112,12 +114,6 @@ impl Foreman {
             ..StatusReply::default()
         }
         .cut()
-    }
-
-    fn full_disk_note(&self) -> Option<String> {
-        self.disk
-            .is_full()
-            .then(|| "the disk is full or fails: files wait until there is space".to_owned())
     }
 
     /// Answers a question about workers. Only masters answer the others.

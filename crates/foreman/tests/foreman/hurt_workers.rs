@@ -67,9 +67,12 @@ fn a_site_without_another_worker_returns_its_tasks() {
         let Some(Frame::StatusReply(status)) = said.last() else {
             panic!("{said:?}")
         };
-        let note = status.notes.concat();
+        let note = String::from_iter(status.notes.iter().map(ToString::to_string));
         assert!(note.contains("w1 gets its next task in 1"), "{note}");
-        assert!(note.contains(&loss.to_string()), "{note}");
+        assert!(
+            note.contains(muster_proto::text::explanation_text::describe_loss(loss)),
+            "{note}"
+        );
     }
 }
 

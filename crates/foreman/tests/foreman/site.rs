@@ -566,7 +566,10 @@ fn a_result_waits_at_its_worker_while_the_disk_is_full() {
     harness.receive(master, muster_proto::wire::Status {});
     harness.tick();
     let said = harness.take_frames(master);
-    assert!(format!("{said:?}").contains("the disk is full"), "{said:?}");
+    let full = muster_proto::reason::NoteKind::ForemanDiskFull.into();
+    let has_note =
+        |frame: &Frame| matches!(frame, Frame::StatusReply(it) if it.notes.contains(&full));
+    assert!(said.iter().any(has_note), "{said:?}");
     harness.finish_fetch(worker, 5, FetchResult::Stored);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [first(1)]);
 }

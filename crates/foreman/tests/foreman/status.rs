@@ -58,7 +58,9 @@ fn the_status_reports_what_the_cache_has_saved() {
         panic!("nothing is known of the file")
     };
     assert!(
-        told.lines[0].contains("needed by 3 now, wanted 3 time(s), fetched 1 time(s)"),
+        told.lines[0]
+            .to_string()
+            .contains("needed by 3 tasks now, wanted 3 times, fetched 1 time"),
         "{told:?}"
     );
 }
@@ -93,6 +95,7 @@ fn the_status_includes_the_foremen_below_that_reply_in_time() {
     assert!(!said.iter().any(is_reply), "one is still awaited: {said:?}");
     harness.advance(FAN_OUT_TIMEOUT);
     let StatusReply { sites, notes, .. } = reply(&mut harness, master);
+    let notes = Vec::from_iter(notes.iter().map(ToString::to_string));
     assert!(
         notes[0].ends_with("f3") && notes[0].starts_with("no answer from"),
         "{notes:?}"
@@ -120,7 +123,7 @@ fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
     harness.receive(
         below,
         ExplainReply {
-            lines: vec!["here".to_owned()],
+            lines: vec![muster_proto::reason::Sentence::cut_text("here")],
         },
     );
     harness.tick();
@@ -128,8 +131,8 @@ fn an_explanation_of_a_file_names_the_foremen_that_know_it() {
         panic!("nothing is known of the file")
     };
     assert_eq!(told.lines.len(), 2);
-    assert_eq!(told.lines[0], "not here");
-    assert!(told.lines[1].ends_with("f2: here"), "{told:?}");
+    assert_eq!(told.lines[0].to_string(), "not in the cache");
+    assert!(told.lines[1].to_string().ends_with("f2: here"), "{told:?}");
 }
 
 #[test]
@@ -150,7 +153,10 @@ fn a_result_that_is_acknowledged_twice_unpins_its_files_once() {
     let Some(Frame::ExplainReply(told)) = harness.take_frames(master).pop() else {
         panic!("nothing is known of the file")
     };
-    assert!(told.lines[0].contains("needed by 1 now"), "{told:?}");
+    assert!(
+        told.lines[0].to_string().contains("needed by 1 task now"),
+        "{told:?}"
+    );
 }
 
 #[test]

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::FileRef;
 use muster_proto::task_set::TaskSet;
 use muster_proto::text::quantity::counted;
@@ -443,6 +444,18 @@ impl Client {
     /// # Errors
     /// The master cannot be reached or refuses.
     pub async fn explain(&self, subject: ExplainSubject) -> Result<Vec<String>, ClientError> {
+        let lines = self.explanation(subject).await?;
+        Ok(lines.iter().map(ToString::to_string).collect())
+    }
+
+    /// Returns the same lines with their types, for programs.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn explanation(
+        &self,
+        subject: ExplainSubject,
+    ) -> Result<Vec<Sentence<Explanation>>, ClientError> {
         self.request(Explain { subject }.into(), |reply| {
             ReplySender::Explained(subject, reply)
         })

@@ -1,7 +1,10 @@
 //! The status of a master or foreman as JSON, by the contract `muster.status/1`.
 
 use muster_proto::Role;
-use muster_proto::wire::{CacheStatus, FileStatistics, SiteActivity, SiteStatus, StatusReply};
+use muster_proto::reason::{Note, Sentence};
+use muster_proto::wire::{
+    CacheStatus, FileStatistics, SiteActivity, SiteStatus, StatusReply, WaitingQueue,
+};
 use serde_json::{Map, Value, json};
 
 /// Returns the status as JSON. `project` is the name that the caller used.
@@ -54,7 +57,8 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "cache": cache_json(&status.cache),
         "sites": status.sites.iter().map(site_json).collect::<Vec<_>>(),
         "pools": status.pools,
-        "notes": status.notes,
+        "notes": note_texts(&status.notes),
+        "typed_notes": typed_notes(&status.notes),
         "owner": status.owner,
         "standby": status.standby.as_ref().map(|standby| json!({
             "host": standby.host,
@@ -65,6 +69,43 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "certificate_seconds_left": status.certificates_left.map(|left| left.0 / 1_000_000),
         "protection": status.protection.iter().map(|(protection, workers)| (protection.as_str().to_owned(), json!(workers))).collect::<Map<_, _>>(),
     })
+}
+
+/// Returns the text of each note.
+pub fn note_texts(notes: &[Sentence<Note>]) -> Value {
+    notes.iter().map(ToString::to_string).collect()
+}
+
+/// Returns each note with its kind and its details. These are null if only its text is known.
+pub fn typed_notes(notes: &[Sentence<Note>]) -> Value {
+    let to_json = |note: &Sentence<Note>| {
+        let (kind, details) = split_variant(json!(note.typed().map(|it| &it.kind)));
+        json!({ "kind": kind, "details": details, "site": note.site(), "text": note.to_string() })
+    };
+    notes.iter().map(to_json).collect()
+}
+
+/// Returns a queue of waiting tasks with the reason of its first task.
+pub fn waiting_queue(queue: &WaitingQueue) -> Value {
+    let wait = queue.reason.wait();
+    let (kind, details) = split_variant(json!(wait.map(|(_, wait)| &wait.cause)));
+    json!({
+        "tasks": queue.tasks,
+        "first_task": wait.map(|(task, _)| task.0),
+        "is_blocked": queue.is_blocked,
+        "kind": kind,
+        "details": details,
+        "text": queue.reason.to_string(),
+    })
+}
+
+/// Splits the JSON of an enum into the name of its variant and its fields, if it has any.
+fn split_variant(value: Value) -> (Value, Value) {
+    let Value::Object(variant) = value else {
+        return (value, Value::Null);
+    };
+    let variant = variant.into_iter().next();
+    variant.map_or_else(Default::default, |(name, fields)| (name.into(), fields))
 }
 
 fn activity_json(site: &SiteActivity) -> Value {
@@ -152,6 +193,28 @@ pub fn worker_count(status: &StatusReply) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_note_has_its_kind_beside_its_text() {
+        use muster_proto::reason::NoteKind;
+        let name = "node7".to_owned();
+        let notes = [
+            NoteKind::Drained { name }.into(),
+            NoteKind::MasterDiskFull.into(),
+            Sentence::Text("of another release".to_owned()),
+        ];
+
+        let (texts, typed) = (note_texts(&notes), typed_notes(&notes));
+
+        assert_eq!(texts[0], "node7 is drained: no task starts there");
+        assert_eq!(typed[0]["kind"], "drained");
+        assert_eq!(typed[0]["details"], json!({ "name": "node7" }));
+        assert_eq!(typed[1]["kind"], "master_disk_full");
+        assert_eq!(
+            (&typed[2]["kind"], &typed[2]["text"]),
+            (&Value::Null, &texts[2])
+        );
+    }
 
     #[test]
     fn the_status_has_the_fields_of_its_contract() {

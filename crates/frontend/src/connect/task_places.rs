@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
+use muster_proto::reason::{Note, Sentence};
 use muster_proto::wire::WorkerPage;
 use muster_proto::{Span, TaskId};
 
@@ -65,8 +66,8 @@ impl TaskPlaces {
         TaskPlaces { page, tasks }
     }
 
-    /// Returns sentences about sites that have not told their tasks.
-    pub fn notes(&self) -> &[String] {
+    /// Returns notes about sites that have not told their tasks.
+    pub fn notes(&self) -> &[Sentence<Note>] {
         &self.page.notes
     }
 

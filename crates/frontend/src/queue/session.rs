@@ -133,7 +133,9 @@ impl QueueSession<'_> {
                     QueueRequest::Explain(number, reply) => {
                         self.submit(position, WhenFull::Wait).await?;
                         let lines = match self.state.task_id(number) {
-                            Some(task) => self.client.explain(ExplainSubject::Task(task)).await?,
+                            Some(task) => {
+                                self.client.explanation(ExplainSubject::Task(task)).await?
+                            }
                             None => Vec::new(),
                         };
                         reply.send(lines).ok();

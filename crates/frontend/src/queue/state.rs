@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::numbering::TaskIdentity;
+use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{DrainChange, DrainWindow, EventLines, LogPosition, StatusReply};
@@ -55,7 +56,7 @@ pub enum QueueRequest {
     /// Reply with the lines of the event log behind a position; with none if the master sends none.
     Events(LogPosition, ReplySender<Option<EventLines>>),
     /// Reply with a task's history.
-    Explain(u64, ReplySender<Vec<String>>),
+    Explain(u64, ReplySender<Vec<Sentence<Explanation>>>),
     /// Reply with those of these tasks that a worker or foreman has.
     FindRunning(Vec<u64>, ReplySender<Vec<u64>>),
     /// Keep tasks away from hosts, workers or sites, or no longer. Reply whether the master's release does it.

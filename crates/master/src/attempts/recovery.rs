@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use muster_proto::limits::{FOREMAN_GRACE, PLACEMENTS_PER_CALL_MAX};
 use muster_proto::machine::Deadline;
+use muster_proto::reason::Restart;
 use muster_proto::{TaskId, Time};
 use muster_sched::{AwaitedInventories, ChildId, ChildRegistry};
 
@@ -61,9 +62,9 @@ impl Recovery {
         released
     }
 
-    /// Describes what the tasks wait for.
-    pub fn note(&self, now: Time) -> String {
-        self.awaited.describe(now)
+    /// Returns what the tasks wait for.
+    pub fn to_restart(&self, now: Time) -> Restart {
+        self.awaited.to_restart(now)
     }
 
     pub fn deadline(&self) -> Deadline {

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use muster_proto::limits::LARGER_DISK_GRACE;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_proto::text::failure_text::binary_bytes;
 use muster_proto::{Span, TaskId, Time};
 use muster_sched::Scheduler;
 
@@ -74,14 +73,9 @@ impl TooLargeTasks {
         outcomes
     }
 
-    /// Says what a task waits for that is the next in its queue.
-    pub fn describe_next(&self, task: TaskId) -> String {
-        match self.tasks.get(&task).map(|it| binary_bytes(it.bytes)) {
-            Some(bytes) => format!(
-                "{task} needs at least {bytes} of disk space, and waits for a worker or site that it has not tried"
-            ),
-            None => format!("{task} is next; all suitable workers are busy"),
-        }
+    /// Returns the disk space that a task needs, if a child has had too little for it.
+    pub fn needed_bytes(&self, task: TaskId) -> Option<u64> {
+        self.tasks.get(&task).map(|it| it.bytes)
     }
 
     pub fn deadline(&self) -> Option<Deadline> {

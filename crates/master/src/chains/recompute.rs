@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, RunResult};
+use muster_proto::reason::NoteKind;
 use muster_proto::task::{FileRef, InputFile, TaskBody};
 use muster_proto::{AttemptNo, Digest, TaskId};
 
@@ -170,18 +171,18 @@ pub(crate) fn mark_mixed_inputs(state: &DurableState, outcomes: &mut [Outcome]) 
 }
 
 /// Says which outputs tasks have read in two forms.
-pub(crate) fn mixture_notes(state: &DurableState) -> impl Iterator<Item = String> {
+pub(crate) fn mixture_notes(state: &DurableState) -> impl Iterator<Item = NoteKind> {
     state
         .recomputed
         .mixed()
         .take(MIXTURES_NOTED_MAX)
-        .map(|mixed| mixed.to_string())
+        .map(NoteKind::MixedInput)
 }
 
 /// Says how many tasks are recomputing outputs, if any.
-pub(crate) fn recompute_note(state: &DurableState) -> Option<String> {
-    let count = state.lineage.recomputing_count();
-    (count > 0).then(|| format!("{count} task(s) run again because a site has lost their outputs"))
+pub(crate) fn recompute_note(state: &DurableState) -> Option<NoteKind> {
+    let tasks = state.lineage.recomputing_count() as u64;
+    (tasks > 0).then_some(NoteKind::Recomputing { tasks })
 }
 
 /// Notes of the status about changed outputs. `explain` and the event log have all.

@@ -1,6 +1,7 @@
 //! Questions of users and of the driver: gives each view what it reads.
 
 use muster_proto::machine::Output;
+use muster_proto::reason::CurrentState;
 use muster_proto::wire::{
     Answer, ExplainSubject, Inspect, InspectReply, Question, ReadOutput, TaskCounts,
 };
@@ -40,8 +41,8 @@ impl Master {
     }
 
     /// Says where a task is, or why it waits (M14).
-    pub fn describe_state(&self, now: Time, task: TaskId) -> String {
-        self.explainer().describe_state(now, task)
+    pub fn current_state(&self, now: Time, task: TaskId) -> CurrentState {
+        self.explainer().current_state(now, task)
     }
 
     pub(super) fn explain(

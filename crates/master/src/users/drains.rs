@@ -1,5 +1,6 @@
 //! Drains: users keep the master's tasks away from hosts and sites for a time.
 
+use muster_proto::reason::NoteKind;
 use muster_proto::wire::{DrainChange, Drains};
 use muster_proto::{LinkId, Role, Time, WallStart};
 use muster_sched::{ChildRegistry, Scheduler, send_after};
@@ -61,13 +62,15 @@ pub(crate) fn drain_notes(
     now: Time,
     state: &DurableState,
     wall: WallStart,
-) -> impl Iterator<Item = String> {
+) -> impl Iterator<Item = NoteKind> {
     let windows = state.drains.iter();
     let present = windows.filter(move |window| {
         let ends = wall.time_of(window.ends_ms);
         wall.time_of(window.begins_ms) <= now && now < ends
     });
-    present.map(|window| format!("{} is drained: no task starts there", window.name))
+    present.map(|window| NoteKind::Drained {
+        name: window.name.clone(),
+    })
 }
 
 fn all_drains(state: &DurableState) -> Drains {

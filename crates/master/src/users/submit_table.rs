@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{BATCH_MAX, SUBMITS_BYTES_MAX};
+use muster_proto::reason::Explanation;
 use muster_proto::submit::{RowRun, Rows, SubmitKey};
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{QuerySubmit, SubmitInfo, SubmitProgress, SubmitRecord};
@@ -140,7 +141,11 @@ fn progress_of(state: &DurableState, owner: Option<&str>, name: &SubmitName) -> 
 }
 
 /// Says which submit a task belongs to.
-pub(crate) fn describe_submit(now_ms: u64, state: &DurableState, task: TaskId) -> Option<String> {
+pub(crate) fn explain_submit(
+    now_ms: u64,
+    state: &DurableState,
+    task: TaskId,
+) -> Option<Explanation> {
     let submits = &state.submits;
     let (name, run) = submits.runs_in((task, task)).next()?;
     let submit = submits.submits.get(name)?;
@@ -150,10 +155,12 @@ pub(crate) fn describe_submit(now_ms: u64, state: &DurableState, task: TaskId) -
         .map(|first| submits.runs[first].1.count)
         .sum();
     let age = Span(now_ms.saturating_sub(submit.at_ms).saturating_mul(1_000));
-    let (row, first) = (run.row_of(task)? + 1, submit.runs.first()?);
-    Some(format!(
-        "is number {row} of a submit of {count} task(s) from {first} on, made {age} ago"
-    ))
+    Some(Explanation::Submit {
+        row: run.row_of(task)? + 1,
+        tasks: count,
+        first: *submit.runs.first()?,
+        age,
+    })
 }
 
 impl DurableState {

@@ -1,5 +1,6 @@
 //! Tells pools which tasks wait for workers, and users why pools start none.
 
+use muster_proto::reason::{Note, NoteKind, Sentence};
 use muster_proto::{LinkId, TaskKey};
 use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 
@@ -26,10 +27,12 @@ pub(crate) fn answer_demand(
 }
 
 /// Says why pools start no workers for the tasks that no present worker can take.
-pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<String> {
+pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence<Note>> {
     let excess = sched.excessive_request().map(|request| {
-        let total = sched.project_resources();
-        format!("tasks need {request}, and the project has only {total}")
+        Sentence::from(NoteKind::ProjectHasTooFew {
+            needed: request.clone(),
+            total: sched.project_resources().clone(),
+        })
     });
     if pools.notes().is_empty() {
         return Vec::from_iter(excess);
@@ -39,19 +42,15 @@ pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<String> 
         .notes()
         .iter()
         .filter(|note| unserved.iter().any(|tasks| note.concerns(tasks)));
-    notes.map(|note| note.text.clone()).chain(excess).collect()
+    notes.map(|note| note.note.clone()).chain(excess).collect()
 }
 
 /// Says why pools start no worker for a task that waits.
-pub(crate) fn pool_notes_of<'a>(
-    pools: &'a PoolTracker,
-    sched: &Scheduler,
-    key: TaskKey,
-) -> Vec<&'a str> {
+pub(crate) fn pool_notes_of(pools: &PoolTracker, sched: &Scheduler, key: TaskKey) -> Vec<String> {
     let kind = sched.kind_of_waiting(key);
     let notes = pools
         .notes()
         .iter()
         .filter(|note| kind.iter().any(|tasks| note.concerns(tasks)));
-    notes.map(|note| note.text.as_str()).collect()
+    notes.map(|note| note.note.to_sent_text()).collect()
 }

@@ -29,20 +29,31 @@ pub enum LogQuestion {
 
 /// Returns the status with the submits, and why the first task of each queue waits.
 pub(crate) fn overview(now: Time, status: &StatusView<'_>, explainer: &Explainer<'_>) -> Overview {
-    let PhaseView { state, leases, .. } = status.phases;
-    let queues = leases.sched.queues().take(QUEUES_MAX);
-    let queues = queues.map(|queue| WaitingQueue {
-        tasks: queue.count.into(),
-        last: queue.last.task,
-        reason: explainer.describe_state(now, queue.first.task),
-        is_blocked: (leases.sched.explain_wait(queue.first)).is_some_and(|it| it.is_blocking()),
-    });
     Overview {
         at_ms: wall_ms(now, status.wall),
         status: status.status(now, SiteReplies::default(), |role| role != Role::Worker),
-        submits: submit_progress(state, status.owner),
-        queues: queues.collect(),
+        submits: submit_progress(explainer.state, status.owner),
+        queues: waiting_queues(now, explainer),
     }
+}
+
+/// Returns the first queues, and the first blocked ones behind them: a task that fits no worker is
+/// often served last. Costs O(children + queues) for each queue, whatever its length.
+fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
+    let sched = &explainer.leases.sched;
+    let queues = sched.queues().take(QUEUES_EXAMINED_MAX).enumerate();
+    let listed = queues.filter_map(|(place, queue)| {
+        let is_blocked = sched
+            .explain_wait(queue.first)
+            .is_some_and(|it| it.is_blocking());
+        (is_blocked || place < FIRST_QUEUES_MAX).then(|| WaitingQueue {
+            tasks: queue.count.into(),
+            last: queue.last.task,
+            reason: explainer.explain_state(now, queue.first.task).into(),
+            is_blocked,
+        })
+    });
+    listed.take(QUEUES_MAX).collect()
 }
 
 /// Returns the first tasks of a range that wait in the queue of `other`.
@@ -82,4 +93,8 @@ fn open_records(view: PhaseView<'_>, tasks: impl Iterator<Item = TaskId>) -> Vec
 }
 
 /// Queues in an overview.
-const QUEUES_MAX: usize = 8;
+const QUEUES_MAX: usize = 32;
+/// The first queues, which it has even if they are not blocked.
+const FIRST_QUEUES_MAX: usize = 8;
+/// Queues among which blocked ones are sought. Views ask every second, and tasks may all differ.
+const QUEUES_EXAMINED_MAX: usize = 512;

@@ -1,6 +1,7 @@
 //! Reports the master's status, and finds the child that has the live output of a task.
 
 use muster_proto::outcome::Loss;
+use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::wire::{Frame, OutputUnavailable, StatusReply, TaskCounts};
 use muster_proto::{LinkId, Role, TaskId, Time, WallStart};
 use muster_sched::{PoolTracker, SiteReplies, UserAnswer};
@@ -43,19 +44,22 @@ impl StatusView<'_> {
     ) -> StatusReply {
         let PhaseView { state, leases, .. } = self.phases;
         let losses = Loss::count_by_name(leases.counts().losses());
-        // Commands print these while they wait.
-        let mut pool_notes = pool_notes(self.pools, &leases.sched);
-        pool_notes.extend(full_disk_note(&leases.arrivals));
+        let pool_notes = pool_notes(self.pools, &leases.sched);
+        // Commands know an obstacle by its type. A pool of another release may have sent none.
+        let untyped = pool_notes.iter().filter(|note| note.typed().is_none());
+        let untyped = untyped.map(Sentence::to_sent_text).collect();
         let notes = self
             .recovery
             .iter()
-            .map(|recovery| recovery.note(now))
+            .map(|recovery| NoteKind::Restarted(recovery.to_restart(now)))
             .chain(leases.children.notes(now, &leases.sched))
             .chain(recompute_note(state))
             .chain(mixture_notes(state))
             .chain(drain_notes(now, state, self.wall))
             .chain(project_resources_note(&leases.sched))
-            .chain(pool_notes.iter().cloned())
+            .chain(full_disk_note(&leases.arrivals))
+            .map(Sentence::from)
+            .chain(pool_notes)
             .chain(below.notes)
             .collect();
         StatusReply {
@@ -70,7 +74,7 @@ impl StatusView<'_> {
                 .link_statuses(&leases.sched, is_listed)
                 .collect(),
             notes,
-            pool_notes: pool_notes.into(),
+            pool_notes: untyped,
             cache: Box::default(),
             sites: below.sites,
             owner: self.owner.map(Box::from),
@@ -122,7 +126,9 @@ pub(crate) fn link_to_task(
 }
 
 /// Says that results wait for space on the disk, if any do.
-pub(crate) fn full_disk_note(arrivals: &Arrivals) -> Option<String> {
-    let note = "the disk is full or fails: results wait until the master has space; run `muster disk` on its host";
-    arrivals.fetches.lacks_space().then(|| note.to_owned())
+fn full_disk_note(arrivals: &Arrivals) -> Option<NoteKind> {
+    arrivals
+        .fetches
+        .lacks_space()
+        .then_some(NoteKind::MasterDiskFull)
 }

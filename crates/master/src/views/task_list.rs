@@ -297,6 +297,11 @@ pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) ->
             .is_some_and(|it| it.template.checkpoint && it.template.batch_job.is_none()),
         submitter: view.state.submitters.of(task).map(str::to_owned),
         open_phase: Some(view.open_phase(task)),
+        first_in_queue: view
+            .leases
+            .sched
+            .first_in_queue(view.state.key(task))
+            .map(|it| it.task),
         ..TaskRecord::waiting(task, &view.state.argv(open))
     };
     let live = view.leases.tasks().get(task);

@@ -88,7 +88,7 @@ fn a_worker_gets_no_task_that_would_outlast_it() {
     harness.submit_tasks(long, 1);
     assert_eq!(harness.take_assigned(worker), []);
     let waits = harness.explain(1).concat();
-    assert!(waits.contains("needs one with more time"), "{waits}");
+    assert!(waits.contains("start a worker with more time"), "{waits}");
     harness.submit_tasks(short.clone(), 1);
     assert_eq!(harness.take_assigned(worker).len(), 1);
     harness.advance(Span::secs(20));

@@ -406,7 +406,9 @@ impl Harness {
         let subject = ExplainSubject::Task(TaskId(task));
         self.receive(user, Explain { subject });
         match self.take_frames(user).pop() {
-            Some(Frame::ExplainReply(explained)) => explained.lines,
+            Some(Frame::ExplainReply(explained)) => {
+                explained.lines.iter().map(ToString::to_string).collect()
+            }
             other => panic!("{other:?}"),
         }
     }

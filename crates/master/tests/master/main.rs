@@ -32,3 +32,4 @@ mod suspects;
 mod task_states;
 mod users;
 mod variants;
+mod wait_reasons;

@@ -79,7 +79,7 @@ fn old_tasks_wait_for_the_inventories_of_lessees_and_new_ones_do_not() {
         [(TaskId(2), attempt_no(2, 1))],
         "all is known, so the rest goes out at once"
     );
-    assert_eq!(harness.status().notes, Vec::<String>::new());
+    assert_eq!(harness.status().notes, []);
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
         harness
             .explain(5)
             .iter()
-            .any(|line| line.starts_with("is number 10 of a submit of 6 task(s)"))
+            .any(|line| line.starts_with("is number 10 of a submit of 6 tasks"))
     );
 }
 

@@ -283,7 +283,7 @@ fn the_history_of_a_task_that_failed_a_thousand_times_is_cut() {
     let lines = harness.explain(1);
     // The lines about its submitter, submit, allocation, checkpoint and mixed inputs are absent.
     assert_eq!(lines.len(), EXPLAINED_MAX - 5);
-    assert_eq!(lines[0], "1496 earlier event(s)");
+    assert_eq!(lines[0], "1496 earlier events");
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn a_status_lists_the_sites_that_foremen_report() {
         StatusReply {
             cache: Box::new(cache),
             sites: vec![below],
-            notes: vec!["its disk is full".to_owned()],
+            notes: vec![muster_proto::reason::Sentence::cut_text("its disk is full")],
             ..StatusReply::default()
         },
     );
@@ -339,7 +339,7 @@ fn a_status_lists_the_sites_that_foremen_report() {
     let told = reply
         .notes
         .iter()
-        .any(|note| note.ends_with("f1: its disk is full"));
+        .any(|note| note.to_string().ends_with("f1: its disk is full"));
     assert!(told, "{:?}", reply.notes);
 }
 

@@ -121,7 +121,9 @@ impl View {
             .iter()
             .flat_map(|page| &page.notes)
             .take(NOTES_SHOWN);
-        let notes: Vec<Line<'_>> = notes.map(|note| Line::raw(escape_control(note))).collect();
+        let notes: Vec<Line<'_>> = notes
+            .map(|note| Line::raw(escape_control(&note.to_string())))
+            .collect();
         let [top, bottom] = Layout::vertical([Length(height_of(&notes)), Min(2)]).areas(area);
         frame.render_widget(Paragraph::new(notes), top);
         let columns = [
@@ -280,7 +282,12 @@ fn head_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
         lines.push(Line::raw(counts.drain(..at + 2).collect::<String>()));
     }
     lines.push(Line::raw(counts));
-    lines.extend(project.warnings().take(NOTES_SHOWN).map(bold));
+    lines.extend(
+        project
+            .warnings()
+            .take(NOTES_SHOWN)
+            .map(|note| bold(&note.to_string())),
+    );
     let losses = project
         .overview
         .status

@@ -284,7 +284,9 @@ mod tests {
         };
         let mut status = StatusReply {
             links: vec![link("b", 4), link("a\u{1b}[2J", 8)],
-            notes: vec!["campus/c: no answer for 2 s".to_owned()],
+            notes: vec![muster_proto::reason::Sentence::cut_text(
+                "campus/c: no answer for 2 s",
+            )],
             ..StatusReply::default()
         };
         (status.tasks.waiting, status.failed) = (12, 3);

@@ -132,7 +132,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         text += &to_text(history.last().as_slice());
     }
     if let Some(next) = tasks.next() {
-        text += &format!("and others from {next} on\n");
+        text += &format!("tasks from {next} on are not shown; name them to see their states\n");
     }
     Ok(text)
 }

@@ -1,26 +1,27 @@
-//! `muster status`: shows the tasks, links and sites of a master.
+//! `muster status`: shows the progress of a project, its failures, why tasks wait, and its workers.
+
+mod text;
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
+use muster_frontend::Client;
 use muster_frontend::connect::status_json;
 use muster_frontend::records::running_runs::running_runs;
+use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::wire::{LinkStatus, SiteStatus, StatusReply};
-use muster_report::amounts::bytes;
-use muster_report::escape::escape_control;
-use muster_report::live::{ESTIMATE_NOTE, LiveProject, describe_phases, tables};
-use muster_report::text_table::Align::{Left, Right};
-use muster_report::text_table::TextTable;
+use muster_report::live::LiveProject;
 use muster_transport::clock::Clock;
+use muster_transport::identity::Authority;
 use tokio::time::sleep;
 
-use crate::args::MasterAddressArgs;
+use self::text::Details;
+use crate::args::{KeysArgs, MasterAddressArgs};
 use crate::output::print;
 use crate::task_list::{ListFormat, print_tasks};
 
-/// Show a master's status: its tasks, links and sites
+/// Show a project's progress, failures, why tasks wait, and workers
 #[derive(Args, Debug)]
 pub struct StatusArgs {
     #[command(flatten)]
@@ -31,6 +32,9 @@ pub struct StatusArgs {
     /// Print the status again every two seconds, until interrupted
     #[arg(short, long, conflicts_with = "tasks")]
     watch: bool,
+    /// Also show the epoch, the memory of the process, how workers protect keys, links and caches
+    #[arg(short, long, conflicts_with = "tasks")]
+    verbose: bool,
     /// Print JSON; a line for each task
     #[arg(long)]
     json: bool,
@@ -50,16 +54,22 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
         };
         return print_tasks(&master, tasks, format);
     }
-    let project = master.name()?;
-    let format = |status: &StatusReply| format_status(args, &master, &project, status);
+    let mut live = LiveProject::default();
+    live.name = master.name()?;
     master.with_client(async |client| {
-        let (clock, mut live) = (Clock::start(), LiveProject::default());
+        let details = Details {
+            is_verbose: args.verbose,
+            has_invited_people: !args.json && has_invited_people(&master, client),
+        };
+        let clock = Clock::start();
         loop {
             live.add(clock.now().0 / 1_000, client.status().await?);
-            let mut text = format(&live.status);
-            if !args.json && live.rate().is_some() {
-                text += &format!("rate   {}\n", live.progress());
-            }
+            add_reasons(client, &mut live).await?;
+            let text = if args.json {
+                to_json(&master, &live)
+            } else {
+                text::describe(&live, details) + &describe_other_runs(&live.name)
+            };
             if !args.watch {
                 return print(&text);
             }
@@ -77,137 +87,47 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-fn format_status(
-    args: &StatusArgs,
-    master: &MasterAddressArgs,
-    project: &str,
-    status: &StatusReply,
-) -> String {
-    if args.json {
-        format!(
-            "{}\n",
-            status_json::status(master.location().project_name().as_deref(), status)
-        )
-    } else {
-        let others = running_runs().into_iter().map(|run| run.name);
-        let others = others.filter(|name| *name != project);
-        let others = others.map(|name| format!("also running: muster status --project {name}\n"));
-        status_table(project, status) + &others.collect::<String>()
+/// Asks a master why tasks wait and why they have failed, if any do or have.
+async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), CommandError> {
+    // A foreman has no epoch, and knows neither.
+    let (is_master, phases) = (live.status.epoch > 0, live.phases());
+    if is_master && live.status.tasks.waiting > 0 {
+        live.overview.queues = client.overview().await?.unwrap_or_default().queues;
     }
+    if is_master && phases.failed > 0 {
+        live.failures = client.failures().await?.unwrap_or_default();
+    }
+    Ok(())
+}
+
+/// Whether the user is an invited person, or has the authority by which one has joined.
+fn has_invited_people(master: &MasterAddressArgs, client: &Client) -> bool {
+    let keys = KeysArgs {
+        keys: master.keys.clone(),
+    };
+    let members = || Authority::open(&keys.dir().ok()?).ok()??.members().ok();
+    client.user().site == PEOPLE
+        || members().is_some_and(|all| all.iter().any(|member| member.peer.site == PEOPLE))
+}
+
+fn to_json(master: &MasterAddressArgs, live: &LiveProject) -> String {
+    let mut json = status_json::status(master.location().project_name().as_deref(), &live.status);
+    json["queues"] = live
+        .overview
+        .queues
+        .iter()
+        .map(status_json::waiting_queue)
+        .collect();
+    format!("{json}\n")
+}
+
+fn describe_other_runs(project: &str) -> String {
+    let others = running_runs().into_iter().filter(|run| run.name != project);
+    others
+        .map(|run| format!("also running: muster status --project {}\n", run.name))
+        .collect()
 }
 
 /// Moves to the first line of a terminal and clears what is below.
 const CLEAR: &str = "\x1b[H\x1b[J";
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-
-fn status_table(project: &str, status: &StatusReply) -> String {
-    let tasks = &status.tasks;
-    let mut text = format!(
-        "{}  epoch {}  {}\n",
-        escape_control(project),
-        status.epoch,
-        bytes(status.rss_bytes as f64)
-    );
-    let phases = status.phases();
-    text += &format!("tasks  {}\n", describe_phases(&phases));
-    text += &format!(
-        "total  {} submitted, {} ended ({} delivered), {} attempts in this epoch\n",
-        tasks.submitted, tasks.accounted, tasks.delivered, tasks.attempts
-    );
-    if status.failed > 0 {
-        let failed = status.failed;
-        let which = if failed == phases.failed {
-            ""
-        } else {
-            " that can run again"
-        };
-        text += &format!(
-            "failed {failed}{which}; muster status --tasks failed lists them, muster retry submits them again\n"
-        );
-    }
-    for (cause, count) in status.losses.iter().filter(|(_, count)| *count > 0) {
-        let words = muster_report::history::tables::describe_cause(cause);
-        let words = if words == cause {
-            String::new()
-        } else {
-            format!(": {words}")
-        };
-        text += &format!("lost   {count} {}{words}\n", escape_control(cause));
-    }
-    for (protection, workers) in &status.protection {
-        text += &format!("keys   {workers} worker(s) {}\n", protection.describe());
-    }
-    if let Some(standby) = &status.standby {
-        text += &format!("standby {}\n", standby.describe());
-    }
-    for note in &status.notes {
-        text += &format!("note   {}\n", escape_control(note));
-    }
-    if phases.running > 0 && status.is_estimate() {
-        text += &format!("note   {ESTIMATE_NOTE}\n");
-    }
-    if let Some(activity) = status.activity.as_ref().filter(|it| !it.sites.is_empty()) {
-        text += &tables::sites(&activity.sites).columns_plain();
-    }
-    text + &link_table(&status.links) + &site_table(&status.sites)
-}
-
-fn link_table(links: &[LinkStatus]) -> String {
-    if links.is_empty() {
-        return String::new();
-    }
-    let mut table = TextTable::new([Left, Left, Right, Right, Right, Right, Right]);
-    table.row([
-        &"peer",
-        &"role",
-        &"slots",
-        &"leased",
-        &"sent",
-        &"received",
-        &"round trip",
-    ]);
-    for link in links {
-        table.row([
-            &format!("{}/{}", link.peer.site, link.peer.name),
-            &link.peer.role,
-            &link.slots,
-            &link.leased,
-            &bytes(link.sent_bytes as f64),
-            &bytes(link.received_bytes as f64),
-            &format!("{:.1} ms", link.rtt_us as f64 / 1e3),
-        ]);
-    }
-    table.to_string()
-}
-
-/// Returns a row for each foreman: its workers and its file cache.
-fn site_table(sites: &[SiteStatus]) -> String {
-    if sites.is_empty() {
-        return String::new();
-    }
-    let mut alignment = [Right; 10];
-    alignment[0] = Left;
-    let mut table = TextTable::new(alignment);
-    table.row([
-        &"foreman", &"links", &"slots", &"leased", &"files", &"cached", &"hits", &"fetched",
-        &"evicted", &"spoiled",
-    ]);
-    for site in sites {
-        let cache = &site.cache;
-        let hits = status_json::hit_rate(cache)
-            .map_or_else(|| "-".to_owned(), |rate| format!("{:.1} %", 100.0 * rate));
-        table.row([
-            &format!("{}/{}", site.peer.site, site.peer.name),
-            &site.below,
-            &site.slots,
-            &site.leased,
-            &cache.files,
-            &bytes(cache.bytes as f64),
-            &hits,
-            &bytes(cache.fetched_bytes as f64),
-            &cache.evicted,
-            &cache.spoiled,
-        ]);
-    }
-    table.to_string()
-}

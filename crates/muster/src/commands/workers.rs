@@ -1,6 +1,7 @@
 //! `muster workers`: lists the workers of a project at all sites.
 
 use clap::Args;
+use muster_frontend::connect::status_json;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{WorkerInfo, pool_of_worker};
@@ -38,10 +39,7 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
         .with_runs()
         .with_client(async |client| Ok(tokio::try_join!(client.workers(), client.status())?))?;
     // A silent worker is listed with its last report until its link times out.
-    let silent = status
-        .notes
-        .iter()
-        .filter(|note| note.contains(": no answer for "));
+    let silent = status.notes.iter().filter(|note| note.is_silent_link());
     let page = page.ok_or(NotListed("workers"))?;
     let chosen = page.workers.iter().filter(|worker| {
         let pool = pool_of_worker(&worker.key.name);
@@ -54,7 +52,12 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
         let workers: Vec<Json> = chosen.map(worker_json).collect();
         format!(
             "{}\n",
-            json!({ "schema": "muster.workers/1", "workers": workers, "notes": page.notes })
+            json!({
+                "schema": "muster.workers/1",
+                "workers": workers,
+                "notes": status_json::note_texts(&page.notes),
+                "typed_notes": status_json::typed_notes(&page.notes),
+            })
         )
     } else if args.csv {
         tables::workers_csv(chosen)
@@ -63,10 +66,16 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
     };
     let printed = print(&text)?;
     for note in silent {
-        eprintln!(" the list may be outdated: {}", escape_control(note));
+        eprintln!(
+            " the list may be outdated: {}",
+            escape_control(&note.to_string())
+        );
     }
     for note in &page.notes {
-        eprintln!(" the list is incomplete: {}", escape_control(note));
+        eprintln!(
+            " the list is incomplete: {}",
+            escape_control(&note.to_string())
+        );
     }
     Ok(if page.notes.is_empty() {
         printed

@@ -1,4 +1,4 @@
-//! Tells a waiting user why pools start no worker for tasks that no worker can take.
+//! Tells a waiting user what keeps tasks waiting: pools that start no worker, or a full disk.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -26,7 +26,7 @@ pub async fn print_pool_notes(client: &Client) -> Infallible {
         } else {
             INTERVAL
         };
-        for note in status.pool_notes {
+        for note in status.obstacles().map(ToString::to_string) {
             if printed.len() < NOTES_MAX && printed.insert(note.clone()) {
                 eprintln!(" {}", escape_control(&note));
             }

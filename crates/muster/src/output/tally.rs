@@ -110,7 +110,7 @@ impl Tally {
             }
         }
         self.waiting = status.tasks.waiting;
-        self.notes = status.notes;
+        self.notes = status.notes.iter().map(ToString::to_string).collect();
         if !status
             .links
             .iter()

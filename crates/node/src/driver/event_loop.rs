@@ -513,10 +513,8 @@ where
             // A parent passes on only the first notes of a site.
             let space = self
                 .space_note
-                .describe(self.clock.now(), self.store.contents());
-            reply
-                .notes
-                .splice(..0, space.map(muster_proto::wire::ExplainReply::line));
+                .warning(self.clock.now(), self.store.contents());
+            reply.notes.splice(..0, space.map(Into::into));
             status::add_certificates(reply, &self.credentials);
             status::fill_status(
                 reply,

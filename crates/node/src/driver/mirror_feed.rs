@@ -5,6 +5,7 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_proto::machine::Record;
+use muster_proto::reason::NoteKind;
 use muster_proto::wire::{StandbyState, StandbyStatus, StatusReply};
 use muster_proto::{Digest, Epoch, Lsn, Peer, Span, Time};
 use muster_standby::Backlog;
@@ -199,9 +200,10 @@ impl MirrorFeed {
             .as_ref()
             .filter(|(at, ..)| now.since(*at) < REFUSAL_SHOWN)
         {
-            reply.notes.push(format!(
-                "{host} may not be the standby; to allow it: muster master allow-standby {key}"
-            ));
+            let (host, key) = (host.clone(), key.to_string());
+            reply
+                .notes
+                .push(NoteKind::StandbyRefused { host, key }.into());
         }
     }
 }

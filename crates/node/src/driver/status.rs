@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use muster_proto::wire::{Answer, ExplainReply, Frame, LinkStatus, StatusReply};
-use muster_proto::{Span, Time};
+use muster_proto::reason::{NoteKind, OmittedItems, Sentence};
+use muster_proto::wire::{Answer, Frame, LinkStatus, StatusReply};
+use muster_proto::{Peer, Span, Time};
 
 use super::link_table::LinkTable;
 use muster_transfer::ConnectionPool;
@@ -41,25 +42,24 @@ pub(super) fn fill_status(
         let Some(link) = links.link_to(&status.peer) else {
             continue;
         };
-        // The other end mentions the paths that lead up.
-        let path = status.is_below.then(|| describe_path(link)).flatten();
-        let silence = link.silence(now);
-        let silence =
-            silence.map(|time| format!("no answer for {} s", time.as_secs_f64().max(1.0).round()));
         let peer = &status.peer;
-        let found = silence.into_iter().chain(path);
-        notes.extend(found.map(|note| format!("{}/{}: {note}", peer.site, peer.name)));
+        notes.extend(link.silence(now).map(|time| NoteKind::LinkSilent {
+            peer: peer.clone(),
+            time,
+        }));
+        // The other end mentions the paths that lead up.
+        if status.is_below {
+            notes.extend(notes_of_path(peer, link));
+        }
     }
     // Thousands of links that fail at once would not fit a reply.
     let more = notes.len().saturating_sub(NOTES_MAX);
     notes.truncate(NOTES_MAX);
-    notes.extend((more > 0).then(|| format!("{more} more notes about links")));
-    reply.notes.extend(notes);
-    if let Some(why) = journal_error {
-        reply
-            .notes
-            .push(format!("the journal cannot be written: {why}"));
-    }
+    notes.extend(NoteKind::omitted(more, OmittedItems::LinkNotes));
+    notes.extend(journal_error.map(|error| NoteKind::JournalFailed {
+        error: error.to_owned(),
+    }));
+    reply.notes.extend(notes.into_iter().map(Sentence::from));
 }
 
 /// Adds when the certificates of this process and its host expire, and what holds up their renewal.
@@ -77,25 +77,22 @@ pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credential
             .map_or(left, |below| below.min(left)),
     );
     // A parent passes on only the first notes of a site.
-    let notes = report
-        .notes
-        .into_iter()
-        .map(|note| ExplainReply::line(note.replace(char::is_control, " ")));
+    let notes = report.notes.into_iter().map(Sentence::from);
     reply.notes.splice(..0, notes);
 }
 
 /// Says what is unusual about the way to a peer; nothing about an ordinary one.
-fn describe_path(link: &Link) -> Option<String> {
+fn notes_of_path(peer: &Peer, link: &Link) -> impl Iterator<Item = NoteKind> {
     let statistics = link.statistics();
     let lost = statistics.lost_packets as f64 / statistics.sent_packets.max(1) as f64;
     let is_lossy = statistics.sent_packets >= LOSS_PACKETS_MIN && lost > LOSS_NOTED;
-    let lost = is_lossy.then(|| format!("{:.1} % of the packets are lost", 100.0 * lost));
-    let by_tcp = "linked by TCP, as UDP is blocked".to_owned();
-    match (link.carrier(), lost) {
-        (Carrier::Udp, lost) => lost,
-        (Carrier::Tcp, Some(lost)) => Some(format!("{by_tcp}; {lost}")),
-        (Carrier::Tcp, None) => Some(by_tcp),
-    }
+    let lossy = is_lossy.then(|| NoteKind::LinkLossy {
+        peer: peer.clone(),
+        lost_per_mille: (1e3 * lost).round() as u32,
+    });
+    let by_tcp =
+        matches!(link.carrier(), Carrier::Tcp).then(|| NoteKind::LinkByTcp { peer: peer.clone() });
+    by_tcp.into_iter().chain(lossy)
 }
 
 /// Notes about links in a reply.

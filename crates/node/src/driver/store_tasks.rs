@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::machine::{StoreEvent, StoreRequest};
+use muster_proto::reason::NoteKind;
 use muster_proto::space::DiskSpace;
 use muster_proto::task::FileRef;
-use muster_proto::text::failure_text::binary_bytes;
 use muster_proto::{Digest, Span, Time};
 use muster_store::{ContentError, ContentStore};
 use muster_transfer::StoreHandle;
@@ -33,26 +33,19 @@ impl SpaceNote {
     }
 
     /// Returns a warning if the disk is short of space.
-    pub fn describe(&self, now: Time, store: &ContentStore) -> Option<String> {
-        let (space, dir) = (self.last?, store.root().display());
-        let cause = if self
+    pub fn warning(&self, now: Time, store: &ContentStore) -> Option<NoteKind> {
+        let (space, dir) = (self.last?, store.root().display().to_string());
+        if self
             .over_quota_at
             .is_some_and(|at| now.since(at) < QUOTA_SHOWN)
         {
-            format!("the quota of {dir} was exceeded")
-        } else if space.is_short() {
-            let (free, total) = (
-                binary_bytes(space.free_bytes),
-                binary_bytes(space.total_bytes),
-            );
-            format!("{free} of {total} are free in {dir}")
-        } else {
-            return None;
-        };
-        Some(
-            format!("short of disk space: {cause}; run `muster disk` on that host")
-                .replace(char::is_control, " "),
-        )
+            return Some(NoteKind::QuotaExceeded { dir });
+        }
+        space.is_short().then_some(NoteKind::DiskShort {
+            dir,
+            free_bytes: space.free_bytes,
+            total_bytes: space.total_bytes,
+        })
     }
 }
 

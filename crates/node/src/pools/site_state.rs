@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_pool::{Definition, Desired, Job, Pool, PoolPlan, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::{POOL_NOTES_MAX, POOLS_MAX};
+use muster_proto::reason::{IdlePool, NoteKind};
 use muster_proto::wire::{PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks};
 
 /// The tasks and workers of a site, and its pools.
@@ -112,13 +113,19 @@ impl SiteLoad {
     /// Returns a note for each pool that starts no workers at all, and for each kind of waiting
     /// tasks for which none starts any.
     fn notes(&self, now: WallMs, site: &str) -> Vec<PoolNote> {
-        let describe =
-            |name: &str, reason: &str| format!("pool {name} at {site} starts no worker: {reason}");
+        let idle = |name: &str, reason: String| IdlePool {
+            name: name.to_owned(),
+            reason: reason.trim().replace(char::is_control, " "),
+        };
+        let note_of = |pools| NoteKind::PoolsIdle {
+            site: site.to_owned(),
+            pools,
+        };
         let mut notes = Vec::new();
         for (name, (definition, pool)) in &self.pools {
             notes.extend(
                 pool.obstacle(now, definition)
-                    .map(|reason| PoolNote::new(None, &describe(name, &reason))),
+                    .map(|reason| PoolNote::new(None, note_of(vec![idle(name, reason)]))),
             );
         }
         for tasks in &self.waiting {
@@ -129,16 +136,16 @@ impl SiteLoad {
                 definition.desired == Desired::Running && !pool.hold.is_on(now)
             };
             let open = self.pools.values().filter(is_open);
-            let reasons: Option<Vec<String>> = open
+            let reasons: Option<Vec<IdlePool>> = open
                 .map(|(definition, pool)| {
-                    Some(describe(
+                    Some(idle(
                         &definition.name,
-                        &pool.refusal(now, definition, tasks)?,
+                        pool.refusal(now, definition, tasks)?,
                     ))
                 })
                 .collect();
             if let Some(reasons) = reasons.filter(|reasons| !is_known && !reasons.is_empty()) {
-                notes.push(PoolNote::new(Some(tasks), &reasons.join("; ")));
+                notes.push(PoolNote::new(Some(tasks), note_of(reasons)));
             }
         }
         notes.truncate(POOL_NOTES_MAX);

@@ -135,7 +135,10 @@ async fn questions_have_answers() {
                 }
                 .into(),
                 Frame::Explain(explain) => ExplainReply {
-                    lines: vec![format!("{:?}", explain.subject)],
+                    lines: vec![muster_proto::reason::Sentence::Text(format!(
+                        "{:?}",
+                        explain.subject
+                    ))],
                 }
                 .into(),
                 other => panic!("no question but {other:?}"),

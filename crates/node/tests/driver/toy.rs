@@ -376,7 +376,7 @@ fn first_try() -> AttemptNo {
 
 /// A frame of almost 1 MiB.
 pub fn heavy() -> Frame {
-    let lines = vec!["x".repeat(32 << 10); 31];
+    let lines = vec![muster_proto::reason::Sentence::Text("x".repeat(32 << 10)); 31];
     ExplainReply { lines }.into()
 }
 

@@ -91,6 +91,9 @@ pub struct TaskRecord {
     /// Its phase while it is open, as far as that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_phase: Option<Phase>,
+    /// The first task of the queue in which it waits at the master. The overview has its reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_in_queue: Option<TaskId>,
 }
 
 /// The state of a task.
@@ -175,6 +178,7 @@ impl TaskRecord {
             has_checkpoints: false,
             submitter: None,
             open_phase: None,
+            first_in_queue: None,
         }
     }
 

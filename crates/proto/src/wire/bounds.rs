@@ -13,6 +13,7 @@ use crate::outcome::{
 };
 use crate::peer::{Peer, is_name};
 use crate::protection::Protection;
+use crate::reason::Sentence;
 use crate::submit::{OutputDir, Rows};
 use crate::task::{BATCH_JOB_BYTES_MAX, InPlace, InputFile, OutputFile, TaskBody, Template};
 use crate::wire::frames::{Assign, ExplainSubject, Frame, Hello, Offer, Submit, TaskGroup};
@@ -72,8 +73,7 @@ impl Bounded for Frame {
             Frame::StopTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StatusReply(status) => status.within(),
             Frame::ExplainReply(frame) => {
-                let mut lines = frame.lines.iter();
-                all(&frame.lines) && lines.all(|line| is_line(line, TEXT_BYTES_MAX))
+                all(&frame.lines) && frame.lines.iter().all(Bounded::within)
             }
             Frame::Explain(explain) => explain.subject.within(),
             Frame::ReadOutputReply(reply) => match &reply.seen {
@@ -115,13 +115,22 @@ pub(super) fn is_line(text: &str, bytes_max: usize) -> bool {
     text.len() <= bytes_max && !text.contains(char::is_control)
 }
 
+/// The bytes of a type are limited when it is decoded. Its texts all stand in its wording.
+impl<T: std::fmt::Display> Bounded for Sentence<T> {
+    fn within(&self) -> bool {
+        match self {
+            Sentence::Typed(kind) => is_line(&kind.to_string(), TEXT_BYTES_MAX),
+            Sentence::Text(text) => is_line(text, TEXT_BYTES_MAX),
+        }
+    }
+}
+
 impl Bounded for StatusReply {
     fn within(&self) -> bool {
         let texts = self
             .losses
             .iter()
             .map(|(name, _)| name)
-            .chain(&self.notes)
             .chain(self.pool_notes.iter());
         let links = self.links.iter().map(|link| &link.peer);
         let sites = self.sites.iter().map(|site| &site.peer);
@@ -130,6 +139,7 @@ impl Bounded for StatusReply {
         let mut caches = below.chain([&*self.cache]);
         // A foreman may serve more links than a batch has elements; the frame's length bounds them.
         links
+            && self.notes.iter().all(Bounded::within)
             && pools::are_within(&self.pools)
             && self
                 .activity

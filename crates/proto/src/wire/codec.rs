@@ -2,10 +2,12 @@
 
 use crate::legacy;
 use crate::limits::FRAME_BYTES_MAX;
-use crate::tagged::{self, DecodeError, NoFields};
-use crate::wire::VERSIONS;
+use crate::reason::Kinds;
+use crate::tagged::{self, DecodeError};
+use crate::tagged_fields;
 use crate::wire::bounds::Bounded;
 use crate::wire::frames::{Frame, FrameKind};
+use crate::wire::{Answer, VERSIONS};
 
 /// Bytes before each payload: its length, its kind, its schema.
 pub const HEADER_BYTES: usize = 8;
@@ -104,19 +106,7 @@ impl Frame {
         let (kind, schema) = if version < TAGGED {
             legacy::frames::encode(self, version, buffer)
         } else {
-            let earlier = (version == TAGGED)
-                .then(|| legacy::full_disks::earlier_frame(self))
-                .flatten();
-            earlier.as_ref().unwrap_or(self).encode_payload(buffer);
-            let is_tagged = self.kind().has_tagged_fields();
-            (
-                self.kind(),
-                if is_tagged {
-                    TAGGED
-                } else {
-                    legacy::frames::plain_schema(self)
-                },
-            )
+            self.encode_tagged(version, buffer)
         };
         let length = buffer.len() - start - HEADER_BYTES;
         assert!(
@@ -127,6 +117,27 @@ impl Frame {
         buffer[start..start + 4].copy_from_slice(&length.to_le_bytes());
         buffer[start + 4..start + 6].copy_from_slice(&(kind as u16).to_le_bytes());
         buffer[start + 6..start + 8].copy_from_slice(&schema.to_le_bytes());
+    }
+
+    /// Appends the payload for a peer that reads tagged fields. Returns its kind and schema.
+    fn encode_tagged(&self, version: u16, buffer: &mut Vec<u8>) -> (FrameKind, u16) {
+        let earlier = if version == TAGGED {
+            legacy::full_disks::earlier_frame(self)
+                .or_else(|| legacy::sentences::earlier_frame(self))
+        } else {
+            None
+        };
+        earlier.as_ref().unwrap_or(self).encode_payload(buffer);
+        if self.kind().has_tagged_fields() {
+            return (self.kind(), TAGGED);
+        }
+        match Trailer::of(self).filter(|_| version > TAGGED) {
+            Some(trailer) => {
+                tagged::append(&trailer, buffer);
+                (self.kind(), TAGGED)
+            }
+            None => (self.kind(), legacy::frames::plain_schema(self)),
+        }
     }
 
     /// Decodes the payload that followed `header`, from a peer of the newest version.
@@ -179,13 +190,52 @@ impl FrameKind {
 
 /// Decodes a payload that ends with tagged fields. A later release may add some to any kind.
 fn decode_tagged(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> {
-    let (frame, rest) = Frame::decode_payload(kind, payload)?;
+    let (mut frame, rest) = Frame::decode_payload(kind, payload)?;
     if !kind.has_tagged_fields() {
-        tagged::read::<NoFields>(rest)?;
+        tagged::read::<Trailer>(rest)?.apply_to(&mut frame);
     } else if !rest.is_empty() {
         return Err(DecodeError::Malformed);
     }
     Ok(frame)
+}
+
+/// The tagged fields behind a payload that was released without any.
+#[derive(Debug)]
+struct Trailer {
+    /// The types of the lines of an explanation, or of the notes of a page of workers.
+    kinds: Kinds,
+}
+
+tagged_fields!(Trailer {
+    fixed: [],
+    required: [],
+    ignorable: [kinds],
+});
+
+impl Trailer {
+    /// Returns the fields of a frame, if it has any.
+    fn of(frame: &Frame) -> Option<Trailer> {
+        let kinds = if let Frame::ExplainReply(reply) = frame {
+            Kinds::of(&reply.lines)
+        } else if let Frame::InspectReply(reply) = frame
+            && let Answer::Workers(page) = &reply.answer
+        {
+            Kinds::of(&page.notes)
+        } else {
+            return None;
+        };
+        (kinds != Kinds::default()).then_some(Trailer { kinds })
+    }
+
+    fn apply_to(self, frame: &mut Frame) {
+        if let Frame::ExplainReply(reply) = frame {
+            self.kinds.apply_to(&mut reply.lines);
+        } else if let Frame::InspectReply(reply) = frame
+            && let Answer::Workers(page) = &mut reply.answer
+        {
+            self.kinds.apply_to(&mut page.notes);
+        }
+    }
 }
 
 /// The schema of payloads that end with tagged fields, and the first version that has it.

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::certificates::Trust;
 use crate::digest::Digest;
 use crate::ids::{AttemptId, AttemptNo, Epoch, MasterId, TaskId, TemplateId};
-use crate::limits::{EXPLAINED_BYTES_MAX, EXPLAINED_MAX, TASK_NUMBER_MAX};
+use crate::limits::{EXPLAINED_MAX, TASK_NUMBER_MAX};
 use crate::outcome::{AttemptReport, Outcome};
 use crate::protection::ProtectionCounts;
+use crate::reason::{Explanation, Sentence};
 use crate::resources::Resources;
 use crate::submit::Rows;
 use crate::tagged::{self, DecodeError};
@@ -628,30 +629,23 @@ pub enum ExplainSubject {
     Tasks(TaskId, TaskId),
 }
 
-/// Its known state.
+/// The reply to an [`Explain`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainReply {
-    /// Lines of text, oldest first.
-    pub lines: Vec<String>,
+    /// The lines, oldest first. Those of a list of tasks are JSON, and have no type.
+    pub lines: Vec<Sentence<Explanation>>,
 }
 
 impl ExplainReply {
-    /// As much of `lines` and of the `last` ones as one frame has room for; over-long ones are cut.
+    /// Returns as much of `lines` and of the `last` ones as one frame has room for.
     #[must_use]
-    pub fn cut(lines: Vec<String>, last: Vec<String>) -> ExplainReply {
+    pub fn cut(
+        lines: Vec<Sentence<Explanation>>,
+        last: Vec<Sentence<Explanation>>,
+    ) -> ExplainReply {
         let room = EXPLAINED_MAX.saturating_sub(last.len());
-        let lines = lines.into_iter().take(room).chain(last);
         ExplainReply {
-            lines: lines.map(ExplainReply::line).collect(),
+            lines: lines.into_iter().take(room).chain(last).collect(),
         }
-    }
-
-    /// As much of a sentence as is said: its first [`EXPLAINED_BYTES_MAX`] bytes.
-    #[must_use]
-    pub fn line(mut text: String) -> String {
-        while text.len() > EXPLAINED_BYTES_MAX {
-            text.pop();
-        }
-        text
     }
 }

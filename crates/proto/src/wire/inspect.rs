@@ -9,6 +9,7 @@ use crate::ids::{MasterId, TaskId};
 use crate::limits::{NAME_BYTES_MAX, RANGES_MAX, TEXT_BYTES_MAX};
 use crate::logs::load_history::LoadSample;
 use crate::phase::Phase;
+use crate::reason::{Explanation, HasSentence, Sentence};
 use crate::tagged_fields;
 use crate::task_set::TaskRange;
 
@@ -83,7 +84,7 @@ pub struct Overview {
     pub status: StatusReply,
     /// The oldest submits with open tasks, and the latest ones; in the order of their tasks.
     pub submits: Vec<SubmitProgress>,
-    /// The first queues of tasks that wait at the master.
+    /// The first queues of tasks that wait at the master, and the first blocked ones behind them.
     pub queues: Vec<WaitingQueue>,
 }
 
@@ -91,6 +92,7 @@ tagged_fields!(Overview {
     fixed: [at_ms, status, submits, queues],
     required: [],
     ignorable: [],
+    kinds: queue_kinds of queues,
 });
 
 /// How far the tasks of a submit are.
@@ -122,9 +124,21 @@ pub struct WaitingQueue {
     /// The last of them.
     pub last: TaskId,
     /// The reason why the first of them waits, as `muster explain` gives it.
-    pub reason: String,
+    pub reason: Sentence<Explanation>,
     /// Whether no present worker can run them.
     pub is_blocked: bool,
+}
+
+impl HasSentence for WaitingQueue {
+    type Kind = Explanation;
+
+    fn sentence(&self) -> &Sentence<Explanation> {
+        &self.reason
+    }
+
+    fn sentence_mut(&mut self) -> &mut Sentence<Explanation> {
+        &mut self.reason
+    }
 }
 
 /// The end of a line of the event log. It stays valid when the older half of the log is dropped.
@@ -180,7 +194,7 @@ impl Bounded for Answer {
                 };
                 overview.status.within()
                     && overview.submits.iter().all(is_within)
-                    && overview.queues.iter().all(|queue| is_text(&queue.reason))
+                    && overview.queues.iter().all(|queue| queue.reason.within())
             }
             Answer::Workers(page) => page.is_within(),
             Answer::Tasks(lines) => lines.iter().all(|line| is_text(line)),

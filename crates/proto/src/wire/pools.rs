@@ -3,9 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::WaitingTasks;
-use super::bounds::is_line;
+use super::bounds::{Bounded, is_line};
 use crate::limits::{POOL_NOTE_BYTES_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use crate::peer::is_name;
+use crate::reason::{HasSentence, Note, NoteKind, Sentence};
 use crate::tagged_fields;
 
 /// The pools that the sender knows. Replaces its previous frame.
@@ -25,6 +26,7 @@ tagged_fields!(Pools {
     fixed: [pools],
     required: [],
     ignorable: [notes, paused],
+    kinds: note_kinds of notes,
 });
 
 /// The reason why pools start no workers.
@@ -32,20 +34,29 @@ tagged_fields!(Pools {
 pub struct PoolNote {
     /// The kind of tasks that no pool of the sender can run; none if the note is about all tasks.
     pub tasks: Option<WaitingTasks>,
-    /// One line for people, which names site and pool.
-    pub text: String,
+    /// The reason, which names site and pool.
+    #[serde(rename = "text")]
+    pub note: Sentence<Note>,
+}
+
+impl HasSentence for PoolNote {
+    type Kind = Note;
+
+    fn sentence(&self) -> &Sentence<Note> {
+        &self.note
+    }
+
+    fn sentence_mut(&mut self) -> &mut Sentence<Note> {
+        &mut self.note
+    }
 }
 
 impl PoolNote {
-    /// Creates a note. Its text is made one line within the limit.
-    pub fn new(tasks: Option<&WaitingTasks>, text: &str) -> PoolNote {
-        let mut text = text.trim().replace(char::is_control, " ");
-        while text.len() > POOL_NOTE_BYTES_MAX {
-            text.pop();
-        }
+    /// Creates a note about a kind of tasks, or about all.
+    pub fn new(tasks: Option<&WaitingTasks>, kind: NoteKind) -> PoolNote {
         PoolNote {
             tasks: tasks.map(WaitingTasks::kind),
-            text,
+            note: kind.into(),
         }
     }
 
@@ -58,7 +69,8 @@ impl PoolNote {
 impl Pools {
     pub(super) fn is_within(&self) -> bool {
         let is_within = |note: &PoolNote| {
-            is_line(&note.text, POOL_NOTE_BYTES_MAX)
+            note.note.within()
+                && is_line(&note.note.to_sent_text(), POOL_NOTE_BYTES_MAX)
                 && note.tasks.iter().all(WaitingTasks::is_within)
         };
         are_within(&self.pools)

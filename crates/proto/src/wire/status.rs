@@ -9,7 +9,9 @@ use crate::limits::BODY_BYTES_MAX;
 use crate::peer::Peer;
 use crate::phase::PhaseCounts;
 use crate::protection::Protection;
+use crate::reason::{Note, NoteKind, OmittedItems, Sentence};
 use crate::tagged_fields;
+use crate::text::quantity::counted;
 use crate::time::Span;
 use crate::wire::activity::{ActivitySummary, Load};
 use crate::wire::pools::PoolSummary;
@@ -31,8 +33,8 @@ pub struct StatusReply {
     pub losses: Vec<(String, u64)>,
     /// The open links.
     pub links: Vec<LinkStatus>,
-    /// Messages about delays, for people; empty if there are none.
-    pub notes: Vec<String>,
+    /// What delays tasks, and warnings.
+    pub notes: Vec<Sentence<Note>>,
     /// Its file cache; a master has none.
     pub cache: Box<CacheStatus>,
     /// The foremen below it, at any depth, that answered in time.
@@ -49,7 +51,8 @@ pub struct StatusReply {
     pub certificates_left: Option<Span>,
     /// How the workers at any depth protect keys.
     pub protection: ThinVec<(Protection, u32)>,
-    /// Those of `notes` that say why no pool starts a worker for tasks that no worker can take.
+    /// The texts of those [obstacles](StatusReply::obstacles) whose type the reader may not know.
+    /// The codec fills it for version 9.
     pub pool_notes: ThinVec<String>,
     /// A master's standby, if it has had one since its start; filled in by its driver.
     pub standby: Option<Box<StandbyStatus>>,
@@ -70,6 +73,7 @@ tagged_fields!(StatusReply {
         standby,
         activity
     ],
+    kinds: note_kinds of notes,
 });
 
 impl StatusReply {
@@ -89,6 +93,14 @@ impl StatusReply {
             forgotten: tasks.accounted.saturating_sub(self.failed),
             ..load.to_phases(tasks.waiting.saturating_add(tasks.leased), 0)
         }
+    }
+
+    /// Returns the master's own notes because of which tasks may wait for ever.
+    pub fn obstacles(&self) -> impl Iterator<Item = &Sentence<Note>> {
+        self.notes.iter().filter(|note| match note {
+            Sentence::Typed(note) => note.origin.is_none() && note.kind.is_obstacle(),
+            Sentence::Text(text) => self.pool_notes.contains(text),
+        })
     }
 
     /// Whether some running tasks are estimated, because a process is of an earlier release.
@@ -124,11 +136,8 @@ impl StatusReply {
         let mut bytes: usize = pools
             .map(|pool| pool.site.len() + pool.name.len() + 64)
             .sum();
-        bytes += self
-            .pool_notes
-            .iter()
-            .map(|note| 2 * note.len() + 8)
-            .sum::<usize>();
+        // Version 9 gets some texts twice.
+        bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();
         let sites = self.activity.iter().flat_map(|it| &it.sites);
         bytes += sites
             .map(|site| 256 + 66 * site.paused_pools.len())
@@ -139,21 +148,17 @@ impl StatusReply {
             bytes <= BODY_BYTES_MAX / 2
         };
         let listed = self.sites.iter().take_while(|site| weigh(site)).count();
-        let left_out = self.sites.len() - listed;
-        if left_out > 0 {
-            self.sites.truncate(listed);
-            self.notes.push(format!("{left_out} more site(s)"));
-        }
+        let omitted = NoteKind::omitted(self.sites.len() - listed, OmittedItems::Sites);
+        self.notes.extend(omitted.map(Sentence::from));
+        self.sites.truncate(listed);
         let mut weigh = |link: &LinkStatus| {
             bytes += link.weight();
             bytes <= BODY_BYTES_MAX
         };
         let listed = self.links.iter().take_while(|link| weigh(link)).count();
-        let left_out = self.links.len() - listed;
-        if left_out > 0 {
-            self.links.truncate(listed);
-            self.notes.push(format!("{left_out} more link(s)"));
-        }
+        let omitted = NoteKind::omitted(self.links.len() - listed, OmittedItems::Links);
+        self.notes.extend(omitted.map(Sentence::from));
+        self.links.truncate(listed);
         self
     }
 }
@@ -219,8 +224,8 @@ impl StandbyStatus {
     /// Describes it for people.
     pub fn describe(&self) -> String {
         let lag = format!(
-            "{} record(s) and {} ms behind",
-            self.lag_records,
+            "{} and {} ms behind",
+            counted(self.lag_records, "record"),
             self.lag.0 / 1_000
         );
         let state = match self.state {

@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::bounds::is_line;
+use super::bounds::{Bounded, is_line};
 use crate::ids::TaskId;
 use crate::limits::{
-    ACTIVE_TASKS_MAX, BATCH_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX, NOTES_MAX, TEXT_BYTES_MAX,
-    WORKER_PAGE_BYTES_MAX,
+    ACTIVE_TASKS_MAX, BATCH_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX, NOTES_MAX, WORKER_PAGE_BYTES_MAX,
 };
 use crate::peer::is_name;
 use crate::phase::Phase;
+use crate::reason::{Note, Sentence};
 use crate::resources::Resources;
 use crate::tagged_fields;
 use crate::time::Span;
@@ -23,8 +23,8 @@ pub struct WorkerPage {
     pub is_cut: bool,
     /// On the first page: tasks that foremen stage, or have given to a child that is lost.
     pub tasks_at_sites: Vec<(TaskId, Phase)>,
-    /// Sentences for the user about sites whose workers are missing.
-    pub notes: Vec<String>,
+    /// The sites whose workers are missing.
+    pub notes: Vec<Sentence<Note>>,
 }
 
 /// Identifies a worker in a federation.
@@ -143,7 +143,7 @@ impl WorkerPage {
         notes.truncate(NOTES_MAX);
         let mut page = WorkerPage::of(workers);
         page.is_cut |= end.is_some();
-        page.notes = notes.into_iter().map(super::ExplainReply::line).collect();
+        page.notes = notes.into_iter().map(Sentence::cut).collect();
         page.tasks_at_sites = tasks_at_sites;
         page
     }
@@ -158,8 +158,7 @@ impl WorkerPage {
                 && is_line(&worker.batch_job, NAME_BYTES_MAX)
                 && worker.tasks.len() <= ACTIVE_TASKS_MAX
         };
-        self.workers.iter().all(is_within)
-            && self.notes.iter().all(|note| is_line(note, TEXT_BYTES_MAX))
+        self.workers.iter().all(is_within) && self.notes.iter().all(Bounded::within)
     }
 }
 

@@ -57,7 +57,7 @@ pub fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
     );
 }
 
-fn file_name(kind: FrameKind, schema: u16) -> String {
+pub fn file_name(kind: FrameKind, schema: u16) -> String {
     format!("{:03}-{kind:?}.{schema}.hex", kind as u16)
 }
 
@@ -258,8 +258,16 @@ fn no_golden_file_is_without_its_kind() {
     known.extend(earlier_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
     known.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
     known.extend(
-        [FrameKind::Submit, FrameKind::Reports, FrameKind::Inventory]
-            .map(|kind| file_name(kind, 10)),
+        [
+            FrameKind::Submit,
+            FrameKind::Reports,
+            FrameKind::Inventory,
+            FrameKind::Pools,
+            FrameKind::StatusReply,
+            FrameKind::ExplainReply,
+            FrameKind::InspectReply,
+        ]
+        .map(|kind| file_name(kind, 10)),
     );
     known.sort();
     let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();

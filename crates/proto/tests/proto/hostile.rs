@@ -7,6 +7,7 @@ use muster_proto::limits::{
     WORDS_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
 };
 use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::reason::Sentence;
 use muster_proto::task::{Algorithm, Argv, Command, TaskBody};
 use muster_proto::wire::bulk::{BulkRequest, SITE_PEERS_BYTES_MAX, SitePeer};
 use muster_proto::wire::{
@@ -291,7 +292,7 @@ fn sequences_beyond_their_limit_are_refused() {
     );
     refused(
         ExplainReply {
-            lines: vec![String::new(); BATCH_MAX + 1],
+            lines: vec![Sentence::Text(String::new()); BATCH_MAX + 1],
         },
         "too many sentences",
     );
@@ -368,13 +369,13 @@ fn texts_that_could_reach_a_terminal_hold_no_control_characters() {
         );
         refused(
             ExplainReply {
-                lines: vec![text()],
+                lines: vec![Sentence::Text(text())],
             },
             hostile,
         );
         refused(
             StatusReply {
-                notes: vec![text()],
+                notes: vec![Sentence::Text(text())],
                 ..StatusReply::default()
             },
             hostile,

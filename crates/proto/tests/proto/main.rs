@@ -12,6 +12,8 @@ mod interruption_samples;
 mod json;
 mod key_samples;
 mod later_samples;
+mod reason_samples;
+mod reasons;
 mod samples;
 mod status_samples;
 mod view_samples;

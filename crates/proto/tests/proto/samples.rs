@@ -7,6 +7,7 @@ use muster_proto::outcome::{
     ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Loss, Outcome, OutcomeKind,
     Resource, ResourceUsage, ReturnedFile, RunResult,
 };
+use muster_proto::reason::Sentence;
 use muster_proto::task::{
     Algorithm, Argv, Command, Dependency, DependencyKind, FileAttributes, FileRef, InPlace,
     InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody,
@@ -781,9 +782,9 @@ fn peeked() -> Vec<Frame> {
 }
 
 fn explained() -> Frame {
-    Frame::from(ExplainReply {
-        lines: vec!["submitted".to_owned(), "t7 waits: größe".to_owned()],
-    })
+    let lines = ["submitted", "t7 waits: größe"].map(Sentence::cut_text);
+    let lines = lines.into();
+    ExplainReply { lines }.into()
 }
 
 fn delivered() -> Frame {

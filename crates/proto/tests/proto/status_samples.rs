@@ -1,6 +1,7 @@
 //! The frames about a whole federation: its status, and what it trusts.
 
 use muster_proto::certificates::{RevokedKey, Successor, Trust, TrustList};
+use muster_proto::reason::Sentence;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{
     CacheStatus, DataUnavailable, FileStatistics, FindData, FoundData, Frame, FrameKind,
@@ -108,7 +109,7 @@ pub fn status_reply() -> Frame {
         }),
         losses: vec![("evicted".to_owned(), 3)],
         links: Role::ALL.into_iter().take(5).map(link).collect(),
-        notes: vec!["waits for word".to_owned()],
+        notes: vec![Sentence::cut_text("waits for word")],
         cache: Box::new(CacheStatus {
             files: 3,
             bytes: 1 << 33,

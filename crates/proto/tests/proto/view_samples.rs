@@ -2,6 +2,7 @@
 
 use muster_proto::logs::load_history::LoadSample;
 use muster_proto::phase::{Phase, PhaseCounts};
+use muster_proto::reason::Sentence;
 use muster_proto::wire::{
     ActiveTask, Activity, ActivitySummary, Answer, EventLines, Frame, FrameKind, Inspect,
     InspectReply, Load, LogPosition, Overview, Question, SiteActivity, StatusReply, SubmitProgress,
@@ -84,7 +85,7 @@ fn answers() -> [Answer; 7] {
         queues: vec![WaitingQueue {
             tasks: 2,
             last: TaskId(9),
-            reason: "t8 waits".to_owned(),
+            reason: Sentence::cut_text("t8 waits"),
             is_blocked: true,
         }],
     };
@@ -106,7 +107,7 @@ fn answers() -> [Answer; 7] {
         }],
         is_cut: true,
         tasks_at_sites: vec![(TaskId(4), Phase::Staging)],
-        notes: vec!["no answer".to_owned()],
+        notes: vec![Sentence::cut_text("no answer")],
     };
     let sample = LoadSample {
         at_ms: 1 << 40,

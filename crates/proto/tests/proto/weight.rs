@@ -73,7 +73,8 @@ fn the_status_of_a_master_with_every_child_it_may_have_fits_a_frame() {
     };
     let cut = whole.clone().cut();
     let left_out = children - cut.links.len();
-    assert_eq!(cut.notes, [format!("{left_out} more link(s)")]);
+    let notes = Vec::from_iter(cut.notes.iter().map(ToString::to_string));
+    assert_eq!(notes, [format!("{left_out} more links are not listed")]);
     assert!(
         cut.links.len() > 4_000,
         "{} links are listed",

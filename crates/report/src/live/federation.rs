@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::certificates::life_cycle::WARNING_MS;
+use muster_proto::reason::{Note, Sentence};
 use muster_proto::wire::{Load, SiteActivity, StandbyState};
 
 use super::LiveProject;
@@ -146,7 +147,7 @@ impl<'a> Federation<'a> {
             }
             let notes = project.warnings().filter(|it| !self.is_of_paused_pool(it));
             for note in notes.filter(|_| project.trouble.is_none()) {
-                let subject = self.site_of_note(note);
+                let subject = self.site_of_note(&note);
                 let subject = subject.unwrap_or_else(|| Subject::Project(project.name.clone()));
                 warn(subject, format!("{}: {note}", project.name));
             }
@@ -164,16 +165,16 @@ impl<'a> Federation<'a> {
     }
 
     /// Whether a note is about a paused pool, which has a warning of its own.
-    fn is_of_paused_pool(&self, note: &str) -> bool {
+    fn is_of_paused_pool(&self, note: &Sentence<Note>) -> bool {
         self.sites.iter().any(|(name, site)| {
             let mut pools = site.summary.paused_pools.iter();
-            pools.any(|pool| note.contains(&format!("pool {pool} at {name} ")))
+            pools.any(|pool| note.is_about_pool(name, pool))
         })
     }
 
-    /// Returns the site that a note begins with.
-    fn site_of_note(&self, note: &str) -> Option<Subject> {
-        let (site, _) = note.trim_start_matches("no answer from ").split_once('/')?;
+    /// Returns the site that a note comes from or is about.
+    fn site_of_note(&self, note: &Sentence<Note>) -> Option<Subject> {
+        let site = note.site()?;
         self.sites
             .contains_key(site)
             .then(|| Subject::Site(site.to_owned()))

@@ -197,7 +197,7 @@ pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
     let queues = project.overview.queues.iter().map(|queue| WaitingGroup {
         phase: Phase::Queued,
         tasks: queue.tasks,
-        why: queue.reason.clone(),
+        why: queue.reason.to_string(),
         queue: Some(queue.last),
     });
     let in_queues = queues

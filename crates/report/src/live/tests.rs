@@ -59,7 +59,7 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
     project.overview.queues.push(WaitingQueue {
         tasks: 1,
         last: TaskId(1),
-        reason: String::new(),
+        reason: muster_proto::reason::Sentence::Text(String::new()),
         is_blocked: true,
     });
     assert_eq!(project.expected_s(), None);

@@ -100,6 +100,19 @@ impl Scheduler {
             })
     }
 
+    /// Returns the first task of the queue in which a task waits. Costs O(1).
+    pub fn first_in_queue(&self, key: TaskKey) -> Option<TaskKey> {
+        let task = self.tasks.get(self.tasks.find(key)?);
+        let SchedulingState::Ready { .. } = task.state else {
+            return None;
+        };
+        let first = self
+            .tasks
+            .iter(&self.classes.get(task.class).queue)
+            .next()?;
+        Some(self.tasks.get(first).key)
+    }
+
     /// Whether a task waits in the queue of the class of `other`.
     pub fn is_queued_with(&self, key: TaskKey, other: TaskKey) -> bool {
         let [task, other] = [key, other].map(|key| Some(self.tasks.get(self.tasks.find(key)?)));

@@ -10,9 +10,8 @@
 //! A fault of the host, such as a full disk, is proof enough against a worker. Failures of tasks are not, because the tasks may
 //! be wrong: a child is suspected only if its row of failures is very unlikely at the rate at which others fail.
 
-use std::fmt;
-
 use muster_proto::outcome::{Failure, Loss, RunResult};
+use muster_proto::reason::QuarantineCause;
 use muster_proto::{Span, TaskKey, Time};
 
 use super::child::Child;
@@ -52,30 +51,6 @@ impl AttemptQuality {
             | Loss::Forgotten
             | Loss::FastAbort
             | Loss::NotServed => None,
-        }
-    }
-}
-
-/// The reason why a child is in quarantine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QuarantineCause {
-    /// An attempt was lost to a fault of the host.
-    Loss(Loss),
-    /// So many tasks have failed there in a row, and not elsewhere.
-    Failures(u64),
-}
-
-/// Displays the reason as a text.
-impl fmt::Display for QuarantineCause {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            QuarantineCause::Loss(loss) => loss.fmt(f),
-            QuarantineCause::Failures(count) => {
-                write!(
-                    f,
-                    "its last {count} tasks failed, and others elsewhere did not"
-                )
-            }
         }
     }
 }

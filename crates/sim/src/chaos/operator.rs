@@ -7,6 +7,7 @@ use std::sync::Arc;
 use muster_foreman::{ServedProjects, SiteRules, SiteState};
 use muster_master::DurableState;
 use muster_proto::limits::TAKE_OVER_EPOCHS;
+use muster_proto::reason::NoteKind;
 use muster_proto::rng::Rng;
 use muster_proto::served_people::{OWNER, ServedPeople};
 use muster_proto::{Epoch, Role, Span, Time};
@@ -210,7 +211,9 @@ impl Operator {
                 }
             }),
             weights: [("master0".to_owned(), *rng.pick(&[250, 1_000, 4_000]))].into(),
-            note: rng.permille(500).then(|| "maintenance".to_owned()),
+            note: rng
+                .permille(500)
+                .then_some(NoteKind::SiteClosed { contact: None }),
         };
         self.restricted.insert(
             foreman,
@@ -237,7 +240,7 @@ fn set_rules(world: &mut ChaosWorld, foreman: ActorId, new: SiteRules) {
     if let RoleConfig::Foreman { rules, .. } = world.role_config_mut(foreman) {
         rules.clone_from(&new);
     }
-    world.announce(foreman, &OperatorAction::SetRules(new.clone()));
+    world.announce(foreman, &OperatorAction::SetRules(Box::new(new.clone())));
     world.tell(foreman, LocalInput::Rules(Box::new(new)));
 }
 

@@ -198,7 +198,7 @@ impl CacheChecker {
             self.leaving.insert(actor);
         }
         match action {
-            OperatorAction::SetRules(rules) if *rules == SiteRules::default() => {
+            OperatorAction::SetRules(rules) if **rules == SiteRules::default() => {
                 self.refusing.remove(&actor);
             }
             OperatorAction::SetRules(_) | OperatorAction::Terminate => {

@@ -66,7 +66,7 @@ impl RuleChecker {
         match *observation {
             Observation::Operated { actor, action } => match action {
                 OperatorAction::SetRules(rules) => {
-                    self.rules.insert(actor, (rules.clone(), now));
+                    self.rules.insert(actor, ((**rules).clone(), now));
                 }
                 OperatorAction::Terminate => {
                     self.leaving.insert(actor, now);

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use muster_proto::certificates::CertificateRefusal;
 use muster_proto::certificates::life_cycle::{Attempts, Need, WARNING_MS};
-use muster_proto::certificates::{CertificateRefusal, DAY_MS};
-use muster_proto::{Digest, Peer};
+use muster_proto::reason::NoteKind;
+use muster_proto::{Digest, Peer, Span};
 
 use super::{Credentials, IdentityError};
 use crate::clock::wall_ms;
@@ -42,8 +43,8 @@ pub(super) struct Sources {
 pub struct RenewalReport {
     /// The first of their ends, in milliseconds since 1970.
     pub expires_ms: u64,
-    /// Warnings for people.
-    pub notes: Vec<String>,
+    /// Warnings for the status.
+    pub notes: Vec<NoteKind>,
 }
 
 impl Sources {
@@ -173,40 +174,31 @@ impl Credentials {
         self.with_sources(|sources| {
             let expires_ms = own_ms.min(sources.host_expires_ms.unwrap_or(u64::MAX));
             let failure = sources.failure.as_ref();
-            let mut notes = Vec::from_iter(describe_end(expires_ms, now_ms, failure));
+            let mut notes = Vec::from_iter(note_of_end(expires_ms, now_ms, failure));
             let recent = sources
                 .refusals
                 .iter()
                 .filter(|(.., at_ms)| now_ms.abs_diff(*at_ms) < REFUSAL_SHOWN_MS);
-            notes
-                .extend(recent.map(|(who, refusal, _)| {
-                    format!("{who} was refused a certificate: {refusal}")
-                }));
+            notes.extend(
+                recent.map(|(who, refusal, _)| NoteKind::CertificateRefused {
+                    peer: who.clone(),
+                    reason: refusal.to_string(),
+                }),
+            );
             RenewalReport { expires_ms, notes }
         })
     }
 }
 
 /// Says when a certificate ends, if that is soon or it cannot be renewed.
-fn describe_end(expires_ms: u64, now_ms: u64, failure: Option<&String>) -> Option<String> {
-    let end = match expires_ms.saturating_sub(now_ms) {
-        0 => "warning: a certificate has expired".to_owned(),
-        left @ ..DAY_MS => format!("warning: a certificate expires in {} h", left / 3_600_000),
-        left @ ..=WARNING_MS => {
-            format!("warning: a certificate expires in {} day(s)", left / DAY_MS)
-        }
-        left => {
-            return failure.map(|failure| {
-                format!(
-                    "certificates last {} more days; their renewal waits: {failure}",
-                    left / DAY_MS
-                )
-            });
-        }
-    };
-    Some(failure.map_or(end.clone(), |failure| {
-        format!("{end}, and is not renewed: {failure}")
-    }))
+fn note_of_end(expires_ms: u64, now_ms: u64, failure: Option<&String>) -> Option<NoteKind> {
+    let left_ms = expires_ms.saturating_sub(now_ms);
+    let (left, failure) = (Span(left_ms.saturating_mul(1_000)), failure.cloned());
+    if left_ms <= WARNING_MS {
+        Some(NoteKind::CertificateExpires { left, failure })
+    } else {
+        failure.map(|failure| NoteKind::RenewalWaits { left, failure })
+    }
 }
 
 /// Processes to remember that pass on requests.

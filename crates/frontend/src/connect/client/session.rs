@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use muster_proto::legacy::{FIRST_VERSION, LAST_VERSION};
 use muster_proto::limits::OUTCOMES_OUT_MAX;
+use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::FileRef;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
@@ -68,7 +69,7 @@ pub(super) enum ReplySender {
     /// To a status request.
     Status(oneshot::Sender<StatusReply>),
     /// To a request for a history or a list.
-    Explained(ExplainSubject, oneshot::Sender<Vec<String>>),
+    Explained(ExplainSubject, oneshot::Sender<Vec<Sentence<Explanation>>>),
     /// To the request for a file at a site with this number.
     Data(u64, oneshot::Sender<Result<FileRef, DataUnavailable>>),
     /// To the read of live output with this number.
@@ -436,8 +437,10 @@ impl Session {
 
     /// Passes on a history or a list. These replies have no number, and a history may overtake a
     /// list, so they are told apart by their lines: a list has only JSON objects.
-    fn answer_explain(&mut self, lines: Vec<String>) {
-        let is_list = lines.first().is_none_or(|line| line.starts_with('{'));
+    fn answer_explain(&mut self, lines: Vec<Sentence<Explanation>>) {
+        let is_list = lines
+            .first()
+            .is_none_or(|line| matches!(line, Sentence::Text(text) if text.starts_with('{')));
         let is_same = |reply: &ReplySender| matches!(reply, ReplySender::Explained(subject, _) if matches!(subject, ExplainSubject::Tasks(..)) == is_list);
         // A master of wire version 1 answers a request for a list with a history.
         let is_any = |reply: &ReplySender| matches!(reply, ReplySender::Explained(..));

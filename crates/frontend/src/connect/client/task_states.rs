@@ -194,11 +194,7 @@ impl Client {
             }
             for (task, reply) in replies {
                 let lines = reply.await.map_err(|_| self.session_error())?;
-                if lines
-                    .iter()
-                    .find_map(|line| line.strip_prefix("submitted by "))
-                    != own_name
-                {
+                if lines.iter().find_map(|line| line.submitter()) != own_name {
                     others.insert(task);
                 }
             }

@@ -522,19 +522,19 @@ impl Execution<'_> {
         }
         if let Ok(Ok(history)) = timeout(
             STATUS_TIMEOUT,
-            self.client.explain(ExplainSubject::Task(first)),
+            self.client.explanation(ExplainSubject::Task(first)),
         )
         .await
-            && let Some(line) = history.last().filter(|line| line.contains("wait"))
+            && let Some(line) = history.last().filter(|line| line.may_wait())
         {
             let mut lost = history.iter().rev();
-            let why = lost.find_map(|line| Some(line.split_once(" lost: ")?.1));
-            let before = why.map(|why| format!("; lost before: {why}"));
+            let why = lost.find_map(|line| line.loss_text());
+            let before = why.map(|why| format!("; an earlier attempt was lost: {why}"));
             let before = before.unwrap_or_default();
             self.progress.clear();
             eprintln!(
                 " nothing has ended yet: {}{}",
-                escape_control(line),
+                escape_control(&line.to_string()),
                 escape_control(&before)
             );
         }

@@ -9,6 +9,7 @@ use muster_master::{LISTED_MAX, LogQuestion, LogReply, LogRequest};
 use muster_proto::TaskId;
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::reason::Sentence;
 use muster_proto::wire::{Answer, ExplainReply, Frame, InspectReply};
 
 use super::{EventLog, to_line};
@@ -64,6 +65,7 @@ fn run(
                     .map_or_else(|| Ok(BTreeMap::new()), |log| log.find(first, last));
                 let logged = found.as_mut().map(std::mem::take).unwrap_or_default();
                 let lines = merge(log.as_ref(), logged, open, ended);
+                let lines = lines.into_iter().map(Sentence::Text).collect();
                 reply(link, ExplainReply { lines }.into());
                 found.err()
             }

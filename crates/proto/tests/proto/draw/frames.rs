@@ -7,6 +7,7 @@ use muster_proto::features::FeaturedWorker;
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::WORKERS_PER_SHAPE_MAX;
 use muster_proto::protection::Protection;
+use muster_proto::reason::Sentence;
 use muster_proto::task::TaskBody;
 use muster_proto::wire::{
     Assign, Assigned, CacheStatus, CancelTasks, CancelWaiting, Cancelled, Delivered, Demand,
@@ -166,7 +167,7 @@ impl Draw {
             tasks: Box::new(tasks),
             losses: self.many(7, |draw| (draw.text(20), draw.number())),
             links: self.many(200, Self::link),
-            notes: self.many(4, |draw| draw.text(200)),
+            notes: self.many(4, |draw| Sentence::Text(draw.text(200))),
             pool_notes: self.many(4, Self::name).into(),
             cache: Box::new(self.cache()),
             sites: self.many(50, Self::site),
@@ -341,7 +342,7 @@ impl Draw {
     }
 
     fn explain_reply(&mut self) -> ExplainReply {
-        let lines = self.many(100, |draw| draw.text(200));
+        let lines = self.many(100, |draw| Sentence::Text(draw.text(200)));
         ExplainReply { lines }
     }
 

@@ -23,7 +23,7 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
     all([
         phases(project),
         figures(project),
-        tag("div").holding(project.warnings().map(alert)),
+        tag("div").holding(project.warnings().map(|note| alert(&note.to_string()))),
         submits(project),
         over_time(project, &value_of(query, "window").unwrap_or_default()),
         failures(project),

@@ -1,8 +1,9 @@
 //! The pages of a project's sites and files.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use muster_proto::reason::{Note, Sentence};
 use muster_proto::wire::LinkStatus;
 
 use super::{ROWS_MAX, address, alert};
@@ -142,12 +143,17 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
 }
 
 /// Lists what projects use of sites and are due, once for each site and project.
-pub(super) fn share_list<'a>(notes: impl Iterator<Item = &'a str>) -> Markup {
+pub(super) fn share_list<'a>(notes: impl Iterator<Item = &'a Sentence<Note>>) -> Markup {
     // Each master has its own copy of a site's note, perhaps of another moment.
-    let by_subject: BTreeMap<_, _> = notes.map(|it| (it.split(" uses ").next(), it)).collect();
-    if by_subject.is_empty() {
+    let mut distinct: Vec<&Sentence<Note>> = Vec::new();
+    for note in notes {
+        distinct.retain(|known| !known.is_like(note));
+        distinct.push(note);
+    }
+    let texts = BTreeSet::from_iter(distinct.iter().map(ToString::to_string));
+    if texts.is_empty() {
         Markup::default()
     } else {
-        tag("ul").holding(by_subject.values().map(|note| tag("li").text(note)))
+        tag("ul").holding(texts.iter().map(|note| tag("li").text(note)))
     }
 }

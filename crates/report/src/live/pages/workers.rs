@@ -75,7 +75,7 @@ pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
             "Site, name, host or batch job",
             &choice.words,
         ),
-        all(page.notes.iter().map(|note| alert(note))),
+        all(page.notes.iter().map(|note| alert(&note.to_string()))),
         table.html(),
         more.unwrap_or_default(),
     ])

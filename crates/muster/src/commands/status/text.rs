@@ -1,0 +1,403 @@
+//! The text of `muster status`: progress, failures, why tasks wait, workers, and notes.
+//!
+//! Scripts read the lines `tasks`, `total` and `failed`, the words `in sync`, and the only number
+//! that stands before ` attempts`.
+
+use muster_frontend::connect::status_json;
+use muster_proto::outcome::Loss;
+use muster_proto::reason::NoteKind;
+use muster_proto::text::explanation_text::describe_loss;
+use muster_proto::text::quantity::counted;
+use muster_proto::wire::{LinkStatus, SiteActivity, SiteStatus, StatusReply, WaitingQueue};
+use muster_report::amounts::{bytes, count};
+use muster_report::escape::escape_control;
+use muster_report::live::{LiveProject, describe_phases, tables};
+use muster_report::outcome::describe_group;
+use muster_report::text_table::Align::{Left, Right};
+use muster_report::text_table::TextTable;
+
+/// What the text shows beyond that which every user asks for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Details {
+    pub is_verbose: bool,
+    /// Whether it matters how workers hide keys from tasks.
+    pub has_invited_people: bool,
+}
+
+/// Returns the status for people.
+pub(super) fn describe(live: &LiveProject, details: Details) -> String {
+    let status = &live.status;
+    let mut text = format!("{}\n", escape_control(&headline(live)));
+    let mut add = |label: &str, lines: Vec<String>| {
+        for line in lines {
+            text += &format!("{label:6} {}\n", escape_control(&line));
+        }
+    };
+    add("tasks", vec![describe_phases(&live.phases())]);
+    add("total", vec![describe_totals(status)]);
+    add("rate", Vec::from_iter(live.rate().map(|_| live.progress())));
+    add("failed", Vec::from_iter(describe_failed(status)));
+    add("", describe_failures(live));
+    add("wait", describe_waits(live));
+    add("rerun", describe_losses(status));
+    add(
+        "workers",
+        Vec::from_iter(
+            status
+                .activity
+                .as_ref()
+                .map(|it| describe_workers(&it.sites)),
+        ),
+    );
+    if details.is_verbose || details.has_invited_people {
+        add("keys", describe_protection(status));
+    }
+    add(
+        "standby",
+        Vec::from_iter(status.standby.as_ref().map(|it| it.describe())),
+    );
+    add("note", describe_notes(status));
+    if details.is_verbose {
+        add(
+            "epoch",
+            Vec::from_iter((status.epoch > 0).then(|| status.epoch.to_string())),
+        );
+        add("memory", vec![bytes(status.rss_bytes as f64)]);
+    }
+    if !live.sites().is_empty() {
+        text += &tables::sites(live.sites()).columns_plain();
+    }
+    // A foreman has no epoch, and is asked by its operator. An earlier release lists no sites.
+    if details.is_verbose || status.epoch == 0 || status.activity.is_none() {
+        text += &link_table(&status.links);
+        text += &site_table(&status.sites);
+    }
+    text
+}
+
+fn headline(live: &LiveProject) -> String {
+    let (name, tasks) = (&live.name, &live.status.tasks);
+    if live.status.epoch == 0 {
+        format!("{name}: a foreman")
+    } else if tasks.submitted == 0 {
+        format!("{name}: no tasks yet")
+    } else {
+        let percent = u128::from(tasks.accounted) * 100 / u128::from(tasks.submitted);
+        let all = counted(count(tasks.submitted), "task");
+        format!(
+            "{name}: {} of {all} finished ({percent} %)",
+            count(tasks.accounted)
+        )
+    }
+}
+
+fn describe_totals(status: &StatusReply) -> String {
+    let tasks = &status.tasks;
+    format!(
+        "{} submitted, {} ended ({} delivered), {} attempts since the last start",
+        tasks.submitted, tasks.accounted, tasks.delivered, tasks.attempts
+    )
+}
+
+fn describe_failed(status: &StatusReply) -> Option<String> {
+    let failed = status.failed;
+    let which = if failed == status.phases().failed {
+        ""
+    } else {
+        " that can run again"
+    };
+    (failed > 0).then(|| {
+        format!("{failed}{which}; muster status --tasks failed lists them, muster retry submits them again")
+    })
+}
+
+/// Returns a line for each of the largest groups of equal failures.
+fn describe_failures(live: &LiveProject) -> Vec<String> {
+    // Failures that a retry has made good are history.
+    let groups = live.failures.iter().filter(|_| live.status.failed > 0);
+    let lines = groups.take(FAILURE_GROUPS_MAX).map(|(tasks, first)| {
+        let line = format!(
+            "{}: {}",
+            name_tasks(*tasks, first.task),
+            describe_group(first, *tasks)
+        );
+        let message: String = first
+            .last_error_line()
+            .chars()
+            .take(MESSAGE_CHARS_MAX)
+            .collect();
+        if message.is_empty() {
+            line
+        } else {
+            format!("{line}: {message}")
+        }
+    });
+    lines.collect()
+}
+
+/// Returns a line for each reason why tasks wait: first those that the user has to remove.
+fn describe_waits(live: &LiveProject) -> Vec<String> {
+    let phases = live.phases();
+    let is_turn = |queue: &WaitingQueue| match queue.reason.wait() {
+        Some((_, wait)) => wait.cause.is_turn() && wait.pool_notes.is_empty(),
+        None => !queue.is_blocked,
+    };
+    let mut groups: Vec<(u64, &WaitingQueue)> = Vec::new();
+    for queue in live.overview.queues.iter().filter(|queue| !is_turn(queue)) {
+        let wait_of = |queue: &WaitingQueue| queue.reason.wait().map(|(_, wait)| wait.clone());
+        let wait = wait_of(queue);
+        match (groups.iter_mut()).find(|(_, first)| wait.is_some() && wait_of(first) == wait) {
+            Some((tasks, _)) => *tasks = tasks.saturating_add(queue.tasks),
+            None => groups.push((queue.tasks, queue)),
+        }
+    }
+    groups.sort_by_key(|(tasks, queue)| (!queue.is_blocked, std::cmp::Reverse(*tasks)));
+    let explained = groups
+        .iter()
+        .map(|(tasks, _)| *tasks)
+        .fold(0, u64::saturating_add);
+    let mut lines = Vec::from_iter(
+        groups
+            .iter()
+            .map(|(tasks, queue)| match queue.reason.wait() {
+                Some((first, wait)) => format!("{}: {wait}", name_tasks(*tasks, first)),
+                None => format!("{}: {}", counted(count(*tasks), "task"), queue.reason),
+            }),
+    );
+    // Without a busy worker the others wait for something else, such as a restart, which a note
+    // names. A master of wire version 8 gives no reasons at all.
+    let is_busy = phases.running > 0 && live.status.activity.is_some();
+    let in_turn = phases.queued.saturating_sub(explained);
+    if in_turn > 0 && is_busy {
+        lines.push(format!(
+            "{}: queued for a free slot",
+            counted(count(in_turn), "task")
+        ));
+    }
+    if phases.waiting > 0 {
+        lines.push(format!(
+            "{}: blocked by other tasks",
+            counted(count(phases.waiting), "task")
+        ));
+    }
+    lines
+}
+
+fn name_tasks(tasks: u64, first: muster_proto::TaskId) -> String {
+    if tasks == 1 {
+        first.to_string()
+    } else {
+        format!("{} tasks such as {first}", count(tasks))
+    }
+}
+
+/// Says how often tasks went back to their queue, for each cause.
+fn describe_losses(status: &StatusReply) -> Vec<String> {
+    let losses = status.losses.iter().filter(|(_, times)| *times > 0);
+    let lines = losses.map(|(name, times)| {
+        let known = Loss::ALL.iter().find(|(_, known)| known == name);
+        let cause = known.map_or(name.as_str(), |(loss, _)| describe_loss(*loss));
+        format!("{}: {cause}", counted(count(*times), "time"))
+    });
+    lines.collect()
+}
+
+fn describe_workers(sites: &[SiteActivity]) -> String {
+    let sum = |of: fn(&SiteActivity) -> u64| sites.iter().map(of).fold(0, u64::saturating_add);
+    let cores = |milli: u64| milli as f64 / 1e3;
+    match sum(|site| site.workers) {
+        0 => "none connected".to_owned(),
+        workers => format!(
+            "{} connected, {} of {} in use",
+            count(workers),
+            cores(sum(|site| site.used_cores_milli)),
+            counted(cores(sum(|site| site.cores_milli)), "core")
+        ),
+    }
+}
+
+fn describe_protection(status: &StatusReply) -> Vec<String> {
+    let lines = (status.protection.iter())
+        .map(|(means, workers)| format!("{}: {}", counted(workers, "worker"), means.describe()));
+    lines.collect()
+}
+
+fn describe_notes(status: &StatusReply) -> Vec<String> {
+    let is_estimate = status.phases().running > 0 && status.is_estimate();
+    let estimate = is_estimate.then(|| NoteKind::RunningEstimated.to_string());
+    (status.notes.iter().map(ToString::to_string))
+        .chain(estimate)
+        .collect()
+}
+
+fn link_table(links: &[LinkStatus]) -> String {
+    if links.is_empty() {
+        return String::new();
+    }
+    let mut table = TextTable::new([Left, Left, Right, Right, Right, Right, Right]);
+    table.row([
+        &"peer",
+        &"role",
+        &"slots",
+        &"leased",
+        &"sent",
+        &"received",
+        &"round trip",
+    ]);
+    for link in links {
+        table.row([
+            &format!("{}/{}", link.peer.site, link.peer.name),
+            &link.peer.role,
+            &link.slots,
+            &link.leased,
+            &bytes(link.sent_bytes as f64),
+            &bytes(link.received_bytes as f64),
+            &format!("{:.1} ms", link.rtt_us as f64 / 1e3),
+        ]);
+    }
+    table.to_string()
+}
+
+/// Returns a row for each foreman: its workers and its file cache.
+fn site_table(sites: &[SiteStatus]) -> String {
+    if sites.is_empty() {
+        return String::new();
+    }
+    let mut alignment = [Right; 10];
+    alignment[0] = Left;
+    let mut table = TextTable::new(alignment);
+    table.row([
+        &"foreman", &"links", &"slots", &"leased", &"files", &"cached", &"hits", &"fetched",
+        &"evicted", &"spoiled",
+    ]);
+    for site in sites {
+        let cache = &site.cache;
+        let hits = status_json::hit_rate(cache)
+            .map_or_else(|| "-".to_owned(), |rate| format!("{:.1} %", 100.0 * rate));
+        table.row([
+            &format!("{}/{}", site.peer.site, site.peer.name),
+            &site.below,
+            &site.slots,
+            &site.leased,
+            &cache.files,
+            &bytes(cache.bytes as f64),
+            &hits,
+            &bytes(cache.fetched_bytes as f64),
+            &cache.evicted,
+            &cache.spoiled,
+        ]);
+    }
+    table.to_string()
+}
+
+/// Groups of failures that are shown. `muster report` has all.
+const FAILURE_GROUPS_MAX: usize = 3;
+/// Characters of a failed task's last line of standard error.
+const MESSAGE_CHARS_MAX: usize = 120;
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::phase::PhaseCounts;
+    use muster_proto::protection::Protection;
+    use muster_proto::reason::{CurrentState, Explanation, WaitCause};
+    use muster_proto::wire::ActivitySummary;
+    use muster_proto::{Resources, TaskId};
+
+    use super::*;
+
+    #[test]
+    fn tasks_that_wait_for_one_reason_have_one_line() {
+        let too_large = WaitCause::NothingFits {
+            request: Resources::cores(64),
+            nearest: Some(Resources::cores(8)),
+        };
+        let mut live = project();
+        live.overview.queues = vec![
+            queue(1, 30, WaitCause::Next),
+            queue(31, 3, too_large.clone()),
+            queue(34, 2, too_large),
+        ];
+
+        let text = describe(&live, Details::default());
+
+        let waits = Vec::from_iter(text.lines().filter(|line| line.starts_with("wait")));
+        assert_eq!(waits.len(), 2, "{text}");
+        assert!(
+            waits[0].starts_with(
+                "wait   5 tasks such as t31: no worker is large enough: the task asks for cores=64"
+            ),
+            "{text}"
+        );
+        assert_eq!(waits[1], "wait   30 tasks: queued for a free slot");
+    }
+
+    #[test]
+    fn details_are_shown_on_request_and_scripts_keep_their_lines() {
+        let with = |is_verbose, has_invited_people| {
+            describe(
+                &project(),
+                Details {
+                    is_verbose,
+                    has_invited_people,
+                },
+            )
+        };
+
+        let plain = with(false, false);
+
+        assert!(
+            plain.starts_with("p: 10 of 50 tasks finished (20 %)\ntasks  35 queued, "),
+            "{plain}"
+        );
+        assert!(
+            plain.contains("total  50 submitted, 10 ended (0 delivered), 0 attempts"),
+            "{plain}"
+        );
+        assert!(
+            plain.contains("rerun  22 times: a worker or site could not run"),
+            "{plain}"
+        );
+        assert_eq!(plain.matches(" attempts").count(), 1, "{plain}");
+        assert!(
+            !plain.contains("epoch") && !plain.contains("keys"),
+            "{plain}"
+        );
+        assert!(with(false, true).contains("keys   2 workers: "));
+        assert!(with(true, false).contains("epoch  3") && with(true, false).contains("keys"));
+    }
+
+    fn project() -> LiveProject {
+        let phases = PhaseCounts {
+            queued: 35,
+            running: 5,
+            done: 10,
+            ..PhaseCounts::default()
+        };
+        let mut status = StatusReply {
+            epoch: 3,
+            losses: vec![("no_directory".to_owned(), 22)],
+            protection: vec![(Protection::Namespace, 2)].into(),
+            activity: Some(Box::new(ActivitySummary {
+                phases,
+                sites: Vec::new(),
+            })),
+            ..StatusReply::default()
+        };
+        (status.tasks.submitted, status.tasks.accounted) = (50, 10);
+        let mut live = LiveProject::default();
+        live.name = "p".to_owned();
+        live.add(0, status);
+        live
+    }
+
+    fn queue(first: u64, tasks: u64, cause: WaitCause) -> WaitingQueue {
+        let is_blocked = !cause.is_turn();
+        let (task, state) = (TaskId(first), CurrentState::Waiting(cause.into()));
+        WaitingQueue {
+            tasks,
+            last: TaskId(first + tasks - 1),
+            reason: Explanation::State { task, state }.into(),
+            is_blocked,
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Notes and explanations as wire versions 1 to 9 have them: sentences without types.
+//!
+//! This is the only place that matches the words of a sentence. Released clients match the same
+//! words, so the wording in [`crate::text`] must keep them; `tests/proto/reasons.rs` checks that.
+
+use crate::logs::task_record::without_numbers;
+use crate::reason::HasSentence;
+use crate::wire::{Answer, Frame, StatusReply};
+
+/// Ends the state of a call that no connected worker accepts.
+pub const SERVER_REFUSED: &str =
+    "or none can run its server, for example for lack of the right Python";
+
+/// Returns a frame with sentences as a peer of version 9 gets it.
+pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
+    if let Frame::StatusReply(status) = frame {
+        let mut status = status.clone();
+        reduce_status(&mut status);
+        Some(status.into())
+    } else if let Frame::Pools(pools) = frame {
+        let mut pools = pools.clone();
+        reduce(&mut pools.notes);
+        Some(pools.into())
+    } else if let Frame::InspectReply(reply) = frame
+        && matches!(reply.answer, Answer::Overview(_))
+    {
+        let mut reply = reply.clone();
+        if let Answer::Overview(overview) = &mut reply.answer {
+            reduce_status(&mut overview.status);
+            reduce(&mut overview.queues);
+        }
+        Some(reply.into())
+    } else {
+        None
+    }
+}
+
+fn reduce_status(status: &mut StatusReply) {
+    // Its commands print these while they wait, the note of a full disk too.
+    let typed = status.obstacles().filter(|note| note.typed().is_some());
+    let texts = Vec::from_iter(typed.map(|note| note.to_sent_text()));
+    status.pool_notes.extend(texts);
+    reduce(&mut status.notes);
+}
+
+fn reduce(list: &mut [impl HasSentence]) {
+    for element in list {
+        element.sentence_mut().reduce_to_text();
+    }
+}
+
+/// Returns the site that a note begins with.
+pub fn site_of_note(note: &str) -> Option<&str> {
+    let (site, _) = note.trim_start_matches("no answer from ").split_once('/')?;
+    crate::peer::is_name(site).then_some(site)
+}
+
+/// Whether a note states the share of a project at a site.
+pub fn is_share(note: &str) -> bool {
+    note.contains(" of what is used here, and is due ")
+}
+
+/// Whether a note says that a link stands and is silent.
+pub fn is_silent_link(note: &str) -> bool {
+    note.contains(": no answer for ")
+}
+
+/// Whether a note says that this pool starts no workers.
+pub fn is_about_pool(note: &str, site: &str, pool: &str) -> bool {
+    note.contains(&format!("pool {pool} at {site} "))
+}
+
+/// Whether two notes differ only in their numbers.
+pub fn are_alike(one: &str, other: &str) -> bool {
+    if is_share(one) {
+        // The names of projects may differ in a digit alone.
+        one.split(" uses ").next() == other.split(" uses ").next()
+    } else {
+        without_numbers(one) == without_numbers(other)
+    }
+}
+
+/// Whether the state of a task says that it may wait.
+pub fn says_waiting(line: &str) -> bool {
+    line.contains("wait")
+}
+
+/// Whether the state of a task says that no worker accepts this call.
+pub fn is_refused_call(line: &str) -> bool {
+    line.ends_with(SERVER_REFUSED)
+}
+
+/// Returns the cause in a line about a lost attempt.
+pub fn loss_in(line: &str) -> Option<&str> {
+    Some(line.split_once(" lost: ")?.1)
+}
+
+/// Returns the person in the line that names a task's submitter.
+pub fn submitter_in(line: &str) -> Option<&str> {
+    line.strip_prefix("submitted by ")
+}

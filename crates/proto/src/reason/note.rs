@@ -1,0 +1,279 @@
+//! The notes and warnings of a status, of a page of workers and of pools.
+
+use std::mem::discriminant;
+
+use serde::{Deserialize, Serialize};
+
+use super::Sentence;
+use crate::counted::Counted;
+use crate::legacy::sentences;
+use crate::outcome::{Loss, MixedInput};
+use crate::peer::Peer;
+use crate::time::Span;
+
+/// Something that delays tasks, or that an operator should know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Note {
+    /// The foreman that has made it; none if the sender itself has.
+    pub origin: Option<Peer>,
+    /// What it says.
+    pub kind: NoteKind,
+}
+
+/// What a [`Note`] says. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum NoteKind {
+    /// The process has restarted, and waits for the inventories of its children.
+    Restarted(Restart),
+    /// The link to `child` is lost. Its `tasks` go to others after `wait`.
+    ChildSilent { child: Peer, tasks: u32, wait: Span },
+    /// `child` gets no task for `wait`.
+    Quarantined {
+        child: Peer,
+        wait: Span,
+        cause: QuarantineCause,
+    },
+    /// A list lacks `count` of its `items`.
+    Omitted { count: u64, items: OmittedItems },
+    /// `foreman` has not answered this question in time.
+    NoAnswer { foreman: Peer },
+    /// `foreman` was not asked, because its link is lost.
+    LinkLost { foreman: Peer },
+    /// `foreman` is of a release that lists no workers.
+    ListsNoWorkers { foreman: Peer },
+    /// The link to `peer` stands, and nothing has come over it for `time`.
+    LinkSilent { peer: Peer, time: Span },
+    /// The link to `peer` goes through TCP.
+    LinkByTcp { peer: Peer },
+    /// The link to `peer` loses many packets.
+    LinkLossy { peer: Peer, lost_per_mille: u32 },
+    /// `tasks` run again, because a site has lost their outputs.
+    Recomputing { tasks: u64 },
+    /// Tasks have read an output in two forms.
+    MixedInput(MixedInput),
+    /// A user has drained the host, worker or site `name`.
+    Drained { name: String },
+    /// The counted resources of the project.
+    ProjectResources { used: Counted, total: Counted },
+    /// Tasks need more of a counted resource than the project has.
+    ProjectHasTooFew { needed: Counted, total: Counted },
+    /// `pools` of `site` start no workers.
+    PoolsIdle { site: String, pools: Vec<IdlePool> },
+    /// The site of `foreman` does not serve the submitter of waiting tasks.
+    SubmitterExcluded { foreman: String },
+    /// Results wait for space on the master's disk.
+    MasterDiskFull,
+    /// Files wait for space on a foreman's disk.
+    ForemanDiskFull,
+    /// The disk of the store in `dir` is nearly full.
+    DiskShort {
+        dir: String,
+        free_bytes: u64,
+        total_bytes: u64,
+    },
+    /// A write to the store in `dir` has exceeded a quota.
+    QuotaExceeded { dir: String },
+    /// The journal cannot be written; `error` is the system's text.
+    JournalFailed { error: String },
+    /// The operator has stopped the site, and given this `reason`.
+    SiteStopped {
+        reason: String,
+        contact: Option<String>,
+    },
+    /// The site is outside its opening hours.
+    SiteClosed { contact: Option<String> },
+    /// The part that `project` has of a site, and that it is due. Its name may be unknown there.
+    Share {
+        project: Option<String>,
+        used_percent: u64,
+        due_percent: u64,
+    },
+    /// `host`, which has `key`, wants to be the standby and is not allowed to.
+    StandbyRefused { host: String, key: String },
+    /// A certificate expires soon. `failure` says why it is not renewed.
+    CertificateExpires { left: Span, failure: Option<String> },
+    /// A certificate lasts for long, but its renewal fails.
+    RenewalWaits { left: Span, failure: String },
+    /// `peer` has asked for a certificate in vain.
+    CertificateRefused { peer: Peer, reason: String },
+    /// The count of running tasks is not exact. The user's side makes this note.
+    RunningEstimated,
+}
+
+/// The children whose inventories a restarted process waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restart {
+    /// The first of them; none if all have come.
+    pub first: Option<Peer>,
+    /// The number of the others.
+    pub others: u64,
+    /// The time after which the process goes on without them.
+    pub wait: Span,
+}
+
+/// The reason why a child is in quarantine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QuarantineCause {
+    /// An attempt was lost to a fault of the host.
+    Loss(Loss),
+    /// So many tasks have failed there in a row, and not elsewhere.
+    Failures(u64),
+}
+
+/// What a list that was cut lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OmittedItems {
+    /// Children whose links are lost.
+    SilentChildren,
+    /// Children in quarantine.
+    QuarantinedChildren,
+    /// Foremen that have not answered.
+    SilentForemen,
+    /// Notes of foremen.
+    SiteNotes,
+    /// Notes about links.
+    LinkNotes,
+    /// Sites of a status.
+    Sites,
+    /// Links of a status.
+    Links,
+}
+
+/// A pool that starts no workers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdlePool {
+    /// Its name.
+    pub name: String,
+    /// The reason, which often quotes the batch system.
+    pub reason: String,
+}
+
+impl From<NoteKind> for Sentence<Note> {
+    fn from(kind: NoteKind) -> Sentence<Note> {
+        Sentence::from(Note { origin: None, kind })
+    }
+}
+
+impl Sentence<Note> {
+    /// Returns it as the parent of `foreman` passes it on.
+    #[must_use]
+    pub fn relayed_from(self, foreman: &Peer) -> Sentence<Note> {
+        match self {
+            Sentence::Typed(mut note) => {
+                note.origin.get_or_insert_with(|| foreman.clone());
+                Sentence::Typed(note)
+            }
+            Sentence::Text(text) => Sentence::cut_text(&format!("{foreman}: {text}")),
+        }
+    }
+
+    /// Returns the site that it comes from or is about.
+    pub fn site(&self) -> Option<&str> {
+        match self {
+            Sentence::Typed(note) => {
+                let peer = note.origin.as_ref().or(note.kind.peer())?;
+                Some(&peer.site)
+            }
+            Sentence::Text(text) => sentences::site_of_note(text),
+        }
+    }
+
+    /// Whether it states a project's share of a site, which is no warning.
+    pub fn is_share(&self) -> bool {
+        match self {
+            Sentence::Typed(note) => matches!(note.kind, NoteKind::Share { .. }),
+            Sentence::Text(text) => sentences::is_share(text),
+        }
+    }
+
+    /// Whether it says that a link stands and is silent.
+    pub fn is_silent_link(&self) -> bool {
+        match self {
+            Sentence::Typed(note) => matches!(note.kind, NoteKind::LinkSilent { .. }),
+            Sentence::Text(text) => sentences::is_silent_link(text),
+        }
+    }
+
+    /// Whether it says that this pool starts no workers.
+    pub fn is_about_pool(&self, site: &str, pool: &str) -> bool {
+        match self {
+            Sentence::Typed(note) => matches!(
+                &note.kind,
+                NoteKind::PoolsIdle { site: own, pools }
+                    if own == site && pools.iter().any(|it| it.name == pool)
+            ),
+            Sentence::Text(text) => sentences::is_about_pool(text, site, pool),
+        }
+    }
+
+    /// Whether both say the same of the same thing, perhaps with the numbers of another moment.
+    pub fn is_like(&self, other: &Sentence<Note>) -> bool {
+        match (self.typed(), other.typed()) {
+            (Some(one), Some(other)) => one.origin == other.origin && one.kind.is_like(&other.kind),
+            _ => sentences::are_alike(&self.to_string(), &other.to_string()),
+        }
+    }
+}
+
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "each method picks a few of many kinds"
+)]
+impl NoteKind {
+    /// Returns the note that a list lacks `count` items, if it lacks any.
+    pub fn omitted(count: usize, items: OmittedItems) -> Option<NoteKind> {
+        let count = count as u64;
+        (count > 0).then_some(NoteKind::Omitted { count, items })
+    }
+
+    /// Whether tasks may wait for ever because of it, so that commands print it while they wait.
+    pub fn is_obstacle(&self) -> bool {
+        matches!(
+            self,
+            NoteKind::PoolsIdle { .. }
+                | NoteKind::SubmitterExcluded { .. }
+                | NoteKind::ProjectHasTooFew { .. }
+                | NoteKind::MasterDiskFull
+        )
+    }
+
+    /// Returns the process that it is about.
+    fn peer(&self) -> Option<&Peer> {
+        match self {
+            NoteKind::ChildSilent { child: peer, .. }
+            | NoteKind::Quarantined { child: peer, .. }
+            | NoteKind::NoAnswer { foreman: peer }
+            | NoteKind::LinkLost { foreman: peer }
+            | NoteKind::ListsNoWorkers { foreman: peer }
+            | NoteKind::LinkSilent { peer, .. }
+            | NoteKind::LinkByTcp { peer }
+            | NoteKind::LinkLossy { peer, .. }
+            | NoteKind::CertificateRefused { peer, .. } => Some(peer),
+            _ => None,
+        }
+    }
+
+    fn is_like(&self, other: &NoteKind) -> bool {
+        match (self, other) {
+            (NoteKind::Share { project, .. }, NoteKind::Share { project: other, .. }) => {
+                project == other
+            }
+            (NoteKind::Omitted { items, .. }, NoteKind::Omitted { items: other, .. }) => {
+                items == other
+            }
+            // A process makes several of each of these.
+            (
+                NoteKind::MixedInput(_)
+                | NoteKind::Drained { .. }
+                | NoteKind::PoolsIdle { .. }
+                | NoteKind::SubmitterExcluded { .. },
+                _,
+            ) => self == other,
+            _ => discriminant(self) == discriminant(other) && self.peer() == other.peer(),
+        }
+    }
+}

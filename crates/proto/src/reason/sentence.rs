@@ -1,0 +1,181 @@
+//! A line for people that programs can read as a type, and its form on the wire.
+
+use std::fmt::{self, Display};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::limits::{EXPLAINED_BYTES_MAX, KIND_BYTES_MAX, KINDS_BYTES_MAX};
+use crate::tagged;
+
+/// A line for people, with its meaning if this release knows that.
+///
+/// It serializes as its text, which is all that released peers read. The frame carries the types
+/// of a list of sentences in a tagged field: see [`Kinds`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Sentence<T> {
+    /// Its meaning.
+    Typed(Box<T>),
+    /// Its words alone: from an earlier release, or of a kind that a later one has added.
+    Text(String),
+}
+
+impl<T> Sentence<T> {
+    /// Returns its meaning, if that is known.
+    pub fn typed(&self) -> Option<&T> {
+        match self {
+            Sentence::Typed(kind) => Some(kind),
+            Sentence::Text(_) => None,
+        }
+    }
+
+    /// Returns it with a text that is within the limit of what is passed on.
+    #[must_use]
+    pub fn cut(self) -> Sentence<T> {
+        match self {
+            Sentence::Typed(_) => self,
+            Sentence::Text(text) => Sentence::cut_text(&text),
+        }
+    }
+
+    /// Returns a text as one line of at most [`EXPLAINED_BYTES_MAX`] bytes.
+    pub fn cut_text(text: &str) -> Sentence<T> {
+        Sentence::Text(cut_line(text))
+    }
+}
+
+impl<T: Display> Sentence<T> {
+    /// Returns the text that a peer gets.
+    pub fn to_sent_text(&self) -> String {
+        match self {
+            Sentence::Typed(kind) => cut_line(&kind.to_string()),
+            Sentence::Text(text) => text.clone(),
+        }
+    }
+
+    /// Drops its type, and keeps the text that a peer gets.
+    pub(crate) fn reduce_to_text(&mut self) {
+        *self = Sentence::Text(self.to_sent_text());
+    }
+}
+
+impl<T: Display + Serialize> Sentence<T> {
+    /// Returns an upper bound of its bytes on the wire.
+    pub(crate) fn weight(&self) -> usize {
+        self.to_sent_text().len() + self.encode_kind().len() + 8
+    }
+
+    /// Returns the bytes of its type; none if it has none, or if a peer would refuse it.
+    fn encode_kind(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        if let Sentence::Typed(kind) = self
+            && !kind.to_string().contains(char::is_control)
+        {
+            tagged::append(kind, &mut bytes);
+        }
+        if bytes.len() > KIND_BYTES_MAX {
+            bytes.clear();
+        }
+        bytes
+    }
+}
+
+impl<T> From<T> for Sentence<T> {
+    fn from(kind: T) -> Sentence<T> {
+        Sentence::Typed(Box::new(kind))
+    }
+}
+
+impl<T: Display> Display for Sentence<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Sentence::Typed(kind) => kind.fmt(f),
+            Sentence::Text(text) => f.write_str(text),
+        }
+    }
+}
+
+impl<T: Display> Serialize for Sentence<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Sentence::Typed(_) => serializer.serialize_str(&self.to_sent_text()),
+            Sentence::Text(text) => serializer.serialize_str(text),
+        }
+    }
+}
+
+impl<'de, T> Deserialize<'de> for Sentence<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer).map(Sentence::Text)
+    }
+}
+
+/// An element of a list on the wire that has one sentence.
+pub trait HasSentence {
+    /// The type of the sentence.
+    type Kind: Display + Serialize + DeserializeOwned;
+
+    /// Returns the sentence.
+    fn sentence(&self) -> &Sentence<Self::Kind>;
+
+    /// Returns the sentence, to change it.
+    fn sentence_mut(&mut self) -> &mut Sentence<Self::Kind>;
+}
+
+impl<T: Display + Serialize + DeserializeOwned> HasSentence for Sentence<T> {
+    type Kind = T;
+
+    fn sentence(&self) -> &Sentence<T> {
+        self
+    }
+
+    fn sentence_mut(&mut self) -> &mut Sentence<T> {
+        self
+    }
+}
+
+/// The types of a list of sentences: the bytes of each, in the order of the list.
+///
+/// Each type is encoded by itself, so that one that a reader does not know spoils no other. A
+/// sentence without a type has no bytes.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Kinds(Vec<Vec<u8>>);
+
+impl Kinds {
+    /// Encodes the types of a list. Those beyond [`KINDS_BYTES_MAX`] travel as text alone.
+    pub fn of<E: HasSentence>(list: &[E]) -> Kinds {
+        let kinds = list.iter().map(|it| it.sentence().encode_kind());
+        let mut kinds: Vec<Vec<u8>> = within_budget(kinds).collect();
+        while kinds.last().is_some_and(Vec::is_empty) {
+            kinds.pop();
+        }
+        Kinds(kinds)
+    }
+
+    /// Gives the sentences of a received list their types. The others keep their text.
+    pub fn apply_to<E: HasSentence>(self, list: &mut [E]) {
+        for (element, bytes) in list.iter_mut().zip(within_budget(self.0.into_iter())) {
+            if bytes.len() <= KIND_BYTES_MAX
+                && let Ok(kind) = tagged::read(&bytes)
+            {
+                *element.sentence_mut() = Sentence::Typed(kind);
+            }
+        }
+    }
+}
+
+fn within_budget(kinds: impl Iterator<Item = Vec<u8>>) -> impl Iterator<Item = Vec<u8>> {
+    let mut bytes = 0;
+    kinds.take_while(move |kind| {
+        bytes += kind.len();
+        bytes <= KINDS_BYTES_MAX
+    })
+}
+
+fn cut_line(text: &str) -> String {
+    let mut line = text.replace(char::is_control, " ");
+    while line.len() > EXPLAINED_BYTES_MAX {
+        line.pop();
+    }
+    line
+}

@@ -1,0 +1,261 @@
+//! The wording of the lines of `muster explain`.
+//!
+//! Released clients match some of these words: see [`crate::legacy::sentences`].
+
+use std::fmt::{self, Display, Formatter};
+
+use super::failure_text::{binary_bytes, describe_failure};
+use super::quantity::counted;
+use crate::features::PROCESSOR;
+use crate::outcome::{Loss, Resource};
+use crate::reason::{
+    CacheState, CurrentState, Explanation, FileInCache, FileKeeper, NoteKind, TaskEnd, TaskEvent,
+    Wait, WaitCause,
+};
+use crate::{Peer, TaskId};
+
+impl Display for Explanation {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            Explanation::State { task, state } => f.write_str(&describe_state(*task, state)),
+            Explanation::Event { age, event } => write!(f, "{age} ago: {event}"),
+            Explanation::EarlierEvents { count } => f.write_str(&counted(count, "earlier event")),
+            Explanation::Submitter { name } => write!(f, "submitted by {name}"),
+            Explanation::Submit {
+                row,
+                tasks,
+                first,
+                age,
+            } => write!(
+                f,
+                "is number {row} of a submit of {} from {first} on, made {age} ago",
+                counted(tasks, "task")
+            ),
+            Explanation::Allocation {
+                resources,
+                is_raised: true,
+            } => write!(
+                f,
+                "gets {resources}, because an earlier attempt needed more"
+            ),
+            Explanation::Allocation { resources, .. } => write!(
+                f,
+                "gets {resources}, as much as other tasks of its category have used"
+            ),
+            Explanation::Checkpoint {
+                run_time,
+                files,
+                empty_stops,
+            } => {
+                let files = counted(files, "file");
+                write!(f, "its checkpoint holds {run_time} of run time in {files}")?;
+                if *empty_stops > 0 {
+                    let stops = counted(empty_stops, "periodic stop");
+                    write!(
+                        f,
+                        "; {stops} saved nothing, and each has doubled the interval"
+                    )?;
+                }
+                Ok(())
+            }
+            Explanation::MixedInput(mixed) => mixed.fmt(f),
+            Explanation::FileAtMaster { references, keeper } => {
+                f.write_str(&describe_file_at_master(*references, keeper))
+            }
+            Explanation::FileAtForeman { foreman, cached } => {
+                (foreman.iter()).try_for_each(|foreman| write!(f, "{foreman}: "))?;
+                match cached {
+                    Some(cached) => cached.fmt(f),
+                    None => f.write_str("not in the cache"),
+                }
+            }
+            Explanation::Note(note) => note.fmt(f),
+        }
+    }
+}
+
+fn describe_state(task: TaskId, state: &CurrentState) -> String {
+    match state {
+        CurrentState::Waiting(wait) => describe_wait(task, wait),
+        CurrentState::LeasedAhead { wait, child } => format!(
+            "{}; it is leased ahead to {}, which starts it without the master",
+            describe_wait(task, wait),
+            name_of(child)
+        ),
+        CurrentState::Leased { attempt_no, child } => format!(
+            "{task} is assigned to {} as attempt {attempt_no}, and runs or waits for a slot there",
+            name_of(child)
+        ),
+        CurrentState::Unconfirmed { child, predecessor } => format!(
+            "{task} has run at {}; its result counts after that of {predecessor}",
+            name_of(child)
+        ),
+        CurrentState::Arriving {
+            child,
+            files,
+            is_disk_full,
+        } => {
+            let state = format!(
+                "{task} has run at {}; the master is receiving {} of its result",
+                name_of(child),
+                counted(files, "file")
+            );
+            if *is_disk_full {
+                format!("{state}; {}", NoteKind::MasterDiskFull)
+            } else {
+                state
+            }
+        }
+        CurrentState::Undelivered(end) => {
+            format!("{task} has ended, result not yet delivered: {end}")
+        }
+        CurrentState::Delivered => format!("{task} has ended, result delivered"),
+        CurrentState::LostInRestore => {
+            format!("{task} is unknown: the master was restored from a copy that did not have it")
+        }
+        CurrentState::NeverSubmitted => format!("{task} was never submitted"),
+    }
+}
+
+fn describe_wait(task: TaskId, wait: &Wait) -> String {
+    if let WaitCause::Predecessor { task: predecessor } = wait.cause {
+        format!("{task} waits for {predecessor}")
+    } else if wait.cause == WaitCause::Next {
+        format!("{task} is next; {wait}")
+    } else {
+        format!("{task} waits: {wait}")
+    }
+}
+
+impl Display for TaskEvent<Option<Peer>> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            TaskEvent::Submitted => f.write_str("submitted"),
+            TaskEvent::SubmittedAgain(new) => write!(f, "runs again as {new}"),
+            TaskEvent::Leased(no, child) => {
+                write!(f, "attempt {no} assigned to {}", name_of(child))
+            }
+            TaskEvent::LeasedAhead(no, child) => {
+                write!(f, "attempt {no} leased ahead to {}", name_of(child))
+            }
+            TaskEvent::Discarded(no) => write!(
+                f,
+                "attempt {no} discarded: it followed a run of a predecessor that does not count"
+            ),
+            TaskEvent::SpeculativeRun(no, child) => write!(
+                f,
+                "attempt {no} is slow, so a speculative copy runs at {}; the first result counts",
+                name_of(child)
+            ),
+            TaskEvent::Adopted(no, child) => {
+                write!(f, "attempt {no} continues at {}", name_of(child))
+            }
+            TaskEvent::Lost(no, loss) => write!(f, "attempt {no} lost: {}", describe_loss(*loss)),
+            TaskEvent::Returned(no) => write!(f, "attempt {no} returned before it began"),
+            TaskEvent::Retried(no) => write!(f, "attempt {no} failed; the task is tried again"),
+            TaskEvent::NeedsMore(no, resource) => write!(
+                f,
+                "attempt {no} exceeded its limit of {}; the next gets more",
+                name_of_resource(*resource)
+            ),
+            TaskEvent::NeedsProcessor(no, level) => write!(
+                f,
+                "attempt {no} met an instruction that {PROCESSOR}{level} lacks; the next runs on a higher level"
+            ),
+            TaskEvent::Interrupted(no) => write!(
+                f,
+                "attempt {no} was interrupted; the next continues from its checkpoint"
+            ),
+            TaskEvent::SavedNothing(no) => write!(
+                f,
+                "attempt {no} was interrupted without a new checkpoint; the next repeats its work"
+            ),
+            TaskEvent::Overtaken(no) => write!(
+                f,
+                "attempt {no} is back and has run longer than its replacement, which is cancelled"
+            ),
+            TaskEvent::Arriving(no) => write!(f, "attempt {no} ended; receiving its files"),
+            TaskEvent::Succeeded(wall) => write!(f, "ended: done in {wall}"),
+            TaskEvent::Ended(end) => write!(f, "ended: {end}"),
+            TaskEvent::Cancelled => f.write_str("cancelled"),
+            TaskEvent::CancelRefused(name) => write!(
+                f,
+                "{name} may not cancel the task, because another person has submitted it"
+            ),
+        }
+    }
+}
+
+impl Display for TaskEnd {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            TaskEnd::Done { worker, wall } => write!(f, "done at {worker} in {wall}"),
+            TaskEnd::Failed(failure) => write!(f, "failed: it {}", describe_failure(failure)),
+            TaskEnd::Cancelled => f.write_str("cancelled"),
+        }
+    }
+}
+
+/// Says in a clause why an attempt was lost.
+pub fn describe_loss(loss: Loss) -> &'static str {
+    match loss {
+        Loss::Evicted | Loss::Returned => "the worker left, or it or its site returned the task",
+        Loss::LinkLost => "the link to the worker or site was down for too long",
+        Loss::Forgotten => "the worker or foreman was restarted",
+        Loss::FastAbort => "the task ran much longer than others of its category (--fast-abort)",
+        Loss::WorkerFault => "a helper process of the worker died",
+        Loss::NoSpace | Loss::DiskFull => "the worker's disk was full",
+        Loss::NotStaged => "an input file did not arrive at the worker",
+        Loss::NotServed => "a worker or site could not run the task, and returned it",
+        Loss::HostFault => "the worker's host could not start any task",
+    }
+}
+
+fn describe_file_at_master(references: u64, keeper: &FileKeeper) -> String {
+    let needed = match references {
+        0 => "no open task needs the file".to_owned(),
+        1 => "1 task, submit or undelivered result needs the file".to_owned(),
+        count => format!("{count} tasks, submits or undelivered results need the file"),
+    };
+    match keeper {
+        FileKeeper::None => format!("this master: {needed}"),
+        FileKeeper::Master => format!("this master: {needed}; it stays here"),
+        FileKeeper::Child(child) => format!("this master: {needed}; it stays at {child}"),
+    }
+}
+
+impl Display for FileInCache {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.state {
+            CacheState::Stored => "cached",
+            CacheState::Streaming => "being fetched and passed on",
+            CacheState::Fetching => "being fetched",
+            CacheState::Missing => "missing at all connected processes",
+        })?;
+        if self.is_retained {
+            f.write_str(", kept until its master frees it")?;
+        }
+        write!(
+            f,
+            ", {}; needed by {} now, wanted {}, fetched {}",
+            binary_bytes(self.bytes),
+            counted(self.pins, "task"),
+            counted(self.wanted, "time"),
+            counted(self.fetches, "time")
+        )
+    }
+}
+
+fn name_of(child: &Option<Peer>) -> String {
+    let name = child.as_ref().map(ToString::to_string);
+    name.unwrap_or_else(|| "a worker or foreman that has left".to_owned())
+}
+
+fn name_of_resource(resource: Resource) -> &'static str {
+    match resource {
+        Resource::Disk => "disk space",
+        Resource::Memory => "memory",
+        Resource::Files => "files",
+        Resource::Processes => "processes",
+    }
+}

@@ -1,0 +1,230 @@
+//! The wording of notes.
+//!
+//! Released clients match some of these words: see [`crate::legacy::sentences`].
+
+use std::fmt::{self, Display, Formatter};
+
+use super::explanation_text::describe_loss;
+use super::failure_text::binary_bytes;
+use super::quantity::counted;
+use crate::Span;
+use crate::counted::Counted;
+use crate::reason::{IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart};
+
+impl Display for Note {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        if let Some(foreman) = &self.origin {
+            write!(f, "{foreman}: ")?;
+        }
+        self.kind.fmt(f)
+    }
+}
+
+impl Display for NoteKind {
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of note")]
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            NoteKind::Restarted(restart) => restart.fmt(f),
+            NoteKind::ChildSilent { child, tasks, wait } => write!(
+                f,
+                "{child} is silent: other workers get its {} in {wait}",
+                counted(tasks, "task")
+            ),
+            NoteKind::Quarantined { child, wait, cause } => {
+                write!(f, "{child} gets its next task in {wait}: {cause}")
+            }
+            NoteKind::Omitted { count, items } => write!(f, "{}", describe_omitted(*count, *items)),
+            NoteKind::NoAnswer { foreman } => write!(f, "no answer from {foreman}"),
+            NoteKind::LinkLost { foreman } => {
+                write!(f, "no answer from {foreman}: its link is lost")
+            }
+            NoteKind::ListsNoWorkers { foreman } => write!(
+                f,
+                "{foreman} is of an earlier release, which lists no workers; upgrade that foreman"
+            ),
+            NoteKind::LinkSilent { peer, time } => write!(
+                f,
+                "{}/{}: no answer for {} s",
+                peer.site,
+                peer.name,
+                time.as_secs_f64().max(1.0).round()
+            ),
+            NoteKind::LinkByTcp { peer } => write!(
+                f,
+                "{}/{}: linked by TCP, as UDP is blocked",
+                peer.site, peer.name
+            ),
+            NoteKind::LinkLossy {
+                peer,
+                lost_per_mille,
+            } => write!(
+                f,
+                "{}/{}: {:.1} % of the packets are lost",
+                peer.site,
+                peer.name,
+                f64::from(*lost_per_mille) / 10.0
+            ),
+            NoteKind::Recomputing { tasks } => write!(
+                f,
+                "a site has lost the outputs of {}, which will run again",
+                counted(tasks, "task")
+            ),
+            NoteKind::MixedInput(mixed) => mixed.fmt(f),
+            NoteKind::Drained { name } => write!(f, "{name} is drained: no task starts there"),
+            NoteKind::ProjectResources { used, total } => {
+                f.write_str(&describe_project_resources(used, total))
+            }
+            NoteKind::ProjectHasTooFew { needed, total } => write!(
+                f,
+                "tasks need {needed}, and the project has only {total}; {RAISE_RESOURCE}"
+            ),
+            NoteKind::PoolsIdle { site, pools } => {
+                let describe = |IdlePool { name, reason }: &IdlePool| {
+                    format!("pool {name} at {site} starts no worker: {reason}")
+                };
+                f.write_str(&Vec::from_iter(pools.iter().map(describe)).join("; "))
+            }
+            NoteKind::SubmitterExcluded { foreman } => write!(
+                f,
+                "the rules of the site of {foreman} exclude the submitter of waiting tasks, so its pools start no workers for them"
+            ),
+            NoteKind::MasterDiskFull => f.write_str(
+                "the disk is full or fails: results wait until the master has space; run `muster disk` on its host",
+            ),
+            NoteKind::ForemanDiskFull => f.write_str(
+                "the disk is full or fails: files wait until the foreman has space; run `muster disk` on its host",
+            ),
+            NoteKind::DiskShort {
+                dir,
+                free_bytes,
+                total_bytes,
+            } => write!(
+                f,
+                "short of disk space: {} of {} are free in {dir}; run `muster disk` on that host",
+                binary_bytes(*free_bytes),
+                binary_bytes(*total_bytes)
+            ),
+            NoteKind::QuotaExceeded { dir } => write!(
+                f,
+                "short of disk space: the quota of {dir} was exceeded; run `muster disk` on that host"
+            ),
+            NoteKind::JournalFailed { error } => {
+                write!(f, "the journal cannot be written: {error}")
+            }
+            NoteKind::SiteStopped { reason, contact } => {
+                write!(f, "stopped by the site: {reason}{}", ask(contact.as_deref()))
+            }
+            NoteKind::SiteClosed { contact } => {
+                write!(f, "closed at this hour by the site{}", ask(contact.as_deref()))
+            }
+            NoteKind::Share {
+                project,
+                used_percent,
+                due_percent,
+            } => write!(
+                f,
+                "{} uses {used_percent} % of what is used here, and is due {due_percent} %",
+                project.as_deref().unwrap_or("a project of another site")
+            ),
+            NoteKind::StandbyRefused { host, key } => write!(
+                f,
+                "{host} may not be the standby; to allow it: muster master allow-standby {key}"
+            ),
+            NoteKind::CertificateExpires { left, failure } => {
+                write!(f, "warning: a certificate {}", describe_expiry(*left))?;
+                (failure.iter()).try_for_each(|why| write!(f, ", and is not renewed: {why}"))
+            }
+            NoteKind::RenewalWaits { left, failure } => write!(
+                f,
+                "certificates last {}; their renewal waits: {failure}",
+                counted(left.0 / DAY.0, "more day")
+            ),
+            NoteKind::CertificateRefused { peer, reason } => {
+                write!(f, "{peer} was refused a certificate: {reason}")
+            }
+            NoteKind::RunningEstimated => f.write_str(
+                "running tasks are estimated from slots for workers and sites that run an earlier release",
+            ),
+        }
+    }
+}
+
+impl Display for Restart {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let seconds = self.wait.0.div_ceil(1_000_000);
+        write!(f, "restarted: waiting at most {seconds} s for ")?;
+        let Some(first) = &self.first else {
+            return f.write_str("the last reports of earlier tasks");
+        };
+        write!(f, "{}/{}", first.site, first.name)?;
+        if self.others > 0 {
+            write!(f, " and {} more", self.others)?;
+        }
+        f.write_str(", which may still run earlier tasks")
+    }
+}
+
+impl Display for QuarantineCause {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            QuarantineCause::Loss(loss) => f.write_str(describe_loss(*loss)),
+            QuarantineCause::Failures(count) => write!(
+                f,
+                "its last {count} tasks failed, while such tasks succeed on other hosts"
+            ),
+        }
+    }
+}
+
+/// Says how much of a project's counted resources is in use.
+pub(super) fn describe_project_resources(used: &Counted, total: &Counted) -> String {
+    let amounts =
+        (total.iter()).map(|(name, total)| format!("{name} {} of {total}", used.get(name)));
+    format!("resources in use: {}", Vec::from_iter(amounts).join(", "))
+}
+
+fn describe_omitted(count: u64, items: OmittedItems) -> String {
+    let (one, several) = match items {
+        OmittedItems::SilentChildren => (
+            "worker or foreman is silent",
+            "workers or foremen are silent",
+        ),
+        OmittedItems::QuarantinedChildren => (
+            "worker or foreman gets few tasks after failures",
+            "workers or foremen get few tasks after failures",
+        ),
+        OmittedItems::SilentForemen => ("foreman has not answered", "foremen have not answered"),
+        OmittedItems::SiteNotes => (
+            "note of a site is not shown",
+            "notes of sites are not shown",
+        ),
+        OmittedItems::LinkNotes => (
+            "note about a link is not shown",
+            "notes about links are not shown",
+        ),
+        OmittedItems::Sites => ("site is not listed", "sites are not listed"),
+        OmittedItems::Links => ("link is not listed", "links are not listed"),
+    };
+    format!("{count} more {}", if count == 1 { one } else { several })
+}
+
+fn describe_expiry(left: Span) -> String {
+    if left == Span::ZERO {
+        "has expired".to_owned()
+    } else if left < DAY {
+        format!("expires in {} h", left.0 / HOUR.0)
+    } else {
+        format!("expires in {}", counted(left.0 / DAY.0, "day"))
+    }
+}
+
+/// Names the contact of a site, as the end of a sentence.
+fn ask(contact: Option<&str>) -> String {
+    contact.map_or_else(String::new, |contact| format!("; ask {contact}"))
+}
+
+/// The advice for tasks that need more than the project has.
+pub(super) const RAISE_RESOURCE: &str = "ask for less, or raise --resource of `muster master`";
+
+const HOUR: Span = Span::secs(3_600);
+const DAY: Span = Span::secs(86_400);

@@ -1,0 +1,132 @@
+//! The wording of the reasons why tasks wait.
+//!
+//! Each is a clause that follows "t7 waits: " in `explain`, and "3 tasks such as t7: " in `status`.
+//! Released clients match some of these words: see [`crate::legacy::sentences`].
+
+use std::fmt::{self, Display, Formatter};
+
+use super::failure_text::binary_bytes;
+use super::note_text::{RAISE_RESOURCE, describe_project_resources};
+use super::quantity::counted;
+use crate::legacy::sentences::SERVER_REFUSED;
+use crate::reason::{Wait, WaitCause};
+
+impl Display for Wait {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        self.cause.fmt(f)?;
+        (self.pool_notes.iter()).try_for_each(|note| write!(f, "; {note}"))
+    }
+}
+
+impl Display for WaitCause {
+    #[expect(clippy::too_many_lines, reason = "one arm for each reason")]
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        match self {
+            WaitCause::Unknown => f.write_str("the master knows no reason; ask again in a moment"),
+            WaitCause::Predecessor { task } => write!(f, "its predecessor {task} has not ended"),
+            WaitCause::InputRecomputed { input } => {
+                write!(f, "its input {input} was lost and is computed again")
+            }
+            WaitCause::InputUnreachable { input } => {
+                write!(f, "its input {input} is at a disconnected site")
+            }
+            WaitCause::Restart(restart) => write!(f, "the master has {restart}"),
+            WaitCause::CheckpointUnchanged => f.write_str(
+                "the task ended with code 85, and its checkpoint has not changed; it continues in a moment",
+            ),
+            WaitCause::HeldBack => f.write_str(
+                "workers were lost while they ran the task, and such tasks run one at a time",
+            ),
+            WaitCause::NoChild => f.write_str(
+                "no worker or foreman is connected; start a worker, or add a pool to a foreman",
+            ),
+            WaitCause::NoSlots => f.write_str(
+                "the connected sites offer no slots: they have no workers, or are stopped or draining",
+            ),
+            WaitCause::NothingFits {
+                request,
+                nearest: Some(nearest),
+            } => write!(
+                f,
+                "no worker is large enough: the task asks for {request}, and the closest match has {nearest}; ask for less, or start a larger worker"
+            ),
+            WaitCause::NothingFits {
+                request,
+                nearest: None,
+            } => write!(
+                f,
+                "no worker offers resources, and the task asks for {request}; start a worker"
+            ),
+            WaitCause::NoCountedResources { needed } => write!(
+                f,
+                "the task needs {needed}, which no large enough worker has; see --resource of `muster worker` and `muster master`"
+            ),
+            WaitCause::ProjectHasTooFew { needed, total } => write!(
+                f,
+                "the task needs {needed}, and the project has only {total}; {RAISE_RESOURCE}"
+            ),
+            WaitCause::ProjectResourcesInUse {
+                needed,
+                used,
+                total,
+            } => write!(
+                f,
+                "the task needs {needed} of the project; {}",
+                describe_project_resources(used, total)
+            ),
+            WaitCause::EarlierRelease { missing } => write!(
+                f,
+                "all large enough workers or their foremen are of an earlier release, which cannot run tasks with {missing}; upgrade them"
+            ),
+            WaitCause::NoDirectory => f.write_str(
+                "no worker sees the directory in which the task runs; start a worker that does, or submit without --in-place",
+            ),
+            WaitCause::NoFeatures { features, is_call } => write!(
+                f,
+                "no large enough worker has all features that the task needs: {}; {}",
+                features.join(" "),
+                if *is_call {
+                    SERVER_REFUSED
+                } else {
+                    "see --feature of `muster worker`"
+                }
+            ),
+            WaitCause::NotServed { is_call } => write!(
+                f,
+                "all sites with large enough workers have refused the task: none runs tasks of its submitter, or their workers are drained, or their time ends before the task would; {}",
+                if *is_call {
+                    SERVER_REFUSED
+                } else {
+                    "see `muster workers` and `muster drain`"
+                }
+            ),
+            WaitCause::Quarantined { wait } => write!(
+                f,
+                "all large enough workers have failed their last tasks; they are tried again in {wait}"
+            ),
+            WaitCause::Drained => f.write_str(
+                "every host with a large enough worker is drained; `muster drain` lists the drains",
+            ),
+            WaitCause::NoTime => f.write_str(
+                "all large enough workers end before the task would; start a worker with more time, or lower the task's --time-limit",
+            ),
+            WaitCause::AtLimit { most } => write!(
+                f,
+                "its submit has reached its limit of {} at once (--jobs)",
+                counted(most, "task")
+            ),
+            WaitCause::Paced => {
+                f.write_str("the tasks of its submit start one after the other (--delay)")
+            }
+            WaitCause::Behind { tasks } => {
+                write!(f, "it is queued behind {}", counted(tasks, "other task"))
+            }
+            WaitCause::Next => f.write_str("all suitable workers are busy"),
+            WaitCause::NoDiskSpace { bytes } => write!(
+                f,
+                "the task needs at least {} of disk space, and a worker or site that it has not tried",
+                binary_bytes(*bytes)
+            ),
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Reasons travel as types, with a text for the readers that do not know them.
+
+use std::collections::BTreeSet;
+
+use muster_proto::TaskId;
+use muster_proto::limits::{EXPLAINED_BYTES_MAX, EXPLAINED_MAX, FRAME_BYTES_MAX, KIND_BYTES_MAX};
+use muster_proto::reason::{CurrentState, Explanation, Kinds, Note, NoteKind, Sentence, WaitCause};
+use muster_proto::tagged;
+use muster_proto::wire::{
+    Answer, ExplainReply, Frame, FrameKind, Header, InspectReply, Overview, PoolNote, Pools,
+    StatusReply, WaitingQueue, WorkerPage,
+};
+
+use crate::golden::{decoded, encoded, encoded_for, file_name, golden};
+use crate::reason_samples::{explanations, foreman, note_kinds, state_of_t7, wait_causes};
+
+#[test]
+fn each_reason_has_a_wording_of_its_own() {
+    let notes = note_kinds().into_iter().map(|it| it.to_string());
+    let lines = explanations().into_iter().map(|it| it.to_string());
+    for texts in [Vec::from_iter(notes), Vec::from_iter(lines)] {
+        assert_eq!(BTreeSet::from_iter(&texts).len(), texts.len());
+        for text in texts {
+            assert!(!text.is_empty() && !text.contains("(s)"), "{text}");
+            assert!(
+                !text.contains("1 tasks") && !text.contains("1 files"),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[test]
+fn the_samples_lack_no_kind_of_note_or_wait() {
+    // A number behind the last sample is no variant, whatever fields follow it.
+    fn is_variant<T: serde::de::DeserializeOwned>(number: usize) -> bool {
+        tagged::take::<T>(&[vec![number as u8], vec![0; 64]].concat()).is_ok()
+    }
+    assert!(is_variant::<NoteKind>(note_kinds().len() - 1));
+    assert!(!is_variant::<NoteKind>(note_kinds().len()));
+    assert!(is_variant::<WaitCause>(wait_causes().len() - 1));
+    assert!(!is_variant::<WaitCause>(wait_causes().len()));
+}
+
+#[test]
+fn each_reason_survives_the_wire() {
+    for frame in frames() {
+        assert_eq!(decoded(&encoded(&frame)).as_ref(), Some(&frame));
+    }
+}
+
+/// The texts may be reworded, so the golden frames are read, and not compared with new ones.
+#[test]
+fn the_types_of_version_10_are_read_as_they_were_written() {
+    for kind in [
+        FrameKind::Pools,
+        FrameKind::StatusReply,
+        FrameKind::ExplainReply,
+        FrameKind::InspectReply,
+    ] {
+        let frames = Vec::from_iter(frames().into_iter().filter(|it| it.kind() == kind));
+        let name = file_name(kind, 10);
+        let path = format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"));
+        if !std::fs::exists(&path).expect("a folder") {
+            golden(&name, &Vec::from_iter(frames.iter().map(encoded)), "");
+        }
+        let read = std::fs::read_to_string(&path).expect("a golden file");
+        let read = read.lines().map(|line| {
+            let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).expect("digits");
+            decoded(&Vec::from_iter((0..line.len()).step_by(2).map(byte))).expect("a frame")
+        });
+        assert_eq!(Vec::from_iter(read), frames, "new variants go to the end");
+    }
+}
+
+#[test]
+fn released_peers_get_texts_alone() {
+    for (frame, version) in frames().iter().flat_map(|it| [(it, 8), (it, 9)]) {
+        let bytes = encoded_for(version, frame);
+        let is_tagged = version == 9 && frame.kind().has_tagged_fields();
+        let header = Header::read(*bytes.first_chunk().expect("a header")).expect("a valid one");
+        assert_eq!(header.schema == 9, is_tagged, "{:?}", frame.kind());
+        // Version 8 has no views.
+        if version == 9 || frame.kind() != FrameKind::InspectReply {
+            let read = format!("{:?}", decoded(&bytes).expect("a frame"));
+            assert!(!read.contains("Typed"), "{read}");
+        }
+    }
+}
+
+/// The methods match the words that released clients match, if they get a text.
+#[test]
+fn a_released_peer_gets_the_key_words_of_notes() {
+    let facts = |note: &Sentence<Note>| {
+        let pools = ["gpu", "cpu"].map(|pool| note.is_about_pool("campus", pool));
+        (
+            note.site().map(str::to_owned),
+            note.is_share(),
+            note.is_silent_link(),
+            pools,
+        )
+    };
+    let relayed = notes()
+        .into_iter()
+        .map(|note| note.relayed_from(&foreman()));
+    let status = StatusReply {
+        notes: notes().into_iter().chain(relayed).collect(),
+        ..StatusReply::default()
+    };
+
+    let Some(Frame::StatusReply(read)) = decoded(&encoded_for(9, &status.clone().into())) else {
+        panic!("a status");
+    };
+
+    assert_eq!(read.notes.len(), status.notes.len());
+    for (text, typed) in read.notes.iter().zip(&status.notes) {
+        assert_eq!(facts(text), facts(typed), "{text}");
+    }
+    let obstacles = Vec::from_iter(status.obstacles().map(ToString::to_string));
+    assert_eq!(read.pool_notes[..], obstacles[..]);
+    assert_eq!(read.obstacles().count(), 4);
+    assert!(
+        obstacles
+            .iter()
+            .any(|it| it.starts_with("the disk is full"))
+    );
+}
+
+#[test]
+fn a_released_peer_gets_the_key_words_of_explanations() {
+    for line in explanations() {
+        let is_state = matches!(line, Explanation::State { .. });
+        let typed = Sentence::from(line);
+        let text: Sentence<Explanation> = Sentence::Text(typed.to_sent_text());
+
+        assert_eq!(text.submitter(), typed.submitter(), "{text}");
+        assert_eq!(text.loss_text(), typed.loss_text(), "{text}");
+        assert_eq!(text.is_refused_call(), typed.is_refused_call(), "{text}");
+        assert!(!is_state || text.may_wait() == typed.may_wait(), "{text}");
+    }
+}
+
+#[test]
+fn a_kind_of_a_later_release_is_shown_as_its_text() {
+    let mut known = Vec::new();
+    tagged::append(
+        &Note {
+            origin: None,
+            kind: NoteKind::MasterDiskFull,
+        },
+        &mut known,
+    );
+    let with_further_field = [known.clone(), vec![1]].concat();
+    let mut field = Vec::new();
+    tagged::append(
+        &vec![vec![0, 120, 7], with_further_field, known],
+        &mut field,
+    );
+    let mut notes = ["a new kind", "a new field", "a known kind"].map(Sentence::<Note>::cut_text);
+
+    tagged::read::<Kinds>(&field)
+        .expect("a list")
+        .apply_to(&mut notes);
+
+    assert_eq!(
+        notes[..2],
+        ["a new kind", "a new field"].map(Sentence::cut_text)
+    );
+    assert_eq!(notes[2], NoteKind::MasterDiskFull.into());
+}
+
+#[test]
+fn a_type_that_is_too_long_or_no_line_travels_as_a_short_line() {
+    for error in ["x".repeat(KIND_BYTES_MAX), "a\u{1b}[2J".to_owned()] {
+        let status = StatusReply {
+            notes: vec![NoteKind::JournalFailed { error }.into()],
+            ..StatusReply::default()
+        };
+        let Some(Frame::StatusReply(read)) = decoded(&encoded(&status.into())) else {
+            panic!("a status");
+        };
+        assert!(
+            matches!(&read.notes[..], [Sentence::Text(text)] if text.len() <= EXPLAINED_BYTES_MAX)
+        );
+    }
+}
+
+#[test]
+fn a_type_with_a_control_character_is_refused() {
+    let status = StatusReply {
+        notes: vec![
+            NoteKind::Drained {
+                name: "n~".to_owned(),
+            }
+            .into(),
+        ],
+        ..StatusReply::default()
+    };
+    let mut bytes = encoded(&status.into());
+    let in_type = bytes
+        .iter()
+        .rposition(|byte| *byte == b'~')
+        .expect("the name");
+    bytes[in_type] = 0x1b;
+    assert_eq!(decoded(&bytes), None);
+}
+
+#[test]
+fn the_longest_explanation_fits_a_frame() {
+    let name = "x".repeat(KIND_BYTES_MAX - 8);
+    let lines = vec![Explanation::Submitter { name }.into(); EXPLAINED_MAX];
+    let bytes = encoded(&ExplainReply { lines }.into());
+    assert!(bytes.len() <= FRAME_BYTES_MAX && decoded(&bytes).is_some());
+}
+
+#[test]
+fn notes_are_alike_if_only_their_numbers_differ() {
+    let share = |project: &str, used_percent| -> Sentence<Note> {
+        let project = Some(project.to_owned());
+        NoteKind::Share {
+            project,
+            used_percent,
+            due_percent: 50,
+        }
+        .into()
+    };
+    let as_text = |note: Sentence<Note>| Sentence::Text(note.to_sent_text());
+    for form in [std::convert::identity, as_text] {
+        assert!(form(share("p1", 10)).is_like(&share("p1", 20)));
+        assert!(!form(share("p1", 10)).is_like(&share("p2", 10)));
+    }
+}
+
+fn notes() -> Vec<Sentence<Note>> {
+    note_kinds().into_iter().map(Sentence::from).collect()
+}
+
+/// Returns each frame that has sentences, with samples of them.
+fn frames() -> Vec<Frame> {
+    let relayed = Sentence::<Note>::from(NoteKind::ForemanDiskFull).relayed_from(&foreman());
+    let few = vec![Sentence::cut_text("of an earlier release"), relayed];
+    let status = |notes| StatusReply {
+        notes,
+        ..StatusReply::default()
+    };
+    let overview = Overview {
+        status: status(few.clone()),
+        queues: vec![WaitingQueue {
+            tasks: 2,
+            last: TaskId(8),
+            reason: state_of_t7(CurrentState::Waiting(WaitCause::NoChild.into())).into(),
+            is_blocked: true,
+        }],
+        ..Overview::default()
+    };
+    let page = WorkerPage {
+        notes: few,
+        ..WorkerPage::default()
+    };
+    let excluded = NoteKind::SubmitterExcluded {
+        foreman: "head".to_owned(),
+    };
+    let pools = Pools {
+        notes: vec![PoolNote::new(None, excluded)],
+        ..Pools::default()
+    };
+    let lines = explanations().into_iter().map(Sentence::from).collect();
+    let answers = [
+        Answer::Overview(Box::new(overview)),
+        Answer::Workers(Box::new(page)),
+    ];
+    let mut frames = vec![
+        pools.into(),
+        status(notes()).into(),
+        ExplainReply { lines }.into(),
+    ];
+    frames.extend(answers.map(|answer| Frame::from(InspectReply { ask: 3, answer })));
+    frames
+}
