@@ -163,12 +163,12 @@ fn check_pages(pages: &Pages) {
     assert!(
         pages
             .get("/tasks?state=running&site=lab")
-            .contains("3 task(s)")
+            .contains("3 tasks, starting")
     );
     assert!(
         pages
             .get("/tasks?state=open&submit=3")
-            .contains("20 task(s)")
+            .contains("20 tasks, starting")
     );
     assert!(pages.get("/workers").contains("w-lab"));
     until_true("the page of a task has its output", SOON, || {
@@ -216,7 +216,7 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     assert!(
         pages
             .get("/p/p/tasks?state=failed&like=2")
-            .contains("3 task(s)")
+            .contains("3 tasks, starting")
     );
     let log = owner.master_dir("p").join("events.jsonl");
     until_true("each line is printed once", LONG, || {
