@@ -50,12 +50,8 @@ pub(crate) fn snapshot(
     let outputs = finished.outputs.iter().chain(&saved.outputs);
     let layout = postcard::to_stdvec(&saved.layout).map_err(io::Error::other)?;
     Ok(Checkpoint {
-        files: outputs.filter_map(ReturnedFile::to_input).collect(),
-        withheld: saved
-            .outputs
-            .iter()
-            .filter(|it| it.location.is_kept())
-            .count() as u32,
+        files: outputs.map(ReturnedFile::to_input).collect(),
+        withheld: saved.outputs.len() as u32,
         layout: store_bytes(store, &layout)?.map(|file| part("layout", file)),
         stdout: stream_file(store, &finished.stdout)?.map(|file| part("stdout", file)),
         stderr: stream_file(store, &finished.stderr)?.map(|file| part("stderr", file)),

@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use muster_proto::limits::{FILES_PER_TASK_MAX, SEPARATE_FILES_MAX};
-use muster_proto::outcome::ReturnedFile;
+use muster_proto::outcome::{DropReason, DroppedFile, ReturnedFile};
 use muster_proto::task::{
     FileAttributes, FileRef, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
 };
@@ -52,20 +52,28 @@ pub(super) struct OutputSources<'a> {
 
 /// Collects the outputs that `run` declares. `reason` says how the run ended.
 ///
-/// Returns the outputs in declared order, those of one declaration by name, and the outputs that are missing. Behind them
-/// come an archive of what needs one, and the names of files that no declaration names. With `saved`, it
-/// also collects the rest of a snapshot.
+/// What was found in the sandbox of a run.
+pub(super) struct CollectedOutputs {
+    /// The outputs in declared order, those of one declaration by name; then an archive of what
+    /// needs one.
+    pub outputs: Vec<ReturnedFile>,
+    pub dropped: Vec<DroppedFile>,
+    pub missing: Vec<MissingOutput>,
+}
+
+/// Collects the outputs of a run. With `saved`, it also collects the rest of a snapshot.
 pub(super) fn collect(
     sources: OutputSources<'_>,
     run: &RunSpec,
     reason: &ExitReason,
     saved: Option<&mut SavedFiles>,
-) -> Result<(Vec<ReturnedFile>, Vec<MissingOutput>), ExitReason> {
+) -> Result<CollectedOutputs, ExitReason> {
     let mut collector = Collector {
         sources,
         bytes_left: run.output_bytes_max,
         search_steps_left: SEARCH_STEPS_MAX,
         outputs: Vec::new(),
+        dropped: Vec::new(),
         missing: Vec::new(),
         taken: HashSet::new(),
         links: Vec::new(),
@@ -97,10 +105,14 @@ pub(super) fn collect(
     if has_succeeded && run.call.is_none() && !sources.is_empty {
         // Undeclared files must not fill the report, nor make it fail.
         let unnamed = collector.find_unnamed(run).unwrap_or_default();
-        let room = FILES_PER_TASK_MAX.saturating_sub(collector.outputs.len());
-        collector.outputs.extend(unnamed.into_iter().take(room));
+        let room = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
+        collector.dropped.extend(unnamed.into_iter().take(room));
     }
-    Ok((collector.outputs, collector.missing))
+    Ok(CollectedOutputs {
+        outputs: collector.outputs,
+        dropped: collector.dropped,
+        missing: collector.missing,
+    })
 }
 
 /// Moves the file `name` of the directory `dir` into the store, which may keep the file itself.
@@ -150,6 +162,7 @@ struct Collector<'a> {
     bytes_left: u64,
     search_steps_left: u64,
     outputs: Vec<ReturnedFile>,
+    dropped: Vec<DroppedFile>,
     missing: Vec<MissingOutput>,
     /// The names of everything that is returned.
     taken: HashSet<RelPath>,
@@ -375,8 +388,7 @@ impl Collector<'_> {
                 }),
                 Err(MissingReason::SpecialFile) => {
                     self.taken.insert(name.clone());
-                    self.outputs
-                        .push(left_behind(name, 0, OutputLocation::Special));
+                    self.dropped.push(DroppedFile::special(name));
                 }
                 Err(reason) => self.record_missing(name.as_str(), reason, output)?,
             }
@@ -455,7 +467,7 @@ impl Collector<'_> {
         let is_separate = bytes > PACKED_BYTES_MAX
             || self.outputs.len() < SEPARATE_FILES_MAX
             || output.location == OutputLocation::Site;
-        if bytes > self.bytes_left || (is_separate && self.outputs.len() >= FILES_PER_TASK_MAX) {
+        if bytes > self.bytes_left || (is_separate && self.listed_count() >= FILES_PER_TASK_MAX) {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.bytes_left -= bytes;
@@ -476,6 +488,11 @@ impl Collector<'_> {
         Ok(())
     }
 
+    /// Returns the number of files that the result names so far.
+    fn listed_count(&self) -> usize {
+        self.outputs.len() + self.dropped.len()
+    }
+
     fn returned(
         &self,
         name: &RelPath,
@@ -484,17 +501,7 @@ impl Collector<'_> {
         output: &OutputFile,
     ) -> ReturnedFile {
         let attributes = self.attributes_of(found);
-        let location = if output.location == OutputLocation::Site {
-            OutputLocation::AttributedAtSite(attributes)
-        } else {
-            OutputLocation::Attributed(attributes)
-        };
-        ReturnedFile {
-            name: name.clone(),
-            file,
-            executable: attributes.is_executable(),
-            location,
-        }
+        ReturnedFile::new(name.clone(), file, output.location).with_attributes(attributes)
     }
 
     /// Returns the links that were found: as links if what they lead to is returned as well, or else what it contains.
@@ -515,8 +522,7 @@ impl Collector<'_> {
                     self.record_missing(link.name.as_str(), reason, &link.output)?;
                 }
                 Ok(Err(_)) => {
-                    self.outputs
-                        .push(left_behind(link.name, 0, OutputLocation::Special));
+                    self.dropped.push(DroppedFile::special(link.name));
                 }
                 Err(error) => return Err(store_failure(link.name.as_str(), &error)),
             }
@@ -583,18 +589,14 @@ impl Collector<'_> {
         let Some(file) = packed.map_err(|error| store_failure(PACK_NAME, &error))? else {
             return Ok(());
         };
-        self.outputs.push(ReturnedFile {
-            name: RelPath::new(PACK_NAME).expect("a plain word is a path"),
-            file,
-            executable: false,
-            location: OutputLocation::Packed,
-        });
+        let name = RelPath::new(PACK_NAME).expect("a plain word is a path");
+        self.outputs.push(ReturnedFile::archive(name, file));
         Ok(())
     }
 
     /// Finds some of the files that the task has written and no declaration names. Hidden ones and those that Python keeps
     /// for itself do not count.
-    fn find_unnamed(&self, run: &RunSpec) -> io::Result<Vec<ReturnedFile>> {
+    fn find_unnamed(&self, run: &RunSpec) -> io::Result<Vec<DroppedFile>> {
         let mut found = Vec::new();
         let mut pending = vec![String::new()];
         let mut seen = 0;
@@ -624,7 +626,12 @@ impl Collector<'_> {
                     && !self.is_unchanged(&name, &stat)
                 {
                     let bytes = stat.st_size as u64;
-                    found.push(left_behind(name, bytes, OutputLocation::Unnamed));
+                    let reason = DropReason::Unnamed;
+                    found.push(DroppedFile {
+                        name,
+                        bytes,
+                        reason,
+                    });
                 }
                 found.len() < UNNAMED_MAX && seen < UNNAMED_SEEN_MAX
             })?;
@@ -737,17 +744,6 @@ pub(super) fn resolve_name(name: &[u8], target: &[u8]) -> Option<RelPath> {
         }
     }
     RelPath::of_bytes(&parts.join(&b'/')).ok()
-}
-
-/// Something that a task has written and that is not brought back.
-pub(super) fn left_behind(name: RelPath, bytes: u64, location: OutputLocation) -> ReturnedFile {
-    let digest = Digest([0; 32]);
-    ReturnedFile {
-        name,
-        file: FileRef { digest, bytes },
-        executable: false,
-        location,
-    }
 }
 
 fn is_same_file(a: &Stat, b: &Stat) -> bool {

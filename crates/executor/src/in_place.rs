@@ -11,15 +11,14 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
-use muster_proto::outcome::ReturnedFile;
-use muster_proto::task::{InPlace, OutputFile, OutputLocation, OutputNeed, ReturnWhen};
-use muster_proto::{RelPath, Span, Time, os_text};
+use muster_proto::outcome::{LowerLimit, ProcessLimit};
+use muster_proto::task::{InPlace, OutputFile, OutputNeed, ReturnWhen};
+use muster_proto::{Span, Time, os_text};
 use rustix::fs::{AtFlags, CWD, FlockOperation, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{Resource, getrlimit};
 use rustix::rand::GetRandomFlags;
 
-use super::collect_outputs::left_behind;
 use super::glob;
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
 use super::remove_tree;
@@ -248,31 +247,30 @@ impl OtherAttempt {
 }
 
 /// Returns the limits that a program has here and that are lower than the user's.
-pub(super) fn lower_limits(place: &InPlace) -> Vec<ReturnedFile> {
+pub(super) fn lower_limits(place: &InPlace) -> Vec<LowerLimit> {
     if rustix::process::geteuid().is_root() {
         return Vec::new();
     }
     let lower = place.limits.iter().filter_map(|(number, _, wanted)| {
-        let (resource, name) = LIMITS.get(usize::from(*number)).copied().flatten()?;
-        let bytes = getrlimit(resource).maximum.filter(|here| here < wanted)?;
-        let name = RelPath::new(name).ok()?;
-        Some(left_behind(name, bytes, OutputLocation::LowerLimit))
+        let (resource, kind) = LIMITS.get(usize::from(*number)).cloned().flatten()?;
+        let value = getrlimit(resource).maximum.filter(|here| here < wanted)?;
+        Some(LowerLimit { kind, value })
     });
     lower.collect()
 }
 
-/// The limits with the kernel's numbers, and their names.
-const LIMITS: [Option<(Resource, &str)>; 10] = [
-    Some((Resource::Cpu, "seconds of processor time")),
-    Some((Resource::Fsize, "bytes of a file")),
-    Some((Resource::Data, "bytes of data")),
-    Some((Resource::Stack, "bytes of the stack")),
-    Some((Resource::Core, "bytes of a core dump")),
+/// The limits with the kernel's numbers.
+const LIMITS: [Option<(Resource, ProcessLimit)>; 10] = [
+    Some((Resource::Cpu, ProcessLimit::CpuSeconds)),
+    Some((Resource::Fsize, ProcessLimit::FileBytes)),
+    Some((Resource::Data, ProcessLimit::DataBytes)),
+    Some((Resource::Stack, ProcessLimit::StackBytes)),
+    Some((Resource::Core, ProcessLimit::CoreDumpBytes)),
     None,
-    Some((Resource::Nproc, "processes")),
-    Some((Resource::Nofile, "open files")),
-    Some((Resource::Memlock, "bytes of locked memory")),
-    Some((Resource::As, "bytes of address space")),
+    Some((Resource::Nproc, ProcessLimit::Processes)),
+    Some((Resource::Nofile, ProcessLimit::OpenFiles)),
+    Some((Resource::Memlock, ProcessLimit::LockedBytes)),
+    Some((Resource::As, ProcessLimit::AddressSpaceBytes)),
 ];
 
 /// The declared outputs of a run as they were before it. What it writes is in place already.

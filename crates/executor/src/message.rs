@@ -3,10 +3,14 @@
 //! Both ends are the same executable, so frames have no versions: a length in four bytes, little-endian, and a
 //! postcard value.
 
+mod logged_run;
+
 use std::sync::Arc;
 
 use muster_proto::limits::{OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, STREAM_BYTES_MAX, TAIL_BYTES_MAX};
-use muster_proto::outcome::{ArchiveFault, CapturedStream, Interruption, Resource, ReturnedFile};
+use muster_proto::outcome::{
+    ArchiveFault, CapturedStream, DroppedFile, Interruption, LowerLimit, Resource, ReturnedFile,
+};
 use muster_proto::task::{Argv, Checkpoint, InPlace, InputFile, MadeInput, OutputFile};
 use muster_proto::{Digest, RelPath, Span};
 use serde::de::DeserializeOwned;
@@ -217,7 +221,8 @@ impl RunSpec {
 }
 
 /// The result and the resource usage of a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(from = "logged_run::LoggedRun")]
 pub struct FinishedRun {
     /// The run.
     pub run_id: u64,
@@ -244,29 +249,21 @@ pub struct FinishedRun {
     pub stderr: CapturedStream,
     /// The collected outputs, in declared order; those of one pattern or directory by name.
     pub outputs: Vec<ReturnedFile>,
+    /// Some of what it has written and is not collected.
+    pub dropped_files: Vec<DroppedFile>,
+    /// The limits here that are lower than the user's, if it ran in the user's directory.
+    pub lower_limits: Vec<LowerLimit>,
     /// Required outputs that are not among `outputs`, and files of any output that could not be collected.
     pub missing: Vec<MissingOutput>,
     /// Inputs whose contents the program has overwritten in place, despite their permissions. The store no longer has
     /// them.
     pub corrupted_inputs: Vec<Digest>,
     /// What it leaves for the next attempt, if it has checkpoints and was interrupted.
-    #[serde(deserialize_with = "default_at_end")]
     pub interruption: Option<Box<Interruption>>,
     /// Whether its line ran in bash instead of `sh`.
-    #[serde(deserialize_with = "default_at_end")]
     pub ran_in_bash: bool,
     /// The names of some processes that outlived the program, and were killed.
-    #[serde(deserialize_with = "default_at_end")]
     pub killed_processes: Vec<String>,
-}
-
-/// Reads one of the last fields, which result logs of earlier releases lack. If it is malformed,
-/// bytes are left over, and the frame is refused for that.
-#[allow(clippy::unnecessary_wraps, reason = "serde calls it")]
-fn default_at_end<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
-    deserializer: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 impl FinishedRun {
@@ -297,6 +294,8 @@ impl FinishedRun {
             stdout: CapturedStream::default(),
             stderr: CapturedStream::default(),
             outputs: Vec::new(),
+            dropped_files: Vec::new(),
+            lower_limits: Vec::new(),
             missing: Vec::new(),
             corrupted_inputs: Vec::new(),
             interruption: None,

@@ -397,7 +397,7 @@ impl<'a> SlotSupervisor<'a> {
         let is_full = directory.is_full();
         let mut finished = self.build_result(run, program, saving)?;
         full_disk::fail_in_place(&mut finished, is_full);
-        finished.outputs = user_directory::lower_limits(&in_place.place);
+        finished.lower_limits = user_directory::lower_limits(&in_place.place);
         finished.missing = before.find_missing(directory.dir.as_fd(), run, &finished.reason);
         if run
             .checkpoint
@@ -623,7 +623,11 @@ impl<'a> SlotSupervisor<'a> {
             umask: self.umask,
         };
         match collect_outputs::collect(sources, run, &finished.reason, saved) {
-            Ok(collected) => (finished.outputs, finished.missing) = collected,
+            Ok(collected) => {
+                finished.outputs = collected.outputs;
+                finished.dropped_files = collected.dropped;
+                finished.missing = collected.missing;
+            }
             Err(reason) => finished.reason = reason,
         }
         Ok(())

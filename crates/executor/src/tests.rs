@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use muster_proto::limits::TAIL_BYTES_MAX;
-use muster_proto::outcome::CapturedStream;
+use muster_proto::outcome::{CapturedStream, DropReason};
 use muster_proto::task::{
     Argv, FileAttributes, FileRef, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed,
     ReturnWhen,
@@ -239,8 +239,8 @@ impl Supervisor {
         match self.receive() {
             Some(FromSupervisor::Finished(mut finished)) => {
                 finished
-                    .outputs
-                    .retain(|output| output.location != OutputLocation::Unnamed);
+                    .dropped_files
+                    .retain(|it| it.reason != DropReason::Unnamed);
                 *finished
             }
             other => panic!("{other:?} and not an end"),

@@ -8,6 +8,7 @@
 pub mod frames;
 pub(crate) mod full_disks;
 pub mod outcome;
+pub mod outputs;
 pub mod sentences;
 pub mod task;
 

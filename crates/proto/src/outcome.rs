@@ -1,18 +1,25 @@
 //! Results: an attempt ends with a run or a loss, a task with one outcome.
 
+mod files;
+mod lower_limit;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use files::{DropReason, DroppedFile, Packing, ReturnedFile};
+pub use lower_limit::{LowerLimit, ProcessLimit};
+
 use crate::digest::Digest;
 use crate::ids::{AttemptNo, TaskId};
+use crate::legacy::outputs::{self as output_list, ListLayout};
 use crate::limits::NAME_BYTES_MAX;
-use crate::path::{HERE, RelPath};
+use crate::path::RelPath;
 use crate::submit::OutputDir;
 use crate::tagged_fields;
-use crate::task::{Basis, Checkpoint, FileRef, InputFile, InputKind, OutputLocation, ThinVec};
+use crate::task::{Basis, Checkpoint, FileRef, OutputLocation, ThinVec};
 use crate::time::Span;
 
 /// The report of the end of an attempt, sent from child to parent.
@@ -65,6 +72,12 @@ pub struct RunResult {
     pub stderr: CapturedStream,
     /// The returned outputs.
     pub outputs: Vec<ReturnedFile>,
+    /// Some of what it has written and is not returned.
+    pub dropped_files: ThinVec<DroppedFile>,
+    /// The limits of the worker that are lower than the user's, if it ran in the user's directory.
+    pub lower_limits: ThinVec<LowerLimit>,
+    /// Lets a decoded result be encoded to the same bytes. The default for a new one.
+    pub list_layout: ListLayout,
     /// What it leaves for the next attempt, if its task has checkpoints and it was interrupted.
     pub interruption: Option<Box<Interruption>>,
     /// The worker's site, if its foreman is below another.
@@ -85,7 +98,10 @@ pub struct Interruption {
 }
 
 tagged_fields!(RunResult {
-    fixed: [result, worker, measured, stdout, stderr, outputs],
+    fixed: [
+        result, worker, measured, stdout, stderr,
+        outputs + [dropped_files, lower_limits, list_layout] via output_list
+    ],
     required: [interruption],
     ignorable: [site, basis, ran_in_bash, killed_processes],
 });
@@ -100,6 +116,9 @@ impl RunResult {
             stdout: CapturedStream::default(),
             stderr: CapturedStream::default(),
             outputs: Vec::new(),
+            dropped_files: ThinVec::new(),
+            lower_limits: ThinVec::new(),
+            list_layout: ListLayout::default(),
             interruption: None,
             site: None,
             basis: Basis::default(),
@@ -131,13 +150,34 @@ impl RunResult {
             && self.stderr.file.is_none()
     }
 
+    /// Returns the names of the returned and the dropped files.
+    pub fn file_names(&self) -> impl Iterator<Item = &RelPath> {
+        let dropped = self.dropped_files.iter().map(|it| &it.name);
+        self.outputs.iter().map(|it| &it.name).chain(dropped)
+    }
+
+    /// Returns the names of the files that were dropped for `reason`.
+    pub fn dropped_names(&self, reason: DropReason) -> impl Iterator<Item = &RelPath> {
+        let dropped = self
+            .dropped_files
+            .iter()
+            .filter(move |it| it.reason == reason);
+        dropped.map(|it| &it.name)
+    }
+
+    /// Returns the number of files and limits, which share `limits::FILES_PER_TASK_MAX`.
+    pub fn listed_count(&self) -> usize {
+        self.outputs.len() + self.dropped_files.len() + self.lower_limits.len()
+    }
+
     /// An upper bound of its bytes on the wire, cheap to tell; batches are cut by it.
     pub fn weight(&self) -> usize {
-        let outputs: usize = self
-            .outputs
+        let limits = self
+            .lower_limits
             .iter()
-            .map(|output| output.name.as_str().len() + 64)
-            .sum();
+            .map(|it| output_list::limit_name(&it.kind));
+        let names = self.file_names().map(RelPath::as_str).chain(limits);
+        let outputs: usize = names.map(|name| name.len() + 64).sum();
         let failure = match &self.result {
             Err(
                 Failure::InputMissing(name)
@@ -162,13 +202,13 @@ impl RunResult {
     /// Every file of the run: outputs, long streams and the checkpoint.
     #[inline]
     pub fn files(&self) -> impl Iterator<Item = FileRef> + use<> {
-        self.files_at(OutputLocation::is_kept)
+        self.files_at(|_| true)
     }
 
     /// The files that a master fetches from a site before the run counts: all but those that stay there.
     #[inline]
     pub fn travelling(&self) -> impl Iterator<Item = FileRef> + use<> {
-        self.files_at(|location| location.is_kept() && !location.is_at_site())
+        self.files_at(|location| !location.is_at_site())
     }
 
     /// Outputs that stay at their site.
@@ -244,47 +284,6 @@ pub struct CapturedStream {
     pub tail: Vec<u8>,
     /// All of them, if they are more than the tail.
     pub file: Option<Digest>,
-}
-
-/// A returned output.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReturnedFile {
-    /// Its name in the sandbox.
-    pub name: RelPath,
-    /// Its contents.
-    pub file: FileRef,
-    /// Whether it may be executed.
-    pub executable: bool,
-    /// The file that has it, or the reason why there is none.
-    #[serde(rename = "home")]
-    pub location: OutputLocation,
-}
-
-impl ReturnedFile {
-    /// Returns it as an input of another attempt; none if its contents are not kept.
-    pub fn to_input(&self) -> Option<InputFile> {
-        let kind = match self.location {
-            OutputLocation::Master | OutputLocation::Site if self.executable => InputKind::Program,
-            OutputLocation::Master | OutputLocation::Site => InputKind::Data,
-            OutputLocation::Attributed(attributes)
-            | OutputLocation::AttributedAtSite(attributes)
-            | OutputLocation::Unchanged(attributes) => InputKind::File(attributes),
-            OutputLocation::Packed | OutputLocation::UnchangedPack => InputKind::Archive,
-            OutputLocation::Unnamed | OutputLocation::Special | OutputLocation::LowerLimit => {
-                return None;
-            }
-        };
-        let name = if kind == InputKind::Archive {
-            RelPath::new(HERE).ok()?
-        } else {
-            self.name.clone()
-        };
-        Some(InputFile {
-            name,
-            file: self.file,
-            kind,
-        })
-    }
 }
 
 /// The reason why an attempt that ran did not succeed.

@@ -19,11 +19,14 @@ use crate::wire::bounded_decoder;
 /// `kinds` names an ignorable field with the [`Kinds`](crate::reason::Kinds) of a list of
 /// sentences. JSON has only their texts.
 ///
+/// A fixed field `name + [more] via module` is encoded together with the fields `more`:
+/// `module::join` takes all of them, and `module::split` returns a struct that has them by name.
+///
 /// JSON has the fields by name. With `json`, the fields of that type stand for the fixed ones.
 #[macro_export]
 macro_rules! tagged_fields {
     ($name:ident {
-        fixed: [$($fixed:ident $(as $fixed_name:literal)?),* $(,)?],
+        fixed: [$($fixed:ident $(as $fixed_name:literal)? $(+ [$($joined:ident),*] via $codec:ident)?),* $(,)?],
         required: [$($required:ident),* $(,)?],
         ignorable: [$($ignorable:ident),* $(,)?],
         $(kinds: $kinds:ident of $sentences:ident,)?
@@ -45,7 +48,8 @@ macro_rules! tagged_fields {
 
             impl serde::Serialize for Named<'_> {
                 fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                    let $name { $($fixed,)* $($required,)* $($ignorable,)* } = self.value;
+                    let $name { $($fixed, $($($joined,)*)?)* $($required,)* $($ignorable,)* } = self.value;
+                    $($(let $fixed = &$codec::join($fixed, $($joined),*);)?)*
                     let mut map = serializer.serialize_map(None)?;
                     if self.has_fixed {
                         $(map.serialize_entry([$($fixed_name,)? stringify!($fixed)][0], $fixed)?;)*
@@ -70,7 +74,8 @@ macro_rules! tagged_fields {
                     if serializer.is_human_readable() {
                         return Named { value: self, has_fixed: true }.serialize(serializer);
                     }
-                    let $name { $($fixed,)* $($required,)* $($ignorable,)* } = self;
+                    let $name { $($fixed, $($($joined,)*)?)* $($required,)* $($ignorable,)* } = self;
+                    $($(let $fixed = &$codec::join($fixed, $($joined),*);)?)*
                     let fields = Fields::default()
                         $(.with(stringify!($required), true, $required))*
                         $(.with(stringify!($ignorable), false, $ignorable))*
@@ -94,8 +99,15 @@ macro_rules! tagged_fields {
                 #[inline]
                 fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<$name, A::Error> {
                     let cut = || A::Error::invalid_length(0, &self);
+                    $(
+                        let $fixed = parts.next_element()?.ok_or_else(cut)?;
+                        $(
+                            let split = $codec::split($fixed);
+                            let ($fixed, $($joined),*) = (split.$fixed, $(split.$joined),*);
+                        )?
+                    )*
                     let mut value = $name {
-                        $($fixed: parts.next_element()?.ok_or_else(cut)?,)*
+                        $($fixed, $($($joined,)*)?)*
                         $($required: Default::default(),)*
                         $($ignorable: Default::default(),)*
                     };

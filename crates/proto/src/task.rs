@@ -461,66 +461,12 @@ pub enum OutputLocation {
     Master,
     /// At the site that ran the task, for later tasks. It is sent elsewhere only on request.
     Site,
-    /// With the master, which also has its permissions and time. Only of results.
-    Attributed(FileAttributes),
-    /// With the master, in a tar archive of files, directories and links whose names begin at the task's directory. Only of
-    /// results.
-    Packed,
-    /// Gone with the sandbox: the task wrote it and no output names it. Only of results.
-    Unnamed,
-    /// Gone with the sandbox: it is a socket, a pipe or a device. Only of results.
-    Special,
-    /// No file, but a limit of the worker that is lower than the user's: its name and value. Only of results of runs in the
-    /// user's directory.
-    LowerLimit,
-    /// An input below an output directory that the task has left alone. The user has it; the master
-    /// keeps it for tasks that read the directory. Only of results.
-    Unchanged(FileAttributes),
-    /// An archive of such inputs. Only of results.
-    UnchangedPack,
-    /// At its site, with its permissions and time. Only of results.
-    AttributedAtSite(FileAttributes),
 }
 
 impl OutputLocation {
-    /// Whether its contents are kept.
-    pub fn is_kept(self) -> bool {
-        match self {
-            OutputLocation::Master
-            | OutputLocation::Site
-            | OutputLocation::AttributedAtSite(_)
-            | OutputLocation::Attributed(_)
-            | OutputLocation::Packed
-            | OutputLocation::Unchanged(_)
-            | OutputLocation::UnchangedPack => true,
-            OutputLocation::Unnamed | OutputLocation::Special | OutputLocation::LowerLimit => false,
-        }
-    }
-
     /// Whether it stays at the site that has made it.
     pub fn is_at_site(self) -> bool {
-        matches!(
-            self,
-            OutputLocation::Site | OutputLocation::AttributedAtSite(_)
-        )
-    }
-
-    /// Whether it is kept only for other tasks, and is no result for the user.
-    pub fn is_unchanged(self) -> bool {
-        matches!(
-            self,
-            OutputLocation::Unchanged(_) | OutputLocation::UnchangedPack
-        )
-    }
-
-    /// Whether it is an archive of files.
-    pub fn is_pack(self) -> bool {
-        matches!(self, OutputLocation::Packed | OutputLocation::UnchangedPack)
-    }
-
-    /// Whether it is one file that the task has written, and is kept.
-    pub fn is_written_file(self) -> bool {
-        self.is_kept() && !self.is_unchanged() && !self.is_pack()
+        self == OutputLocation::Site
     }
 }
 

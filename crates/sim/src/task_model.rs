@@ -134,14 +134,15 @@ impl RandomTasks {
             Ok(())
         };
         let writes = result.is_ok() && output_bytes > 0;
-        let output = || ReturnedFile {
-            name: output_name(0),
-            file: FileRef {
-                digest: digest_from_seed(chance),
-                bytes: output_bytes,
-            },
-            executable: false,
-            location: OutputLocation::Master,
+        let output = || {
+            ReturnedFile::new(
+                output_name(0),
+                FileRef {
+                    digest: digest_from_seed(chance),
+                    bytes: output_bytes,
+                },
+                OutputLocation::Master,
+            )
         };
         RunResult {
             measured: ResourceUsage {

@@ -92,15 +92,16 @@ pub fn input(n: u8) -> InputFile {
 
 /// Returns the result of a run of one second with these output files. Those from 100 on stay at their site.
 pub fn ran(result: Result<(), Failure>, files: &[u8]) -> Arc<RunResult> {
-    let output = |n: &u8| ReturnedFile {
-        name: path("out", *n),
-        file: file(*n),
-        executable: false,
-        location: if *n < SITE_OUTPUTS_FROM {
-            OutputLocation::Master
-        } else {
-            OutputLocation::Site
-        },
+    let output = |n: &u8| {
+        ReturnedFile::new(
+            path("out", *n),
+            file(*n),
+            if *n < SITE_OUTPUTS_FROM {
+                OutputLocation::Master
+            } else {
+                OutputLocation::Site
+            },
+        )
     };
     Arc::new(RunResult {
         measured: ResourceUsage {

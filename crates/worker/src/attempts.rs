@@ -377,10 +377,12 @@ impl Worker {
         let result = Arc::make_mut(&mut ran);
         result.worker.clone_from(&self.config.name);
         result.measured.processor_level = processor_level(&self.config.features);
-        if result.outputs.len() > FILES_PER_TASK_MAX || result.weight() > BODY_BYTES_MAX {
+        if result.listed_count() > FILES_PER_TASK_MAX || result.weight() > BODY_BYTES_MAX {
             // A report with all these names would not fit a frame.
             result.files().for_each(|file| self.add_unneeded_file(file));
             (result.outputs, result.interruption) = (Vec::new(), None);
+            result.dropped_files.clear();
+            result.lower_limits.clear();
             result.result = Err(Failure::TooMuchOutput);
         }
         self.report(attempt, AttemptEnd::Ran(ran));

@@ -153,15 +153,14 @@ mod tests {
             .finish_round(&[-80.0; ensemble::RUNGS])
             .expect("a round");
         let task = &exchange.round_tasks()[0];
-        let state = ReturnedFile {
-            name: named(task.state_in.as_ref().expect("the second round")),
-            file: FileRef {
+        let state = ReturnedFile::new(
+            named(task.state_in.as_ref().expect("the second round")),
+            FileRef {
                 digest: Digest([7; 32]),
                 bytes: 9,
             },
-            executable: false,
-            location: OutputLocation::Master,
-        };
+            OutputLocation::Master,
+        );
         let body = tasks.body(task, Some(&state));
         assert_eq!(body.inputs[0].file, state.file);
         assert!(

@@ -23,7 +23,7 @@ impl Collector<'_> {
         run: &RunSpec,
         undeclared: &[RelPath],
     ) -> Result<Vec<ReturnedFile>, ExitReason> {
-        let returned = self.outputs.len();
+        let (returned, dropped) = (self.outputs.len(), self.dropped.len());
         let optional = |name: &RelPath| OutputFile {
             name: name.clone(),
             when: ReturnWhen::Always,
@@ -45,6 +45,8 @@ impl Collector<'_> {
             }
         }
         self.finish_pack()?;
+        // The result names only what was dropped of its own outputs.
+        self.dropped.truncate(dropped);
         Ok(self.outputs.split_off(returned))
     }
 
@@ -77,7 +79,7 @@ impl Collector<'_> {
         let before = self.outputs.len();
         self.finish_pack()?;
         if let Some(pack) = self.outputs.get_mut(before) {
-            pack.location = OutputLocation::UnchangedPack;
+            pack.is_unchanged = true;
         }
         Ok(())
     }
@@ -108,17 +110,13 @@ impl Collector<'_> {
         let (bytes, count) = (found.st_size as u64, self.outputs.len());
         let is_site = location == OutputLocation::Site;
         let is_separate = count < SEPARATE_FILES_MAX
-            || (is_site || bytes > PACKED_BYTES_MAX) && count < FILES_PER_TASK_MAX / 2;
+            || (is_site || bytes > PACKED_BYTES_MAX)
+                && self.listed_count() < FILES_PER_TASK_MAX / 2;
         if let Some(file) = input.filter(|_| is_separate) {
+            // At a site it is kept and fetched like a file that the task has written.
             self.outputs.push(ReturnedFile {
-                name: name.clone(),
-                file,
-                executable: attributes.is_executable(),
-                location: if is_site {
-                    OutputLocation::AttributedAtSite(attributes)
-                } else {
-                    OutputLocation::Unchanged(attributes)
-                },
+                is_unchanged: !is_site,
+                ..ReturnedFile::new(name.clone(), file, location).with_attributes(attributes)
             });
             return Ok(());
         }

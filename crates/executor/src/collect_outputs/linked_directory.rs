@@ -7,12 +7,10 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use muster_proto::RelPath;
 use muster_proto::limits::FILES_PER_TASK_MAX;
-use muster_proto::task::OutputLocation;
+use muster_proto::outcome::DroppedFile;
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 
-use super::{
-    Collector, FoundLink, LISTED_MAX, UNNAMED_MAX, left_behind, resolve_name, store_failure,
-};
+use super::{Collector, FoundLink, LISTED_MAX, UNNAMED_MAX, resolve_name, store_failure};
 use crate::message::ExitReason;
 use crate::open_within::open_within;
 
@@ -42,7 +40,7 @@ impl Collector<'_> {
         // Each entry has the inodes of the directories above it, by which a cycle is recognised.
         let mut pending = vec![(link.name.clone(), Vec::new())];
         while let Some((name, mut above)) = pending.pop() {
-            let is_full = self.outputs.len() >= FILES_PER_TASK_MAX;
+            let is_full = self.listed_count() >= FILES_PER_TASK_MAX;
             if is_full || self.taken.len() + pending.len() > LISTED_MAX {
                 return Err(ExitReason::TooMuchOutput);
             }
@@ -75,9 +73,7 @@ impl Collector<'_> {
                             .push((entry.map_err(|_| ExitReason::TooMuchOutput)?, above.clone()));
                     }
                 }
-                Some(_) | None => self
-                    .outputs
-                    .push(left_behind(name, 0, OutputLocation::Special)),
+                Some(_) | None => self.dropped.push(DroppedFile::special(name)),
             }
         }
         Ok(())
@@ -94,10 +90,9 @@ impl Collector<'_> {
                 && !self.sources.staged.contains(&name.as_bytes())
                 && !self.open_followed(name).is_some_and(is_file)
         });
-        links.truncate(UNNAMED_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.outputs.len())));
+        links.truncate(UNNAMED_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.listed_count())));
         let named = links.into_iter();
-        self.outputs
-            .extend(named.map(|name| left_behind(name, 0, OutputLocation::Special)));
+        self.dropped.extend(named.map(DroppedFile::special));
     }
 
     /// Opens an entry through links that stay in the sandbox.

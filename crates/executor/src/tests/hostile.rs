@@ -1,6 +1,5 @@
 //! Hostile tasks: what they leave, do and are called, case by case next to a protected tree. `docs/hostile.md` lists the cases.
 
-use muster_proto::outcome::ReturnedFile;
 use muster_testkit::{ProtectedTree, assert_listed, require_unprivileged, skip};
 use rustix::mount::UnmountFlags;
 
@@ -150,11 +149,10 @@ impl Cage {
             "{name}: {}",
             text(&finished.stderr)
         );
-        let is_left_out = |output: &&ReturnedFile| output.location == OutputLocation::Special;
-        let (left_out, taken): (Vec<_>, Vec<_>) = finished.outputs.iter().partition(is_left_out);
-        let left_out: Vec<_> = left_out.iter().map(|output| output.name.as_str()).collect();
+        let left_out = finished.dropped_files.iter();
+        let left_out: Vec<_> = left_out.map(|it| it.name.as_str()).collect();
         assert_eq!(left_out, case.left_out, "{name}");
-        let taken = taken.into_iter().map(|output| {
+        let taken = finished.outputs.iter().map(|output| {
             let contents = self.world.contents(output.file.digest);
             assert_eq!(contents.len() as u64, output.file.bytes, "{name}");
             let contents = String::from_utf8(contents).expect("text");

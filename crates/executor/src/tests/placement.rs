@@ -79,7 +79,8 @@ fn only_what_a_task_wrote_is_returned() {
     let finished = supervisor.run(&run);
     assert_eq!(finished.missing, []);
     assert_eq!(finished.outputs.len(), 3);
-    let OutputLocation::Attributed(attributes) = finished.outputs[0].location else {
+    assert!(finished.outputs[0].is_for_user());
+    let Some(attributes) = finished.outputs[0].attributes else {
         panic!("{finished:?}");
     };
     assert_eq!(
@@ -101,14 +102,12 @@ fn links_to_own_files_are_returned_as_what_they_lead_to_or_as_links() {
     let Some(FromSupervisor::Finished(finished)) = supervisor.receive() else {
         panic!("no result");
     };
-    let found: Vec<_> = finished
-        .outputs
-        .iter()
-        .map(|output| (output.name.as_str(), output.location))
-        .collect();
-    assert_eq!(found[1], ("s", OutputLocation::Special));
-    assert_eq!(found[2], ("outputs.tar", OutputLocation::Packed));
-    let pack = world.contents(finished.outputs[2].file.digest);
+    let special = muster_proto::outcome::DroppedFile::special(RelPath::new("s").expect("a name"));
+    assert_eq!(finished.dropped_files, [special]);
+    let archive = &finished.outputs[1];
+    assert_eq!(archive.name.as_str(), "outputs.tar");
+    assert!(archive.is_archive() && archive.is_for_user());
+    let pack = world.contents(archive.file.digest);
     let mut pack = tar::Archive::new(&pack[..]);
     let entries = pack.entries().expect("an archive").map(|entry| {
         let entry = entry.expect("an entry");
@@ -133,7 +132,7 @@ fn thousands_of_outputs_come_in_one_archive() {
     ));
     assert_eq!(finished.reason, ExitReason::Exited(0));
     let pack = finished.outputs.last().expect("an archive");
-    assert_eq!(pack.location, OutputLocation::Packed);
+    assert!(pack.is_archive() && pack.is_for_user());
     let pack = world.contents(pack.file.digest);
     let packed = tar::Archive::new(&pack[..])
         .entries()
@@ -157,9 +156,9 @@ fn files_that_no_output_names_are_reported() {
         panic!("no result");
     };
     let unnamed = finished
-        .outputs
+        .dropped_files
         .iter()
-        .filter(|output| output.location == OutputLocation::Unnamed);
+        .filter(|it| it.reason == DropReason::Unnamed);
     let unnamed: Vec<&str> = unnamed.map(|output| output.name.as_str()).collect();
     assert_eq!(unnamed, ["a.gz", "d/b"]);
     world.close();

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_executor::glob::PathPattern;
-use muster_proto::outcome::{Outcome, OutcomeKind, RunResult};
-use muster_proto::task::OutputLocation;
+use muster_proto::outcome::{DropReason, Outcome, OutcomeKind, RunResult};
 use muster_transfer::store_handle::blocking;
 
 use super::QueueState;
@@ -136,13 +135,10 @@ fn list_files(
     written: TaskStreams,
 ) -> DownloadedFiles {
     let names = declared.iter().map(|wanted| &wanted.name);
-    let special = ran
-        .outputs
-        .iter()
-        .filter(|it| it.location == OutputLocation::Special);
+    let special = ran.dropped_names(DropReason::Special);
     let mut files = DownloadedFiles {
         unmatched: names.filter(|name| is_pattern(name)).cloned().collect(),
-        left_out: special.map(|it| it.name.to_string()).collect(),
+        left_out: special.map(ToString::to_string).collect(),
         stdout: written.stdout,
         stderr: written.stderr,
         ..DownloadedFiles::default()
@@ -205,7 +201,7 @@ fn site_layout(ran: &RunResult) -> Vec<String> {
         .outputs
         .iter()
         .filter(|it| it.location.is_at_site() && it.executable);
-    let packs = ran.outputs.iter().filter(|it| it.location.is_pack());
+    let packs = ran.outputs.iter().filter(|it| it.is_archive());
     programs
         .map(|it| it.name.to_string())
         .chain(packs.map(|it| it.file.reference()))

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_proto::diagnostic::CommandError;
-use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, ReturnedFile, RunResult};
-use muster_proto::task::{FileRef, OutputLocation};
+use muster_proto::outcome::{
+    CapturedStream, DropReason, Outcome, OutcomeKind, ReturnedFile, RunResult,
+};
+use muster_proto::task::FileRef;
 use muster_proto::{RelPath, TaskId, os_text};
 use muster_store::{Durability, FileError};
 use muster_transfer::store_handle::blocking;
@@ -50,8 +52,8 @@ pub async fn download(
     let mut results: BTreeMap<PathBuf, Vec<ResultFile>> = BTreeMap::new();
     let mut temporary = Vec::new();
     for (task, ran) in outcomes.iter().filter_map(run_of) {
-        note_lower_limits(places, &ran.worker, &ran.outputs);
-        note_special_files(places, &ran.outputs);
+        note_lower_limits(places, ran);
+        note_special_files(places, ran);
         temporary.extend(temporary_files(task, ran).into_iter().flatten());
         let wanted = LazyCell::new(|| destinations(task));
         for output in single_files(ran) {
@@ -113,9 +115,7 @@ pub async fn download(
 
 /// Iterates over the outputs that a task has written and that are in no archive.
 pub(crate) fn single_files(ran: &RunResult) -> impl Iterator<Item = &ReturnedFile> {
-    ran.outputs
-        .iter()
-        .filter(|it| it.location.is_kept() && !it.location.is_unchanged() && !it.location.is_pack())
+    ran.outputs.iter().filter(|it| it.is_written_file())
 }
 
 fn run_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
@@ -136,7 +136,7 @@ fn temporary_files(task: TaskId, ran: &RunResult) -> [Option<ResultFile>; 3] {
     let pack = ran
         .outputs
         .iter()
-        .find(|it| it.location == OutputLocation::Packed);
+        .find(|it| it.is_archive() && it.is_for_user());
     let files = [
         ("stdout", of_stream(&ran.stdout)),
         ("stderr", of_stream(&ran.stderr)),
@@ -300,11 +300,6 @@ impl KeptResults {
 
 /// Returns the file that an output is written to as `name`, with its permissions and time.
 fn result_file(task: TaskId, output: &ReturnedFile, name: RelPath) -> ResultFile {
-    let attributes = if let OutputLocation::Attributed(attributes) = output.location {
-        Some(attributes)
-    } else {
-        None
-    };
     ResultFile {
         target: DownloadTarget {
             name,
@@ -312,30 +307,26 @@ fn result_file(task: TaskId, output: &ReturnedFile, name: RelPath) -> ResultFile
             executable: output.executable,
         },
         task,
-        attributes,
+        attributes: output.attributes,
     }
 }
 
 /// Notes the limits of a worker that are lower than those of the user.
-fn note_lower_limits(places: &ResultPlaces, worker: &str, outputs: &[ReturnedFile]) {
-    let lower = |output: &&ReturnedFile| output.location == OutputLocation::LowerLimit;
-    for limit in outputs.iter().filter(lower) {
+fn note_lower_limits(places: &ResultPlaces, ran: &RunResult) {
+    for limit in &ran.lower_limits {
         places.note(|notes| {
-            let limit = (worker.to_owned(), limit.name.to_string(), limit.file.bytes);
+            let limit = (ran.worker.clone(), limit.kind.to_string(), limit.value);
             notes.lower_limits.insert(limit);
         });
     }
 }
 
 /// Notes the sockets, pipes and devices among a task's outputs, which are not brought back.
-fn note_special_files(places: &ResultPlaces, outputs: &[ReturnedFile]) {
-    for special in outputs
-        .iter()
-        .filter(|it| it.location == OutputLocation::Special)
-    {
+fn note_special_files(places: &ResultPlaces, ran: &RunResult) {
+    for special in ran.dropped_names(DropReason::Special) {
         places.note(|notes| {
             if notes.left_out.len() < NAMES_NOTED_MAX {
-                let name = os_text::display(special.name.as_str());
+                let name = os_text::display(special.as_str());
                 notes.left_out.push(name.into_owned());
             }
         });

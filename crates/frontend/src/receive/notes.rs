@@ -13,7 +13,6 @@ use std::fs;
 use std::path::PathBuf;
 
 use muster_proto::outcome::RunResult;
-use muster_proto::task::OutputLocation;
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::escape::escape_control;
 use muster_proto::text::quantity::counted;
@@ -141,10 +140,9 @@ impl RunNotes {
                 .is_some_and(|it| LOG_ENDINGS.contains(&it))
         };
         let logs = ran.outputs.iter().filter(|it| {
-            matches!(
-                it.location,
-                OutputLocation::Master | OutputLocation::Attributed(_)
-            ) && (1..=STDERR_BYTES_MAX).contains(&it.file.bytes)
+            it.is_for_user()
+                && !it.is_archive()
+                && (1..=STDERR_BYTES_MAX).contains(&it.file.bytes)
                 && is_log(it.name.as_str())
         });
         let logs = logs.flat_map(|it| fs::read(output_dir().join(local_path(it.name.as_str()))));

@@ -59,7 +59,7 @@ pub(super) fn unpack_results(
         let wanted = wanted.filter(|name| name.levels_up() == 0);
         let Some((name, (dir, target))) = wanted.and_then(|name| {
             unpacked.entries.push(name.clone());
-            let place = destinations.locate(&name, OutputLocation::Packed)?;
+            let place = destinations.locate(&name, OutputLocation::Master)?;
             Some((name, place))
         }) else {
             continue;

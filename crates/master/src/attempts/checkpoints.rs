@@ -206,25 +206,18 @@ fn cancelled_run(saved: &Checkpoint) -> RunResult {
 }
 
 fn returned_file(saved: &InputFile) -> ReturnedFile {
-    let (name, executable, location) = match saved.kind {
-        InputKind::Archive => (
-            RelPath::new("outputs.tar").ok(),
-            false,
-            OutputLocation::Packed,
-        ),
-        InputKind::File(it) => (None, it.is_executable(), OutputLocation::Attributed(it)),
-        InputKind::Data | InputKind::Program => (
-            None,
-            saved.kind == InputKind::Program,
-            OutputLocation::Master,
-        ),
-    };
-    let name = name.unwrap_or_else(|| saved.name.clone());
-    ReturnedFile {
-        name,
-        file: saved.file,
-        executable,
-        location,
+    let single = ReturnedFile::new(saved.name.clone(), saved.file, OutputLocation::Master);
+    match saved.kind {
+        InputKind::Archive => {
+            let name = RelPath::new("outputs.tar").unwrap_or(single.name);
+            ReturnedFile::archive(name, saved.file)
+        }
+        InputKind::File(attributes) => single.with_attributes(attributes),
+        InputKind::Program => ReturnedFile {
+            executable: true,
+            ..single
+        },
+        InputKind::Data => single,
     }
 }
 
@@ -236,7 +229,7 @@ fn next_checkpoint(template: &Template, open: &OpenTask, ran: &RunResult) -> (Ch
         // The worker or a foreman has wire version 8. In place, it returns no files.
         let mut next = previous.clone();
         next.merge(&Vec::from_iter(
-            ran.outputs.iter().filter_map(ReturnedFile::to_input),
+            ran.outputs.iter().map(ReturnedFile::to_input),
         ));
         let is_new = next.files.iter().any(|file| {
             !previous

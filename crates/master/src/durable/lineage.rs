@@ -170,10 +170,7 @@ impl Lineage {
             }
         }
         // Outputs that have gone home stay those of the first run, as do links and empty directories.
-        let has_gone_home = |it: &ReturnedFile| {
-            it.location.is_pack()
-                || it.location.is_kept() && !it.location.is_at_site() && !it.location.is_unchanged()
-        };
+        let has_gone_home = |it: &ReturnedFile| it.is_archive() || it.is_for_user();
         let origin = body.progress.as_ref().and_then(|it| it.recomputes);
         let first_run = origin.filter(|_| ran.outputs.iter().any(has_gone_home));
         let outputs: Vec<Digest> = ran

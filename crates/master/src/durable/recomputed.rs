@@ -55,7 +55,7 @@ impl RecomputedOutputs {
         let renamed = |output: &ReturnedFile| {
             Some(InputFile {
                 name: output.name.moved(&made.output, &made.name)?,
-                ..output.to_input()?
+                ..output.to_input()
             })
         };
         let mut files: Vec<InputFile> = changed.outputs.iter().filter_map(renamed).collect();

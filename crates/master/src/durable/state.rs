@@ -577,7 +577,7 @@ impl DurableState {
             self.delivered += 1;
             if let OutcomeKind::Ran { ran, .. } = &outcome.kind
                 && !ran.outputs.is_empty()
-                && (ran.result.is_ok() || self.has_returned_input(task, &ran.outputs))
+                && (ran.result.is_ok() || self.has_returned_input(task, ran))
             {
                 self.cache_outputs(task, &ran.outputs);
             }

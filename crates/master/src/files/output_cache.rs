@@ -162,11 +162,7 @@ impl CacheEviction {
 impl DurableState {
     /// Keeps the outputs of a delivered task. Those at a site have a time of their own there.
     pub(crate) fn cache_outputs(&mut self, task: TaskId, outputs: &[ReturnedFile]) {
-        let outputs: Vec<ReturnedFile> = outputs
-            .iter()
-            .filter(|it| it.location.is_kept())
-            .cloned()
-            .collect();
+        let outputs = outputs.to_vec();
         if !outputs.is_empty() {
             stored_files(&outputs).for_each(|file| self.add_reference(file.digest));
             self.output_cache.files += outputs.len();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_proto::batch::cut;
 use muster_proto::limits::{BODY_BYTES_MAX, SEPARATE_FILES_MAX};
-use muster_proto::outcome::ReturnedFile;
+use muster_proto::outcome::{ReturnedFile, RunResult};
 use muster_proto::task::{InputFile, OutputFile, TaskBody, Template};
 use muster_proto::wire::OptionChanges;
 use muster_proto::{Capabilities, RelPath, TaskId, TemplateId};
@@ -114,8 +114,8 @@ fn record_amended(
 impl DurableState {
     /// Whether a failed task has returned a file with the name of one of its inputs. Its retry
     /// must recognise that file.
-    pub(crate) fn has_returned_input(&self, task: TaskId, outputs: &[ReturnedFile]) -> bool {
-        let names: BTreeSet<&RelPath> = outputs.iter().map(|output| &output.name).collect();
+    pub(crate) fn has_returned_input(&self, task: TaskId, ran: &RunResult) -> bool {
+        let names: BTreeSet<&RelPath> = ran.file_names().collect();
         self.failed.get(task).is_some_and(|failed| {
             let common = &self.templates[&failed.template].template.inputs;
             common

@@ -45,7 +45,7 @@ pub fn outcome_json(
         if ran.measured.disk_bytes > 0 {
             line["disk_bytes_max"] = json!(ran.measured.disk_bytes);
         }
-        let is_single = |output: &&ReturnedFile| output.location.is_written_file();
+        let is_single = |output: &&ReturnedFile| output.is_written_file();
         let outputs = ran.outputs.iter().filter(is_single);
         let names = outputs
             .map(|it| &it.name)

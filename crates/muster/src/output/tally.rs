@@ -219,6 +219,9 @@ pub(super) mod tests {
             basis: muster_proto::task::Basis::default(),
             ran_in_bash: false,
             killed_processes: muster_proto::task::ThinVec::new(),
+            dropped_files: muster_proto::task::ThinVec::new(),
+            lower_limits: muster_proto::task::ThinVec::new(),
+            list_layout: muster_proto::legacy::outputs::ListLayout::default(),
         };
         OutcomeKind::Ran {
             attempt_no,

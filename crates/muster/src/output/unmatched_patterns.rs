@@ -81,7 +81,7 @@ impl UnmatchedPatterns {
         let names = ran
             .outputs
             .iter()
-            .filter(|output| output.location.is_written_file())
+            .filter(|output| output.is_written_file())
             .map(|output| &output.name)
             .chain(&written.packed_entries);
         self.patterns.retain_mut(|pattern| {

@@ -22,7 +22,6 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::submit::OutputDir;
-use muster_proto::task::OutputLocation;
 use muster_proto::task_set::TaskSet;
 use muster_proto::{MasterId, TaskId, Time, os_text};
 use muster_report::escape::escape_control;
@@ -401,7 +400,7 @@ impl<'a> Receiver<'a> {
             self.origins.insert(origin.clone());
         }
         let (path, has_several) = (local_path(origin), self.origins.len() > 1);
-        let has_outputs = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if ran.outputs.iter().any(is_returned));
+        let has_outputs = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if ran.outputs.iter().any(ReturnedFile::is_for_user));
         if has_outputs
             && !self.has_named_origin
             && std::env::current_dir().is_ok_and(|it| it != path)
@@ -560,13 +559,6 @@ impl<'a> Receiver<'a> {
         }
         Ok(())
     }
-}
-
-fn is_returned(output: &ReturnedFile) -> bool {
-    matches!(
-        output.location,
-        OutputLocation::Master | OutputLocation::Attributed(_) | OutputLocation::Packed
-    )
 }
 
 /// A task as this computer and the master have recorded it.

@@ -299,27 +299,17 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
             return Some(AttemptEnd::Lost(Loss::WorkerFault));
         }
     };
-    let FinishedRun {
-        stdout,
-        stderr,
-        outputs,
-        interruption,
-        ran_in_bash,
-        killed_processes,
-        ..
-    } = finished;
     Some(AttemptEnd::Ran(Arc::new(RunResult {
-        result,
-        worker: String::new(),
         measured,
-        stdout,
-        stderr,
-        outputs,
-        interruption,
-        site: None,
-        basis: muster_proto::task::Basis::default(),
-        ran_in_bash,
-        killed_processes: killed_processes.into(),
+        stdout: finished.stdout,
+        stderr: finished.stderr,
+        outputs: finished.outputs,
+        dropped_files: finished.dropped_files.into(),
+        lower_limits: finished.lower_limits.into(),
+        interruption: finished.interruption,
+        ran_in_bash: finished.ran_in_bash,
+        killed_processes: finished.killed_processes.into(),
+        ..RunResult::without_run(String::new(), result)
     })))
 }
 

@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::outcome::{
-    self as model, CapturedStream, Failure, Loss, Resource, ResourceUsage, ReturnedFile,
-};
+use super::outputs::{self, OutputEntry};
+use crate::outcome::{self as model, CapturedStream, Failure, Loss, Resource, ResourceUsage};
 use crate::tagged::{self, DecodeError};
-use crate::task::OutputLocation;
+
 use crate::{AttemptNo, RelPath, Span, TaskId};
 
 /// The last schema of payloads with results.
@@ -26,7 +25,7 @@ pub struct RunResult {
     rss_bytes_max: u64,
     stdout: CapturedStream,
     stderr: CapturedStream,
-    outputs: Vec<ReturnedFile>,
+    outputs: Vec<OutputEntry>,
     #[serde(skip)]
     more: MoreMeasured,
 }
@@ -127,12 +126,7 @@ impl RunResult {
         if let Err(failure) = &mut self.result {
             reduce_failure(failure);
         }
-        self.outputs.retain(|output| output.location.is_kept());
-        for output in &mut self.outputs {
-            if output.location != OutputLocation::Site {
-                output.location = OutputLocation::Master;
-            }
-        }
+        outputs::reduce_to_first(&mut self.outputs);
     }
 }
 
@@ -237,6 +231,12 @@ fn reduce_failure(failure: &mut Failure) {
 impl From<&model::RunResult> for Box<RunResult> {
     fn from(ran: &model::RunResult) -> Box<RunResult> {
         let used = ran.measured;
+        let list = outputs::join(
+            &ran.outputs,
+            &ran.dropped_files,
+            &ran.lower_limits,
+            &ran.list_layout,
+        );
         Box::new(RunResult {
             result: ran.result.as_ref().copied().map_err(known_failure),
             worker: ran.worker.clone(),
@@ -245,19 +245,7 @@ impl From<&model::RunResult> for Box<RunResult> {
             rss_bytes_max: used.rss_bytes_max,
             stdout: ran.stdout.clone(),
             stderr: ran.stderr.clone(),
-            outputs: ran
-                .outputs
-                .iter()
-                .filter(|it| !it.location.is_unchanged())
-                .map(|it| ReturnedFile {
-                    location: if it.location.is_at_site() {
-                        OutputLocation::Site
-                    } else {
-                        it.location
-                    },
-                    ..it.clone()
-                })
-                .collect(),
+            outputs: list.to_eighth(),
             more: MoreMeasured {
                 read_bytes: used.read_bytes,
                 written_bytes: used.written_bytes,
@@ -270,6 +258,7 @@ impl From<&model::RunResult> for Box<RunResult> {
 
 impl From<RunResult> for Arc<model::RunResult> {
     fn from(old: RunResult) -> Arc<model::RunResult> {
+        let list = outputs::split(old.outputs);
         Arc::new(model::RunResult {
             result: old.result,
             worker: old.worker,
@@ -285,7 +274,10 @@ impl From<RunResult> for Arc<model::RunResult> {
             },
             stdout: old.stdout,
             stderr: old.stderr,
-            outputs: old.outputs,
+            outputs: list.outputs,
+            dropped_files: list.dropped_files,
+            lower_limits: list.lower_limits,
+            list_layout: list.list_layout,
             interruption: None,
             site: None,
             basis: crate::task::Basis::default(),

@@ -127,19 +127,17 @@ impl MadeInput {
         let (output, name) = whole
             .as_ref()
             .map_or((output, name), |whole| (whole, whole));
-        let separate = outputs.iter().filter(|it| !it.location.is_pack());
+        let separate = outputs.iter().filter(|it| !it.is_archive());
         let separate: Vec<&ReturnedFile> = separate
-            .filter(|it| it.name.below(output).is_some() && it.location.is_kept())
+            .filter(|it| it.name.below(output).is_some())
             .collect();
         let is_file = separate.iter().any(|it| it.name == *output);
-        let mut packs = outputs
-            .iter()
-            .filter(|it| it.location.is_pack() && !is_file);
+        let mut packs = outputs.iter().filter(|it| it.is_archive() && !is_file);
         let pack = packs.next();
         let renamed = |it: &&ReturnedFile| {
             Some(InputFile {
                 name: it.name.moved(output, name)?,
-                ..it.to_input()?
+                ..it.to_input()
             })
         };
         let files: Option<Vec<InputFile>> = separate.iter().map(renamed).collect();
@@ -150,7 +148,7 @@ impl MadeInput {
             output: output.clone(),
             name: name.clone(),
             files,
-            pack: pack.and_then(ReturnedFile::to_input),
+            pack: pack.map(ReturnedFile::to_input),
         };
         let more = packs.map(|pack| part(Vec::new(), Some(pack)));
         Ok(more.chain([part(files, pack)]).collect())

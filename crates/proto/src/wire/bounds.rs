@@ -314,7 +314,7 @@ impl Bounded for RunResult {
             && self.weight() <= BODY_BYTES_MAX
             && self.stdout.within()
             && self.stderr.within()
-            && self.outputs.len() <= FILES_PER_TASK_MAX
+            && self.listed_count() <= FILES_PER_TASK_MAX
             && self.killed_processes.len() <= KILLED_PROCESSES_MAX
             && (self.killed_processes.iter()).all(|name| is_line(name, NAME_BYTES_MAX))
             && self.files().all(|file| file.bytes <= FILE_BYTES_MAX)

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use muster_proto::Capabilities;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::counted::Counted;
+use muster_proto::legacy::outputs::{EntryKind, OutputEntry, split};
 use muster_proto::limits::{FILE_BYTES_MAX, TAIL_BYTES_MAX};
 use muster_proto::outcome::{
     ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Interruption, Loss,
-    MixedInput, Outcome, OutcomeKind, Resource, ResourceUsage, ReturnedFile, RunResult,
+    MixedInput, Outcome, OutcomeKind, Resource, ResourceUsage, RunResult,
 };
 use muster_proto::submit::{OutputDir, Signature, SubmitKey};
 use muster_proto::task::{
@@ -157,25 +158,36 @@ impl Draw {
             name: self.path(),
             need,
             when,
-            location: self.home(),
+            location: self.of(&[OutputLocation::Master, OutputLocation::Site]),
         }
     }
 
-    fn home(&mut self) -> OutputLocation {
+    /// Returns an encoded list of outputs, with entries of all kinds in any order.
+    pub fn output_entries(&mut self) -> Vec<OutputEntry> {
+        self.many(100, |draw| OutputEntry {
+            name: draw.path(),
+            file: draw.file(),
+            executable: draw.flag(),
+            kind: draw.entry_kind(),
+        })
+    }
+
+    fn entry_kind(&mut self) -> EntryKind {
         let attributes = FileAttributes {
             mode: self.small() as u16,
             modified_ns: self.next().cast_signed(),
         };
         self.of(&[
-            OutputLocation::Master,
-            OutputLocation::Site,
-            OutputLocation::Attributed(attributes),
-            OutputLocation::Packed,
-            OutputLocation::Unnamed,
-            OutputLocation::Special,
-            OutputLocation::LowerLimit,
-            OutputLocation::Unchanged(attributes),
-            OutputLocation::UnchangedPack,
+            EntryKind::Master,
+            EntryKind::Site,
+            EntryKind::Attributed(attributes),
+            EntryKind::Packed,
+            EntryKind::Unnamed,
+            EntryKind::Special,
+            EntryKind::LowerLimit,
+            EntryKind::Unchanged(attributes),
+            EntryKind::UnchangedPack,
+            EntryKind::AttributedAtSite(attributes),
         ])
     }
 
@@ -376,6 +388,7 @@ impl Draw {
         } else {
             Err(self.failure())
         };
+        let list = split(self.output_entries());
         Arc::new(RunResult {
             ran_in_bash: self.number().is_multiple_of(2),
             killed_processes: self.some(|_| "sleep".to_owned()).into_iter().collect(),
@@ -394,12 +407,10 @@ impl Draw {
             },
             stdout: self.stream(),
             stderr: self.stream(),
-            outputs: self.many(100, |draw| ReturnedFile {
-                name: draw.path(),
-                file: draw.file(),
-                executable: draw.flag(),
-                location: draw.home(),
-            }),
+            outputs: list.outputs,
+            dropped_files: list.dropped_files,
+            lower_limits: list.lower_limits,
+            list_layout: list.list_layout,
             interruption: self.some(|draw| {
                 Box::new(Interruption {
                     checkpoint: draw.some(Self::checkpoint),

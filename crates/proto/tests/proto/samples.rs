@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use muster_proto::catalog::NodeId;
+use muster_proto::legacy::outputs::{EntryKind, OutputEntry, split};
 use muster_proto::outcome::{
     ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Loss, Outcome, OutcomeKind,
     Resource, ResourceUsage, ReturnedFile, RunResult,
@@ -371,19 +372,26 @@ pub fn template_in_place() -> Template {
 
 fn second_result(failure: Failure) -> Arc<RunResult> {
     let first = ran(Err(failure));
-    let locations = [
-        OutputLocation::Attributed(ATTRIBUTES),
-        OutputLocation::Packed,
-        OutputLocation::Unnamed,
-        OutputLocation::Special,
-        OutputLocation::LowerLimit,
+    let kinds = [
+        EntryKind::Attributed(ATTRIBUTES),
+        EntryKind::Packed,
+        EntryKind::Unnamed,
+        EntryKind::Special,
+        EntryKind::LowerLimit,
     ];
-    let outputs = locations.map(|location| ReturnedFile {
-        location,
-        ..first.outputs[0].clone()
+    let output = &first.outputs[0];
+    let entries = kinds.map(|kind| OutputEntry {
+        name: output.name.clone(),
+        file: output.file,
+        executable: output.executable,
+        kind,
     });
+    let list = split(entries.into());
     Arc::new(RunResult {
-        outputs: outputs.into(),
+        outputs: list.outputs,
+        dropped_files: list.dropped_files,
+        lower_limits: list.lower_limits,
+        list_layout: list.list_layout,
         ..RunResult::clone(&first)
     })
 }
@@ -617,19 +625,24 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
             file: Some(digest(3)),
         },
         outputs: vec![ReturnedFile {
-            name: path("trajectory"),
-            file: FileRef {
-                digest: digest(4),
-                bytes: 1 << 20,
-            },
             executable: true,
-            location: OutputLocation::Site,
+            ..ReturnedFile::new(
+                path("trajectory"),
+                FileRef {
+                    digest: digest(4),
+                    bytes: 1 << 20,
+                },
+                OutputLocation::Site,
+            )
         }],
         interruption: None,
         site: None,
         basis: muster_proto::task::Basis::default(),
         ran_in_bash: false,
         killed_processes: muster_proto::task::ThinVec::new(),
+        dropped_files: muster_proto::task::ThinVec::new(),
+        lower_limits: muster_proto::task::ThinVec::new(),
+        list_layout: muster_proto::legacy::outputs::ListLayout::default(),
     })
 }
 

@@ -84,11 +84,8 @@ impl WrittenFiles {
     pub(super) fn restored(run: &Invocation<'_>, checkpoint: &Checkpoint) -> WrittenFiles {
         let mut files: Vec<_> = run.outputs.iter().flat_map(files_of).collect();
         for (file, _) in &mut files {
-            let name = file.to_input().map(|input| input.name);
-            let saved = checkpoint
-                .files
-                .iter()
-                .find(|it| Some(&it.name) == name.as_ref());
+            let name = file.to_input().name;
+            let saved = checkpoint.files.iter().find(|it| it.name == name);
             file.file = saved.map_or(file.file, |saved| saved.file);
         }
         let (stdout, printed_steps) = checkpoint
@@ -170,7 +167,7 @@ impl WrittenFiles {
             file: encode(value, self.steps),
             kind: InputKind::Data,
         };
-        let files = self.files.iter().filter_map(|(file, _)| file.to_input());
+        let files = self.files.iter().map(|(file, _)| file.to_input());
         Checkpoint {
             files: files.collect(),
             withheld: 0,
@@ -213,21 +210,21 @@ pub fn path(name: &str) -> RelPath {
 
 /// Returns the empty files that a declaration stands for.
 fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
-    let file = |name, location| {
-        let file = ReturnedFile {
-            name,
-            file: encode(0, 0),
-            executable: false,
-            location,
-        };
-        (file, output.when)
+    let file = |name| {
+        (
+            ReturnedFile::new(name, encode(0, 0), output.location),
+            output.when,
+        )
     };
     match output.name.as_str() {
         DIRECTORY => ["a", "b"]
-            .map(|name| file(path(&format!("{DIRECTORY}/{name}")), output.location))
+            .map(|name| file(path(&format!("{DIRECTORY}/{name}"))))
             .into(),
-        PACK => vec![file(output.name.clone(), OutputLocation::Packed)],
-        _ => vec![file(output.name.clone(), output.location)],
+        PACK => vec![(
+            ReturnedFile::archive(output.name.clone(), encode(0, 0)),
+            output.when,
+        )],
+        _ => vec![file(output.name.clone())],
     }
 }
 

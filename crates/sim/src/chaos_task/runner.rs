@@ -8,7 +8,7 @@ use muster_proto::outcome::{
     CapturedStream, Failure, Interruption, Resource, ResourceUsage, RunResult,
 };
 use muster_proto::rng::{Rng, mix};
-use muster_proto::task::{Basis, Checkpoint, EXIT_CODE_RESTART};
+use muster_proto::task::{Checkpoint, EXIT_CODE_RESTART};
 
 use super::{CORRECTION, ChaosTask, Invocation, LATE_PROCESSOR, OnSignal, Quirk, WrittenFiles};
 use crate::actor::SimulatedRun;
@@ -75,7 +75,6 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
                 checkpoint: checkpoint(),
             })
         }),
-        worker: String::new(),
         measured: ResourceUsage {
             wall: exit.wall,
             cpu: exit.wall,
@@ -89,11 +88,8 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
         } else {
             written.outputs_of_failure()
         },
-        result: exit.result,
-        site: None,
-        basis: Basis::default(),
         ran_in_bash: run.template.prefers_bash,
-        killed_processes: muster_proto::task::ThinVec::new(),
+        ..RunResult::without_run(String::new(), exit.result)
     }
 }
 

@@ -145,8 +145,7 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
             origin != Origin::Recomputation || it.location == OutputLocation::Site
         };
         let files = ran.outputs.iter().filter(is_valid).filter_map(|it| {
-            let is_in_pack =
-                it.location == OutputLocation::Packed && output.below(&it.name).is_some();
+            let is_in_pack = it.is_archive() && output.below(&it.name).is_some();
             Some((
                 if is_in_pack {
                     name.clone()

@@ -125,15 +125,14 @@ mod tests {
     #[test]
     fn tasks_that_write_the_same_are_brought_back_once() {
         let mut work = work(&[10; 40], usize::MAX);
-        let output = ReturnedFile {
-            name: RelPath::new("out").expect("a path"),
-            file: FileRef {
+        let output = ReturnedFile::new(
+            RelPath::new("out").expect("a path"),
+            FileRef {
                 digest: Digest([7; 32]),
                 bytes: 1_000_000,
             },
-            executable: false,
-            location: OutputLocation::Master,
-        };
+            OutputLocation::Master,
+        );
         for (_, ran) in &mut work.tasks {
             ran.outputs.push(output.clone());
         }

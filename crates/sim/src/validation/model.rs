@@ -90,14 +90,15 @@ impl Model {
     /// Returns the result of task `n`.
     fn ran(&self, n: usize, length: Span) -> RunResult {
         let wall = length + self.start;
-        let output = |own_bytes| ReturnedFile {
-            name: RelPath::new(OUTPUT).expect("a word is a path"),
-            file: FileRef {
-                digest: Digest(*blake3::hash(format!("output {n}").as_bytes()).as_bytes()),
-                bytes: output_bytes(own_bytes, length),
-            },
-            executable: false,
-            location: OutputLocation::Master,
+        let output = |own_bytes| {
+            ReturnedFile::new(
+                RelPath::new(OUTPUT).expect("a word is a path"),
+                FileRef {
+                    digest: Digest(*blake3::hash(format!("output {n}").as_bytes()).as_bytes()),
+                    bytes: output_bytes(own_bytes, length),
+                },
+                OutputLocation::Master,
+            )
         };
         RunResult {
             measured: ResourceUsage {

@@ -201,14 +201,15 @@ impl Step {
     }
 
     fn result(&self, number: u64, host: &HostParameters) -> RunResult {
-        let output = self.output.map(|(bytes, location)| ReturnedFile {
-            name: path(OUTPUT),
-            file: FileRef {
-                digest: digest_from_seed(number),
-                bytes,
-            },
-            executable: false,
-            location,
+        let output = self.output.map(|(bytes, location)| {
+            ReturnedFile::new(
+                path(OUTPUT),
+                FileRef {
+                    digest: digest_from_seed(number),
+                    bytes,
+                },
+                location,
+            )
         });
         let start = if output.is_some() {
             host.script_us

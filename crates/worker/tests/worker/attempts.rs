@@ -391,14 +391,15 @@ fn a_task_of_an_unknown_template_is_handed_back() {
 fn an_attempt_fails_if_the_names_of_its_outputs_do_not_fit_a_frame() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);
-    let output = |n: u32| ReturnedFile {
-        name: RelPath::new(&format!("{}/{n}", "long".repeat(60))).expect("a good path"),
-        file: FileRef {
-            digest: Digest(std::array::from_fn(|i| n.to_le_bytes()[i % 4])),
-            bytes: 1,
-        },
-        executable: false,
-        location: OutputLocation::Master,
+    let output = |n: u32| {
+        ReturnedFile::new(
+            RelPath::new(&format!("{}/{n}", "long".repeat(60))).expect("a good path"),
+            FileRef {
+                digest: Digest(std::array::from_fn(|i| n.to_le_bytes()[i % 4])),
+                bytes: 1,
+            },
+            OutputLocation::Master,
+        )
     };
     harness.end_run(RunId(1), ran((0..4_000).map(output).collect()));
     assert_eq!(

@@ -55,15 +55,14 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
 fn a_result_is_sent_on_every_new_link_until_it_is_acknowledged() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1), first(2)]);
-    let output = ReturnedFile {
-        name: RelPath::new("out").expect("a good path"),
-        file: FileRef {
+    let output = ReturnedFile::new(
+        RelPath::new("out").expect("a good path"),
+        FileRef {
             digest: digest(5),
             bytes: 10,
         },
-        executable: false,
-        location: OutputLocation::Master,
-    };
+        OutputLocation::Master,
+    );
     harness.end_run(RunId(1), ran(vec![output]));
     assert_eq!(
         summarize_reports(&harness.take_frames(link)).0,

@@ -50,15 +50,14 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         tail: text.into(),
         file: None,
     };
-    let state = ReturnedFile {
-        name: RelPath::new("state").expect("a name"),
-        file: FileRef {
+    let state = ReturnedFile::new(
+        RelPath::new("state").expect("a name"),
+        FileRef {
             digest: Digest([1; 32]),
             bytes: 5,
         },
-        executable: false,
-        location: OutputLocation::Master,
-    };
+        OutputLocation::Master,
+    );
     let ran = RunResult {
         result,
         worker: "w1".to_owned(),
@@ -71,6 +70,9 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         basis: muster_proto::task::Basis::default(),
         ran_in_bash: false,
         killed_processes: muster_proto::task::ThinVec::new(),
+        dropped_files: muster_proto::task::ThinVec::new(),
+        lower_limits: muster_proto::task::ThinVec::new(),
+        list_layout: muster_proto::legacy::outputs::ListLayout::default(),
     };
     Outcome {
         task: TaskId(1),

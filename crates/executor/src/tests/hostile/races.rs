@@ -107,12 +107,12 @@ fn collect_while(
                     umask: Mode::empty(),
                 };
                 match collect_outputs::collect(sources, &run, &ExitReason::Exited(0), None) {
-                    Ok((taken, missing)) => {
-                        for output in &taken {
+                    Ok(collected) => {
+                        for output in &collected.outputs {
                             assert_is_own(store, output.file.digest);
                             seen[0] = true;
                         }
-                        for missing in missing {
+                        for missing in collected.missing {
                             seen[1] |= whys.contains(&missing.reason);
                             let is_allowed = whys.contains(&missing.reason)
                                 || missing.reason == MissingReason::Absent;

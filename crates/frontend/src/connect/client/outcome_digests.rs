@@ -29,10 +29,7 @@ impl OutcomeDigests {
         let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
             return;
         };
-        let outputs = ran
-            .outputs
-            .iter()
-            .filter(|it| it.location.is_written_file());
+        let outputs = ran.outputs.iter().filter(|it| it.is_written_file());
         let outputs = Vec::from_iter(outputs.map(|it| (&it.name, it.file.digest)));
         if outputs.is_empty() {
             return;

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::outcome::RunResult;
-use muster_proto::task::OutputLocation;
+use muster_proto::outcome::{DropReason, RunResult};
 
 use super::{Occurrences, Syntax};
 
@@ -19,11 +18,8 @@ pub(super) struct DroppedFiles {
 
 impl DroppedFiles {
     pub(super) fn add(&mut self, ran: &RunResult) {
-        let unnamed = ran
-            .outputs
-            .iter()
-            .filter(|it| it.location == OutputLocation::Unnamed);
-        let names: Vec<String> = unnamed.map(|it| it.name.as_str().to_owned()).collect();
+        let unnamed = ran.dropped_names(DropReason::Unnamed);
+        let names: Vec<String> = unnamed.map(|it| it.as_str().to_owned()).collect();
         if names.is_empty() {
             return;
         }

@@ -85,8 +85,8 @@ impl RelatedFiles {
             .values_mut()
             .chain(self.of_others.values_mut())
         {
-            for output in &ran.outputs {
-                files.remove(output.name.as_str());
+            for name in ran.file_names() {
+                files.remove(name.as_str());
             }
         }
     }

@@ -42,7 +42,7 @@ impl UnsentFiles {
         let mut parents = Vec::from_iter(parents.map(str::to_owned).filter(|_| paths.is_empty()));
         // A file that the task has written was not missing.
         let is_written = |path: &str| {
-            let mut names = ran.outputs.iter().map(|output| output.name.as_str());
+            let mut names = ran.file_names().map(|name| name.as_str());
             names.any(|name| {
                 name.strip_prefix(path)
                     .is_some_and(|it| it.is_empty() || it.starts_with('/'))

@@ -1,0 +1,119 @@
+//! The encoded form of a finished run. Result logs outlive a worker, so it stays readable.
+
+use muster_proto::legacy::outputs::{self, ListLayout, OutputEntry};
+use muster_proto::outcome::{CapturedStream, Interruption};
+use muster_proto::{Digest, Span};
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::{ExitReason, FinishedRun, MissingOutput};
+
+/// A [`FinishedRun`] with one list for its outputs, dropped files and lower limits.
+#[derive(Deserialize)]
+pub(super) struct LoggedRun {
+    run_id: u64,
+    reason: ExitReason,
+    wall: Span,
+    user: Span,
+    system: Span,
+    rss_bytes_max: u64,
+    read_bytes: u64,
+    written_bytes: u64,
+    disk_bytes: u64,
+    stdout: CapturedStream,
+    stderr: CapturedStream,
+    outputs: Vec<OutputEntry>,
+    missing: Vec<MissingOutput>,
+    corrupted_inputs: Vec<Digest>,
+    #[serde(deserialize_with = "default_at_end")]
+    interruption: Option<Box<Interruption>>,
+    #[serde(deserialize_with = "default_at_end")]
+    ran_in_bash: bool,
+    #[serde(deserialize_with = "default_at_end")]
+    killed_processes: Vec<String>,
+}
+
+impl From<LoggedRun> for FinishedRun {
+    fn from(logged: LoggedRun) -> Self {
+        let list = outputs::split(logged.outputs);
+        Self {
+            run_id: logged.run_id,
+            reason: logged.reason,
+            wall: logged.wall,
+            user: logged.user,
+            system: logged.system,
+            rss_bytes_max: logged.rss_bytes_max,
+            read_bytes: logged.read_bytes,
+            written_bytes: logged.written_bytes,
+            disk_bytes: logged.disk_bytes,
+            stdout: logged.stdout,
+            stderr: logged.stderr,
+            outputs: list.outputs,
+            dropped_files: list.dropped_files.into(),
+            lower_limits: list.lower_limits.into(),
+            missing: logged.missing,
+            corrupted_inputs: logged.corrupted_inputs,
+            interruption: logged.interruption,
+            ran_in_bash: logged.ran_in_bash,
+            killed_processes: logged.killed_processes,
+        }
+    }
+}
+
+/// Writes the fields of a [`LoggedRun`]. In postcard, nested tuples have the bytes of a struct.
+impl Serialize for FinishedRun {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self {
+            run_id,
+            reason,
+            wall,
+            user,
+            system,
+            rss_bytes_max,
+            read_bytes,
+            written_bytes,
+            disk_bytes,
+            stdout,
+            stderr,
+            outputs,
+            dropped_files,
+            lower_limits,
+            missing,
+            corrupted_inputs,
+            interruption,
+            ran_in_bash,
+            killed_processes,
+        } = self;
+        let layout = ListLayout::default();
+        let list = outputs::join(outputs, dropped_files, lower_limits, &layout);
+        let before = (
+            run_id,
+            reason,
+            wall,
+            user,
+            system,
+            rss_bytes_max,
+            read_bytes,
+            written_bytes,
+            disk_bytes,
+            stdout,
+            stderr,
+        );
+        let after = (
+            missing,
+            corrupted_inputs,
+            interruption,
+            ran_in_bash,
+            killed_processes,
+        );
+        (before, list, after).serialize(serializer)
+    }
+}
+
+/// Reads one of the last fields, which result logs of earlier releases lack. If it is malformed,
+/// bytes are left over, and the frame is refused for that.
+#[allow(clippy::unnecessary_wraps, reason = "serde calls it")]
+fn default_at_end<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
+}

@@ -1,0 +1,347 @@
+//! The list of outputs, as all wire versions and journals encode it.
+//!
+//! One list holds returned files, dropped files and lower limits, each in the shape of a file. The
+//! model has three lists, and [`ListLayout`] has the rest, so that whatever is decoded is encoded
+//! to the same bytes again.
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::outcome::{DropReason, DroppedFile, LowerLimit, Packing, ProcessLimit, ReturnedFile};
+use crate::task::{FileAttributes, FileRef, OutputLocation, ThinVec};
+use crate::{Digest, RelPath};
+
+/// An entry of the list. Its name is borrowed while it is encoded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutputEntry<Name = RelPath> {
+    /// The name of the file or the limit.
+    pub name: Name,
+    /// The contents. Of a dropped file and a limit only the number of bytes has a meaning.
+    pub file: FileRef,
+    /// Whether a returned file may be executed.
+    pub executable: bool,
+    /// What the entry stands for.
+    #[serde(rename = "home")]
+    pub kind: EntryKind,
+}
+
+/// What an entry stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EntryKind {
+    /// A file with the master.
+    Master,
+    /// A file at its site.
+    Site,
+    /// A file with the master, with attributes.
+    Attributed(FileAttributes),
+    /// An archive.
+    Packed,
+    /// A file that was dropped for [`DropReason::Unnamed`].
+    Unnamed,
+    /// A file that was dropped for [`DropReason::Special`].
+    Special,
+    /// A [`LowerLimit`].
+    LowerLimit,
+    /// An unchanged input.
+    Unchanged(FileAttributes),
+    /// An archive of unchanged inputs.
+    UnchangedPack,
+    /// A file at its site, with attributes.
+    AttributedAtSite(FileAttributes),
+}
+
+/// What a decoded list had beyond the model: a slot for each dropped file, then for each limit.
+///
+/// It is empty for a list as this release writes it: returned files, dropped files, limits, and
+/// zeros in the fields without a meaning. Earlier workers list special files among the others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListLayout(ThinVec<EntrySlot>);
+
+/// The index of an entry that is no returned file, and its fields without a meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct EntrySlot {
+    index: usize,
+    digest: Digest,
+    executable: bool,
+}
+
+/// The parts of a list, for encoding.
+#[derive(Debug)]
+pub struct JoinedList<'a> {
+    files: &'a [ReturnedFile],
+    dropped: &'a [DroppedFile],
+    limits: &'a [LowerLimit],
+    layout: &'a ListLayout,
+}
+
+/// The parts of a decoded list.
+#[derive(Debug, Default)]
+pub struct SplitList {
+    /// The returned files.
+    pub outputs: Vec<ReturnedFile>,
+    /// The dropped files.
+    pub dropped_files: ThinVec<DroppedFile>,
+    /// The lower limits.
+    pub lower_limits: ThinVec<LowerLimit>,
+    /// The rest.
+    pub list_layout: ListLayout,
+}
+
+/// Returns the list that holds these parts.
+#[inline]
+pub fn join<'a>(
+    files: &'a [ReturnedFile],
+    dropped: &'a [DroppedFile],
+    limits: &'a [LowerLimit],
+    layout: &'a ListLayout,
+) -> JoinedList<'a> {
+    JoinedList {
+        files,
+        dropped,
+        limits,
+        layout,
+    }
+}
+
+/// Sorts the entries of a list into the parts of the model.
+#[inline]
+pub fn split(entries: Vec<OutputEntry>) -> SplitList {
+    if entries.is_empty() {
+        return SplitList::default();
+    }
+    let mut list = SplitList::default();
+    let (mut slots, mut limit_slots) = (ThinVec::new(), Vec::new());
+    let files = entries
+        .into_iter()
+        .enumerate()
+        .filter_map(|(index, entry)| {
+            let (FileRef { digest, bytes }, executable) = (entry.file, entry.executable);
+            let slot = EntrySlot {
+                index,
+                digest,
+                executable,
+            };
+            match entry.into_item() {
+                ListItem::Returned(file) => return Some(file),
+                ListItem::Dropped(name, reason) => {
+                    list.dropped_files.push(DroppedFile {
+                        name,
+                        bytes,
+                        reason,
+                    });
+                    slots.push(slot);
+                }
+                ListItem::Limit(kind) => {
+                    list.lower_limits.push(LowerLimit { kind, value: bytes });
+                    limit_slots.push(slot);
+                }
+            }
+            None
+        });
+    list.outputs = files.collect();
+    slots.extend(limit_slots);
+    let usual = (list.outputs.len()..).map(EntrySlot::usual);
+    if !slots.iter().copied().eq(usual.take(slots.len())) {
+        list.list_layout = ListLayout(slots);
+    }
+    list
+}
+
+impl<'a> JoinedList<'a> {
+    /// Returns the entries in their order.
+    fn entries(&self) -> Vec<OutputEntry<&'a str>> {
+        let dropped = self.dropped.iter().map(|it| {
+            let kind = match it.reason {
+                DropReason::Unnamed => EntryKind::Unnamed,
+                DropReason::Special => EntryKind::Special,
+            };
+            (it.name.as_str(), it.bytes, kind)
+        });
+        let limits = self.limits.iter();
+        let limits = limits.map(|it| (limit_name(&it.kind), it.value, EntryKind::LowerLimit));
+        let mut others = Vec::new();
+        for (at, (name, bytes, kind)) in dropped.chain(limits).enumerate() {
+            let usual = EntrySlot::usual(self.files.len() + at);
+            let EntrySlot {
+                index,
+                digest,
+                executable,
+            } = *self.layout.0.get(at).unwrap_or(&usual);
+            let file = FileRef { digest, bytes };
+            others.push((
+                index,
+                OutputEntry {
+                    name,
+                    file,
+                    executable,
+                    kind,
+                },
+            ));
+        }
+        others.sort_by_key(|(index, _)| *index);
+        let mut entries = Vec::with_capacity(self.files.len() + others.len());
+        let mut files = self.files.iter().map(OutputEntry::from);
+        for (index, entry) in others {
+            entries.extend(files.by_ref().take(index.saturating_sub(entries.len())));
+            entries.push(entry);
+        }
+        entries.extend(files);
+        entries
+    }
+
+    /// Returns the entries that wire version 8 can read.
+    pub(super) fn to_eighth(&self) -> Vec<OutputEntry> {
+        let known = self.entries().into_iter().filter_map(|entry| {
+            let kind = if let EntryKind::AttributedAtSite(_) = entry.kind {
+                EntryKind::Site
+            } else if let EntryKind::Unchanged(_) | EntryKind::UnchangedPack = entry.kind {
+                return None;
+            } else {
+                entry.kind
+            };
+            Some(OutputEntry {
+                name: RelPath::new(entry.name).ok()?,
+                file: entry.file,
+                executable: entry.executable,
+                kind,
+            })
+        });
+        known.collect()
+    }
+}
+
+impl Serialize for JoinedList<'_> {
+    #[inline]
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.dropped.is_empty() && self.limits.is_empty() {
+            self.files.serialize(serializer)
+        } else {
+            self.entries().serialize(serializer)
+        }
+    }
+}
+
+impl EntrySlot {
+    /// Returns the slot that this release writes at `index`.
+    fn usual(index: usize) -> Self {
+        Self {
+            index,
+            digest: Digest([0; 32]),
+            executable: false,
+        }
+    }
+}
+
+/// Replaces entries by the nearest that wire version 1 can read: files without attributes.
+pub(super) fn reduce_to_first(entries: &mut Vec<OutputEntry>) {
+    use EntryKind::{LowerLimit, Master, Site, Special, Unnamed};
+    entries.retain(|entry| !matches!(entry.kind, Unnamed | Special | LowerLimit));
+    for entry in entries.iter_mut().filter(|entry| entry.kind != Site) {
+        entry.kind = Master;
+    }
+}
+
+/// An entry in the terms of the model.
+enum ListItem {
+    Returned(ReturnedFile),
+    Dropped(RelPath, DropReason),
+    Limit(ProcessLimit),
+}
+
+impl OutputEntry {
+    fn into_item(self) -> ListItem {
+        use OutputLocation::{Master, Site};
+        use Packing::{Archive, Single};
+        let (location, packing, attributes) = match self.kind {
+            EntryKind::Master => (Master, Single, None),
+            EntryKind::Site => (Site, Single, None),
+            EntryKind::Attributed(it) | EntryKind::Unchanged(it) => (Master, Single, Some(it)),
+            EntryKind::AttributedAtSite(it) => (Site, Single, Some(it)),
+            EntryKind::Packed | EntryKind::UnchangedPack => (Master, Archive, None),
+            EntryKind::Unnamed => return ListItem::Dropped(self.name, DropReason::Unnamed),
+            EntryKind::Special => return ListItem::Dropped(self.name, DropReason::Special),
+            EntryKind::LowerLimit => return ListItem::Limit(named_limit(self.name)),
+        };
+        ListItem::Returned(ReturnedFile {
+            name: self.name,
+            file: self.file,
+            executable: self.executable,
+            location,
+            packing,
+            attributes,
+            is_unchanged: matches!(
+                self.kind,
+                EntryKind::Unchanged(_) | EntryKind::UnchangedPack
+            ),
+        })
+    }
+}
+
+impl<'a> From<&'a ReturnedFile> for OutputEntry<&'a str> {
+    fn from(output: &'a ReturnedFile) -> Self {
+        use OutputLocation::{Master, Site};
+        let kind = match (output.packing, output.location, output.attributes) {
+            (Packing::Archive, ..) if output.is_unchanged => EntryKind::UnchangedPack,
+            (Packing::Archive, ..) => EntryKind::Packed,
+            (Packing::Single, Site, Some(it)) => EntryKind::AttributedAtSite(it),
+            (Packing::Single, Site, None) => EntryKind::Site,
+            (Packing::Single, Master, Some(it)) if output.is_unchanged => EntryKind::Unchanged(it),
+            (Packing::Single, Master, Some(it)) => EntryKind::Attributed(it),
+            (Packing::Single, Master, None) => EntryKind::Master,
+        };
+        Self {
+            name: output.name.as_str(),
+            file: output.file,
+            executable: output.executable,
+            kind,
+        }
+    }
+}
+
+impl Serialize for ReturnedFile {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        OutputEntry::from(self).serialize(serializer)
+    }
+}
+
+/// Outside a result, as in a master's cache of outputs, only returned files are ever listed.
+impl<'de> Deserialize<'de> for ReturnedFile {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match OutputEntry::<RelPath>::deserialize(deserializer)?.into_item() {
+            ListItem::Returned(file) => Ok(file),
+            ListItem::Dropped(..) | ListItem::Limit(_) => Err(D::Error::custom("no returned file")),
+        }
+    }
+}
+
+/// Returns the name under which a limit is listed. Earlier releases show it to the user.
+pub(crate) fn limit_name(limit: &ProcessLimit) -> &str {
+    match limit {
+        ProcessLimit::CpuSeconds => "seconds of processor time",
+        ProcessLimit::FileBytes => "bytes of a file",
+        ProcessLimit::DataBytes => "bytes of data",
+        ProcessLimit::StackBytes => "bytes of the stack",
+        ProcessLimit::CoreDumpBytes => "bytes of a core dump",
+        ProcessLimit::Processes => "processes",
+        ProcessLimit::OpenFiles => "open files",
+        ProcessLimit::LockedBytes => "bytes of locked memory",
+        ProcessLimit::AddressSpaceBytes => "bytes of address space",
+        ProcessLimit::Other(name) => name.as_str(),
+    }
+}
+
+fn named_limit(name: RelPath) -> ProcessLimit {
+    let known = [
+        ProcessLimit::CpuSeconds,
+        ProcessLimit::FileBytes,
+        ProcessLimit::DataBytes,
+        ProcessLimit::StackBytes,
+        ProcessLimit::CoreDumpBytes,
+        ProcessLimit::Processes,
+        ProcessLimit::OpenFiles,
+        ProcessLimit::LockedBytes,
+        ProcessLimit::AddressSpaceBytes,
+    ];
+    let found = known.into_iter().find(|it| limit_name(it) == name.as_str());
+    found.unwrap_or(ProcessLimit::Other(name))
+}

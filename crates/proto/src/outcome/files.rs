@@ -1,0 +1,134 @@
+//! The files of a result: those that are returned, and those that are gone with the sandbox.
+
+use crate::path::{HERE, RelPath};
+use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation};
+
+/// A returned output. Its contents are kept.
+///
+/// Frames and journals hold it as a [`crate::legacy::outputs::OutputEntry`], which has these
+/// combinations only: an archive is with the master and has no attributes, and an unchanged single
+/// file is with the master and has attributes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReturnedFile {
+    /// Its name in the sandbox.
+    pub name: RelPath,
+    /// Its contents.
+    pub file: FileRef,
+    /// Whether it may be executed.
+    pub executable: bool,
+    /// The place that keeps its contents.
+    pub location: OutputLocation,
+    /// Whether it is one file or an archive of files.
+    pub packing: Packing,
+    /// Its permissions and time. Workers of the first release report none.
+    pub attributes: Option<FileAttributes>,
+    /// Whether it is an input below an output directory that the task has left alone, or an archive
+    /// of such inputs. The user has it; the master keeps it for tasks that read the directory.
+    pub is_unchanged: bool,
+}
+
+/// The form of a returned output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Packing {
+    /// One file.
+    Single,
+    /// A tar archive of files, directories and links whose names begin at the task's directory.
+    Archive,
+}
+
+/// Something that a task has written and that is gone with its sandbox.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DroppedFile {
+    /// Its name in the sandbox.
+    pub name: RelPath,
+    /// Its length in bytes; 0 unless it is a regular file.
+    pub bytes: u64,
+    /// The reason why it is not returned.
+    pub reason: DropReason,
+}
+
+/// The reason why a file is not returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DropReason {
+    /// No output names it.
+    Unnamed,
+    /// It is a socket, a pipe, a device, or a link that is not followed.
+    Special,
+}
+
+impl ReturnedFile {
+    /// Creates a single file that a task has written, without attributes and not executable.
+    pub fn new(name: RelPath, file: FileRef, location: OutputLocation) -> Self {
+        Self {
+            name,
+            file,
+            executable: false,
+            location,
+            packing: Packing::Single,
+            attributes: None,
+            is_unchanged: false,
+        }
+    }
+
+    /// Creates an archive of what a task has written.
+    pub fn archive(name: RelPath, file: FileRef) -> Self {
+        let packing = Packing::Archive;
+        Self {
+            packing,
+            ..Self::new(name, file, OutputLocation::Master)
+        }
+    }
+
+    /// Gives a single file its permissions and time.
+    #[must_use]
+    pub fn with_attributes(mut self, attributes: FileAttributes) -> Self {
+        self.executable = attributes.is_executable();
+        self.attributes = Some(attributes);
+        self
+    }
+
+    /// Whether it is an archive of files.
+    pub fn is_archive(&self) -> bool {
+        self.packing == Packing::Archive
+    }
+
+    /// Whether it is one file that the task has written.
+    pub fn is_written_file(&self) -> bool {
+        !self.is_unchanged && !self.is_archive()
+    }
+
+    /// Whether the user downloads it: the task has written it, and the master has it.
+    pub fn is_for_user(&self) -> bool {
+        !self.is_unchanged && !self.location.is_at_site()
+    }
+
+    /// Returns it as an input of another attempt.
+    pub fn to_input(&self) -> InputFile {
+        let kind = match (self.packing, self.attributes) {
+            (Packing::Archive, _) => InputKind::Archive,
+            (Packing::Single, Some(attributes)) => InputKind::File(attributes),
+            (Packing::Single, None) if self.executable => InputKind::Program,
+            (Packing::Single, None) => InputKind::Data,
+        };
+        let name = match self.packing {
+            Packing::Archive => RelPath::new(HERE).expect("the task's directory has a name"),
+            Packing::Single => self.name.clone(),
+        };
+        InputFile {
+            name,
+            file: self.file,
+            kind,
+        }
+    }
+}
+
+impl DroppedFile {
+    /// Creates the note of a socket, a pipe, a device, or a link that is not followed.
+    pub fn special(name: RelPath) -> Self {
+        Self {
+            name,
+            bytes: 0,
+            reason: DropReason::Special,
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Limits of a worker's processes that are lower than those of the user's shell.
+
+use std::fmt;
+
+use crate::path::RelPath;
+
+/// A hard limit of the worker that is lower than the user's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LowerLimit {
+    /// What is limited.
+    pub kind: ProcessLimit,
+    /// The limit at the worker, in the unit of its kind.
+    pub value: u64,
+}
+
+/// A resource limit of the kernel. It is displayed as the words that follow its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ProcessLimit {
+    /// `RLIMIT_CPU`.
+    CpuSeconds,
+    /// `RLIMIT_FSIZE`.
+    FileBytes,
+    /// `RLIMIT_DATA`.
+    DataBytes,
+    /// `RLIMIT_STACK`.
+    StackBytes,
+    /// `RLIMIT_CORE`.
+    CoreDumpBytes,
+    /// `RLIMIT_NPROC`.
+    Processes,
+    /// `RLIMIT_NOFILE`.
+    OpenFiles,
+    /// `RLIMIT_MEMLOCK`.
+    LockedBytes,
+    /// `RLIMIT_AS`.
+    AddressSpaceBytes,
+    /// One that this release does not know, as the worker names it.
+    Other(RelPath),
+}
+
+impl fmt::Display for ProcessLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(crate::legacy::outputs::limit_name(self))
+    }
+}

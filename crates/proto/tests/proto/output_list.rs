@@ -1,0 +1,141 @@
+//! The one encoded list of outputs, and the three lists of the model.
+
+use muster_proto::legacy::outputs::{EntryKind, ListLayout, OutputEntry, join, split};
+use muster_proto::outcome::{
+    DropReason, DroppedFile, LowerLimit, ProcessLimit, ReturnedFile, RunResult,
+};
+use muster_proto::task::{FileRef, OutputFile, OutputLocation, OutputNeed, ReturnWhen};
+use muster_proto::{Digest, RelPath, tagged};
+use proptest::prelude::*;
+
+use crate::draw::Draw;
+
+proptest! {
+    #![proptest_config(crate::tries(300))]
+
+    #[test]
+    fn a_result_is_decoded_as_it_was_encoded(seed: u64) {
+        let mut ran = RunResult::clone(&Draw::new(seed).ran());
+        prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran.clone()));
+        // A worker of this release makes it without a layout.
+        ran.list_layout = ListLayout::default();
+        prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran));
+    }
+
+    #[test]
+    fn an_earlier_result_keeps_its_entries_and_its_bytes(seed: u64) {
+        let entries = Draw::new(seed).output_entries();
+        let empty = RunResult::without_run("node7".to_owned(), Ok(()));
+        let mut old = bytes_of(&empty);
+        // It ends with two empty lists: the outputs and the tagged fields.
+        old.truncate(old.len() - 2);
+        old.extend(bytes_of(&(&entries, 0u8)));
+
+        let ran: RunResult = tagged::read(&old).expect("an earlier result decodes");
+
+        prop_assert_eq!(bytes_of(&ran), old);
+        let (mut files, mut dropped) = (ran.outputs.iter(), ran.dropped_files.iter());
+        let mut limits = ran.lower_limits.iter();
+        for entry in &entries {
+            let (name, bytes) = (entry.name.clone(), entry.file.bytes);
+            if entry.kind == EntryKind::LowerLimit {
+                prop_assert_eq!(limits.next().map(|it| it.value), Some(bytes));
+            } else if let Some(reason) = drop_reason(entry.kind) {
+                prop_assert_eq!(dropped.next(), Some(&DroppedFile { name, bytes, reason }));
+            } else {
+                prop_assert_eq!(files.next(), Some(&returned_file(entry)));
+            }
+        }
+        prop_assert_eq!(ran.listed_count(), entries.len());
+    }
+}
+
+#[test]
+fn limits_are_listed_under_the_names_that_earlier_releases_show() {
+    let names = [
+        (ProcessLimit::CpuSeconds, "seconds of processor time"),
+        (ProcessLimit::FileBytes, "bytes of a file"),
+        (ProcessLimit::DataBytes, "bytes of data"),
+        (ProcessLimit::StackBytes, "bytes of the stack"),
+        (ProcessLimit::CoreDumpBytes, "bytes of a core dump"),
+        (ProcessLimit::Processes, "processes"),
+        (ProcessLimit::OpenFiles, "open files"),
+        (ProcessLimit::LockedBytes, "bytes of locked memory"),
+        (ProcessLimit::AddressSpaceBytes, "bytes of address space"),
+        (
+            ProcessLimit::Other(path("pending signals")),
+            "pending signals",
+        ),
+    ];
+    for (kind, name) in names {
+        let limits = [LowerLimit { kind, value: 1_024 }];
+        let entry = OutputEntry {
+            name: path(name),
+            file: FileRef {
+                digest: Digest([0; 32]),
+                bytes: 1_024,
+            },
+            executable: false,
+            kind: EntryKind::LowerLimit,
+        };
+        let bytes = bytes_of(&join(&[], &[], &limits, &ListLayout::default()));
+        assert_eq!(bytes, bytes_of(&vec![&entry]));
+        assert_eq!(split(vec![entry]).lower_limits[..], limits);
+    }
+}
+
+#[test]
+fn a_declared_output_has_only_a_place() {
+    let declared = |kind| bytes_of(&(path("out"), OutputNeed::Required, ReturnWhen::Always, kind));
+    let location = |kind| {
+        tagged::read::<OutputFile>(&declared(kind))
+            .map(|it| it.location)
+            .ok()
+    };
+    assert_eq!(location(EntryKind::Master), Some(OutputLocation::Master));
+    assert_eq!(location(EntryKind::Site), Some(OutputLocation::Site));
+    assert_eq!(location(EntryKind::LowerLimit), None);
+}
+
+#[test]
+fn a_returned_file_takes_no_more_memory_than_its_entry() {
+    assert!(size_of::<ReturnedFile>() <= size_of::<OutputEntry>());
+    assert_eq!(size_of::<ListLayout>(), size_of::<usize>());
+}
+
+fn drop_reason(kind: EntryKind) -> Option<DropReason> {
+    let unnamed = (kind == EntryKind::Unnamed).then_some(DropReason::Unnamed);
+    unnamed.or((kind == EntryKind::Special).then_some(DropReason::Special))
+}
+
+/// Returns the file that an entry stands for.
+fn returned_file(entry: &OutputEntry) -> ReturnedFile {
+    let at = |location| ReturnedFile::new(entry.name.clone(), entry.file, location);
+    let archive = ReturnedFile::archive(entry.name.clone(), entry.file);
+    let unchanged = |file| ReturnedFile {
+        is_unchanged: true,
+        ..file
+    };
+    let file = match entry.kind {
+        EntryKind::Master => at(OutputLocation::Master),
+        EntryKind::Site => at(OutputLocation::Site),
+        EntryKind::Attributed(it) => at(OutputLocation::Master).with_attributes(it),
+        EntryKind::AttributedAtSite(it) => at(OutputLocation::Site).with_attributes(it),
+        EntryKind::Unchanged(it) => unchanged(at(OutputLocation::Master).with_attributes(it)),
+        EntryKind::Packed => archive,
+        EntryKind::UnchangedPack => unchanged(archive),
+        EntryKind::Unnamed | EntryKind::Special | EntryKind::LowerLimit => panic!("no file"),
+    };
+    ReturnedFile {
+        executable: entry.executable,
+        ..file
+    }
+}
+
+fn path(name: &str) -> RelPath {
+    RelPath::new(name).expect("a good path")
+}
+
+fn bytes_of(value: &impl serde::Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("our own values serialize")
+}
