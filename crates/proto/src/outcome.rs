@@ -453,18 +453,7 @@ impl Loss {
 /// Displays the reason as a text.
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Loss::Evicted | Loss::Returned => "returned by its worker or site",
-            Loss::LinkLost => "worker lost",
-            Loss::Forgotten => "worker restarted",
-            Loss::FastAbort => "straggler given up",
-            Loss::WorkerFault => "worker's fault",
-            Loss::NoSpace => "worker's disk full",
-            Loss::NotStaged => "input did not arrive",
-            Loss::NotServed => "not served there",
-            Loss::HostFault => "host cannot run tasks",
-            Loss::DiskFull => "worker's disk full",
-        })
+        f.write_str(crate::text::explanation_text::describe_loss(*self))
     }
 }
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::outcome::{Loss, Outcome, OutcomeKind};
+use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::text::explanation_text::describe_named_loss;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{LinkStatus, StatusReply};
 use muster_proto::{Role, Span, TaskId};
@@ -161,20 +162,17 @@ impl Tally {
             text += &format!(", {} retried", self.retried);
             let lost = self.losses.iter().filter(|(_, count)| *count > 0);
             let causes: Vec<String> = lost
-                .map(|(cause, count)| format!("{count} {}", describe_loss(cause)))
+                .map(|(cause, count)| {
+                    let cause = escape_control(describe_named_loss(cause));
+                    format!("{}: {cause}", counted(count, "time"))
+                })
                 .collect();
             if !causes.is_empty() {
-                text += &format!(" ({})", causes.join(", "));
+                text += &format!(" ({})", causes.join("; "));
             }
         }
         format!("{text}, {:.1} s", elapsed.as_secs_f64())
     }
-}
-
-/// Describes a cause of lost attempts.
-fn describe_loss(cause: &str) -> String {
-    let known = Loss::ALL.iter().find(|(_, name)| *name == cause);
-    known.map_or_else(|| escape_control(cause), |(loss, _)| loss.to_string())
 }
 
 #[cfg(test)]
@@ -246,7 +244,7 @@ pub(super) mod tests {
         assert_eq!(tally.done(), 4);
         assert_eq!(
             tally.summary(Span::millis(13_200)),
-            " 2 ok, 1 failed, 1 cancelled, 1 retried (2 worker lost), 13.2 s"
+            " 2 ok, 1 failed, 1 cancelled, 1 retried (2 times: the link to the worker or site was down for too long), 13.2 s"
         );
     }
 

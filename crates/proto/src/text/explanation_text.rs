@@ -211,6 +211,19 @@ pub fn describe_loss(loss: Loss) -> &'static str {
     }
 }
 
+/// Says the same for the name of a cause in a status or an event log. An unknown name stays.
+pub fn describe_named_loss(name: &str) -> &str {
+    match name {
+        "failed" => "the task failed and was retried (--retries)",
+        "too_little" => "the task needed more memory or disk, or another processor",
+        "interrupted" => "the task was interrupted and resumed from its checkpoint",
+        _ => {
+            let known = Loss::ALL.iter().find(|(_, known)| *known == name);
+            known.map_or(name, |(loss, _)| describe_loss(*loss))
+        }
+    }
+}
+
 fn describe_file_at_master(references: u64, keeper: &FileKeeper) -> String {
     let needed = match references {
         0 => "no open task needs the file".to_owned(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::text::explanation_text::describe_named_loss;
 use muster_sim::run::RunReport;
 
 use super::{History, Work};
@@ -134,7 +135,10 @@ pub fn attempts(history: &History) -> Table {
         history.cancelled - history.cancelled_unassigned,
     );
     for (cause, attempts) in &history.repeated {
-        row(format!("repeated: {}", describe_cause(cause)), *attempts);
+        row(
+            format!("repeated: {}", describe_named_loss(cause)),
+            *attempts,
+        );
     }
     if known < history.attempts {
         let rest = history.attempts - known;
@@ -155,23 +159,6 @@ pub fn attempts(history: &History) -> Table {
         percent(1.0),
     ]);
     table
-}
-
-/// Says in words why an attempt was followed by another.
-pub fn describe_cause(cause: &str) -> &str {
-    match cause {
-        "failed" => "the task failed and was retried (--retries)",
-        "too_little" => "the task needed more memory or disk, or another processor",
-        "interrupted" => "the task was interrupted and resumed from its checkpoint",
-        "evicted" => "the worker left",
-        "link" => "the worker was lost",
-        "forgotten" => "the worker was restarted",
-        "fast_abort" => "aborted as a straggler",
-        "no_space" => "the disk was full",
-        "not_staged" => "an input did not arrive",
-        "no_directory" => "a site or worker could not run the task and returned it",
-        other => other,
-    }
 }
 
 /// Equal failures, the most frequent first.

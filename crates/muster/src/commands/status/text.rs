@@ -4,9 +4,8 @@
 //! that stands before ` attempts`.
 
 use muster_frontend::connect::status_json;
-use muster_proto::outcome::Loss;
 use muster_proto::reason::NoteKind;
-use muster_proto::text::explanation_text::describe_loss;
+use muster_proto::text::explanation_text::describe_named_loss;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{LinkStatus, SiteActivity, SiteStatus, StatusReply, WaitingQueue};
 use muster_report::amounts::{bytes, count};
@@ -195,8 +194,7 @@ fn name_tasks(tasks: u64, first: muster_proto::TaskId) -> String {
 fn describe_losses(status: &StatusReply) -> Vec<String> {
     let losses = status.losses.iter().filter(|(_, times)| *times > 0);
     let lines = losses.map(|(name, times)| {
-        let known = Loss::ALL.iter().find(|(_, known)| known == name);
-        let cause = known.map_or(name.as_str(), |(loss, _)| describe_loss(*loss));
+        let cause = describe_named_loss(name);
         format!("{}: {cause}", counted(count(*times), "time"))
     });
     lines.collect()

@@ -1,12 +1,13 @@
 //! The overview: how far the project is, who works for it, and what is in the way.
 
 use muster_proto::phase::Phase;
+use muster_proto::text::explanation_text::describe_named_loss;
 
 use super::sites::{links, site_table};
 use super::submits::submits;
 use super::{address, alert, choice, link, value_of};
 use crate::amounts::{about, count, number};
-use crate::history::tables::{cut, describe_cause};
+use crate::history::tables::cut;
 use crate::live::{FORGOTTEN, LiveProject, stream, tables};
 use crate::markup::{Markup, all, tag, text};
 use crate::outcome::describe_group;
@@ -195,7 +196,7 @@ fn losses(project: &LiveProject) -> Markup {
         .iter()
         .filter(|(_, lost)| *lost > 0)
     {
-        table.push([describe_cause(cause).to_owned(), count(*lost)]);
+        table.push([describe_named_loss(cause).to_owned(), count(*lost)]);
     }
     if table.rows.is_empty() {
         Markup::default()
