@@ -294,7 +294,8 @@ async fn execute(
     let events = args.keep_events(client, master_use, &scratch).await;
     execution.patterns.warn();
     let result_notes = execution.places.notes();
-    let (tally, elapsed) = (execution.tally, execution.progress.elapsed());
+    let (tally, notes) = (execution.tally, execution.notes);
+    let elapsed = execution.progress.elapsed();
     tokio::select! {
         () = backend.stop(&end) => {}
         // The children die with this process.
@@ -304,7 +305,7 @@ async fn execute(
     eprint!("{}", describe_unplaced(&kept));
     let end = end?;
     args.write_report(events.as_deref())?;
-    print_summary(args, end, &tally, &execution.notes, &result_notes, elapsed);
+    print_summary(args, end, &tally, &notes, &result_notes, elapsed);
     Ok(exit_code(end, &tally, &kept))
 }
 

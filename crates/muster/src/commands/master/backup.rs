@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_node::daemon::backup::{self, Coverage};
+use muster_node::daemon::backup::{self, BackupContents};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
 use muster_report::amounts::bytes;
@@ -113,8 +113,8 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     ))
 }
 
-fn describe(coverage: &Coverage) -> String {
-    let Coverage {
+fn describe(coverage: &BackupContents) -> String {
+    let BackupContents {
         project,
         epoch,
         submitted,
@@ -154,7 +154,7 @@ fn describe(coverage: &Coverage) -> String {
     text
 }
 
-fn as_json(coverage: &Coverage, state_dir: Option<&Path>) -> Result<String, CommandError> {
+fn as_json(coverage: &BackupContents, state_dir: Option<&Path>) -> Result<String, CommandError> {
     let mut line = serde_json::to_value(coverage).map_err(JsonError)?;
     line["schema"] = json!("muster.backup/1");
     line["state_dir"] = json!(state_dir.map(|dir| dir.display().to_string()));
