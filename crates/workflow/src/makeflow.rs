@@ -20,7 +20,7 @@ pub mod view;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use error::SyntaxError;
+pub use error::{Problem, SyntaxError};
 pub use forecast::Forecast;
 pub use graph::{Graph, GraphError};
 pub use json::{InvalidWorkflow, from_json};

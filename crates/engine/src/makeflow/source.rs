@@ -105,7 +105,7 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
         // A word without quotes is a text.
         let value = match jx::evaluate(value, &variables, &Files, decimals) {
             Ok(value) => value,
-            Err(error) if limits::is_exceeded(&error.message) => {
+            Err(error) if error.is_over_limit => {
                 return Err(invalid(place, &error).into());
             }
             Err(_) => value.into(),

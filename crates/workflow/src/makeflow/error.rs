@@ -13,11 +13,59 @@ pub struct SyntaxError {
     pub text: String,
     /// What is wrong, in one sentence.
     pub message: String,
+    /// Whether the text is right, but exceeds one of the [limits](super::limits).
+    pub is_over_limit: bool,
+}
+
+/// What is wrong, before its place in the text is known.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Problem {
+    /// See [`SyntaxError::message`].
+    pub message: String,
+    /// See [`SyntaxError::is_over_limit`].
+    pub is_over_limit: bool,
+}
+
+impl Problem {
+    /// Puts the name of a file, or a place in it, before the message.
+    pub(super) fn in_file(self, place: &str) -> Problem {
+        let message = format!("{place}: {}", self.message);
+        Problem { message, ..self }
+    }
+}
+
+impl From<String> for Problem {
+    fn from(message: String) -> Problem {
+        Problem {
+            message,
+            is_over_limit: false,
+        }
+    }
+}
+
+impl From<SyntaxError> for Problem {
+    fn from(error: SyntaxError) -> Problem {
+        Problem {
+            message: error.message,
+            is_over_limit: error.is_over_limit,
+        }
+    }
+}
+
+impl From<&str> for Problem {
+    fn from(message: &str) -> Problem {
+        message.to_owned().into()
+    }
 }
 
 impl SyntaxError {
     /// Makes an error at a byte of `text`.
-    pub fn at(text: &str, offset: usize, message: impl Into<String>) -> SyntaxError {
+    pub fn at(text: &str, offset: usize, problem: impl Into<Problem>) -> SyntaxError {
+        let Problem {
+            message,
+            is_over_limit,
+        } = problem.into();
         let offset = floor_boundary(text, offset);
         let start = text[..offset].rfind('\n').map_or(0, |end| end + 1);
         let line = text[start..].lines().next().unwrap_or_default();
@@ -29,7 +77,8 @@ impl SyntaxError {
             line: text[..start].matches('\n').count() + 1,
             column: column + 1,
             text: shown,
-            message: message.into(),
+            message,
+            is_over_limit,
         }
     }
 }
@@ -53,6 +102,7 @@ impl fmt::Display for SyntaxError {
             column,
             text,
             message,
+            ..
         } = self;
         write!(f, "line {line}, column {column}: {message}")?;
         if text.trim().is_empty() {

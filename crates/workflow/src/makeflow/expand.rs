@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use super::SyntaxError;
 use super::limits::{COPIED_BYTES, EXPANDED_BYTES, RULE_FILES, TEXT_BYTES};
+use crate::makeflow::error::Problem;
 
 /// The variables that a text may name.
 #[derive(Clone, Copy)]
@@ -40,7 +41,7 @@ pub(super) struct ExpansionBudget {
 
 impl ExpansionBudget {
     /// Counts bytes that are about to be copied.
-    pub fn charge(&self, bytes: usize) -> Result<(), String> {
+    pub fn charge(&self, bytes: usize) -> Result<(), Problem> {
         self.held.set(self.held.get() + bytes as u64);
         self.copied.set(self.copied.get() + bytes as u64);
         EXPANDED_BYTES.check(self.held.get())?;
@@ -78,7 +79,7 @@ enum Quote {
 }
 
 impl<'a> Part<'a> {
-    fn error(self, offset: usize, message: impl Into<String>) -> SyntaxError {
+    fn error(self, offset: usize, message: impl Into<Problem>) -> SyntaxError {
         SyntaxError::at(self.text, offset, message)
     }
 
@@ -292,7 +293,7 @@ impl Words {
         }
     }
 
-    fn add_value(&mut self, value: &str, quote: Quote) -> Result<(), String> {
+    fn add_value(&mut self, value: &str, quote: Quote) -> Result<(), Problem> {
         TEXT_BYTES.check(self.open.as_ref().map_or(0, String::len) + value.len())?;
         if quote != Quote::None {
             value.chars().for_each(|c| self.push(c));
@@ -303,6 +304,6 @@ impl Words {
             start: 0,
             end: value.len(),
         };
-        self.add(whole, None).map_err(|error| error.message)
+        self.add(whole, None).map_err(Problem::from)
     }
 }

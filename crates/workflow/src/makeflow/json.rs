@@ -83,7 +83,7 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
                 .map(|(name, value)| size_of::<(String, String)>() + name.len() + value.len());
             budget
                 .charge(bytes.sum())
-                .map_err(|message| invalid(&place, message))?;
+                .map_err(|problem| invalid(&place, problem.message))?;
             last.insert(Arc::clone(&category), (own, Arc::from_iter(all)));
         }
         if let Some(rule) = makeflow.rules.last_mut() {

@@ -17,6 +17,7 @@ use serde_json::Value as Json;
 use super::SyntaxError;
 use super::limits::{JX_BYTES, JX_DEPTH, JX_ITEMS, JX_RECURSION, JX_STEPS, Limit};
 
+use crate::makeflow::error::Problem;
 pub use decimals::Decimals;
 use parse::{Expression, Item, Operation, parse};
 use value::{SLOT_BYTES, Value};
@@ -276,7 +277,7 @@ impl Evaluator<'_> {
     fn count_result(
         &mut self,
         at: usize,
-        result: Result<Value, String>,
+        result: Result<Value, Problem>,
     ) -> Result<Value, SyntaxError> {
         self.at = at;
         let value = result.map_err(|message| self.error(at, message))?;
@@ -299,7 +300,7 @@ impl Evaluator<'_> {
             .map_err(|message| self.error(self.at, message))
     }
 
-    fn error(&self, at: usize, message: impl Into<String>) -> SyntaxError {
+    fn error(&self, at: usize, message: impl Into<Problem>) -> SyntaxError {
         SyntaxError::at(self.text, at, message)
     }
 }

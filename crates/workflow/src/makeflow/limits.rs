@@ -1,5 +1,7 @@
 //! The limits of workflows. They leave room for a million rules; `docs/workflows.md` lists them.
 
+use super::error::Problem;
+
 /// The greatest allowed amount of something.
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
@@ -18,25 +20,21 @@ impl Limit {
     ///
     /// # Errors
     /// It is above the limit, which the message names.
-    pub fn check(self, amount: impl TryInto<u64>) -> Result<(), String> {
+    pub fn check(self, amount: impl TryInto<u64>) -> Result<(), Problem> {
         if amount.try_into().is_ok_and(|amount| amount <= self.max) {
             return Ok(());
         }
-        Err(self.message())
+        Err(Problem {
+            message: self.message(),
+            is_over_limit: true,
+        })
     }
 
     /// Returns the message for an amount above the limit.
     pub fn message(self) -> String {
-        format!("{EXCEEDS} {} {}", self.max, self.unit)
+        format!("this exceeds the limit of {} {}", self.max, self.unit)
     }
 }
-
-/// Returns whether an error's message reports a limit.
-pub fn is_exceeded(message: &str) -> bool {
-    message.contains(EXCEEDS)
-}
-
-const EXCEEDS: &str = "this exceeds the limit of";
 
 /// Workflows below the one that the user starts. Each is a process.
 pub const WORKFLOW_DEPTH: Limit = Limit::new(64, "levels of nested workflows");

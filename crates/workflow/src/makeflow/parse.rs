@@ -9,6 +9,7 @@ use super::limits::TEXT_BYTES;
 use super::{
     Action, BATCH_OPTIONS, DEFAULT_CATEGORY, Makeflow, Rule, RuleFile, RuleResources, SyntaxError,
 };
+use crate::makeflow::error::Problem;
 
 /// Reads a workflow. `process` returns variables of the process, which count if the workflow has none of that name.
 ///
@@ -114,7 +115,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn error(&self, offset: usize, message: impl Into<String>) -> SyntaxError {
+    fn error(&self, offset: usize, message: impl Into<Problem>) -> SyntaxError {
         SyntaxError::at(self.text, offset, message)
     }
 
@@ -444,7 +445,7 @@ impl<'a> Parser<'a> {
             let value = value.map(|value| unquoted(value).to_owned());
             let value = value.or_else(|| (self.process)(name));
             let length = value.as_ref().map_or(0, String::len);
-            self.budget.charge(length)?;
+            self.budget.charge(length).map_err(|it| it.message)?;
             bytes += length;
             environment.extend(value.map(|value| (name.clone(), value)));
         }

@@ -6,6 +6,7 @@ use super::decimals::{general, with_exponent};
 use super::value::{Value, append_text, kind_of, text_of};
 use super::{Decimals, Evaluator, Expression, Usage};
 use crate::makeflow::SyntaxError;
+use crate::makeflow::error::Problem;
 use crate::makeflow::limits::{self, JX_FETCH_DEPTH, JX_ITEMS};
 
 /// The steps that reading a file or directory counts as, beside those for its contents.
@@ -38,12 +39,12 @@ impl Evaluator<'_> {
                 self.usage.steps += READ_STEPS;
                 names
                     .map(|names| names.into_iter().map(Value::from).collect())
-                    .map_err(|error| format!("{directory}: {error}"))
+                    .map_err(|error| format!("{directory}: {error}").into())
             }
             ("fetch", [Value::String(file)]) => return self.fetch(at, file),
             _ => of_texts(name, &values, self.decimals)
                 .or_else(|| of_lists(name, &values, self.decimals))
-                .unwrap_or_else(|| Err(mismatch(name, &values))),
+                .unwrap_or_else(|| Err(mismatch(name, &values).into())),
         };
         let result = self.count_result(at, result)?;
         // Its items may be new as well.
@@ -93,8 +94,8 @@ impl Evaluator<'_> {
         let fetch_depth = self.fetch_depth + 1;
         let text = JX_FETCH_DEPTH
             .check(fetch_depth)
-            .and_then(|()| self.external.read(file));
-        let text = text.map_err(|error| self.error(at, format!("{file}: {error}")))?;
+            .and_then(|()| Ok(self.external.read(file)?));
+        let text = text.map_err(|error| self.error(at, error.in_file(file)))?;
         let mut inner = Evaluator {
             text: &text,
             at: 0,
@@ -114,19 +115,17 @@ impl Evaluator<'_> {
         let value = inner.document();
         self.usage = inner.usage;
         value.map_err(|error| {
+            let (line, problem) = (error.line, Problem::from(error));
             // A cycle would name its files 64 times.
-            if fetch_depth > 1 && limits::is_exceeded(&error.message) {
-                return self.error(at, error.message);
+            if fetch_depth > 1 && problem.is_over_limit {
+                return self.error(at, problem);
             }
-            self.error(
-                at,
-                format!("{file}, line {}: {}", error.line, error.message),
-            )
+            self.error(at, problem.in_file(&format!("{file}, line {line}")))
         })
     }
 
     /// Replaces names in braces by their values.
-    fn template(&self, pattern: &str, more: Option<&Value>) -> Result<Value, String> {
+    fn template(&self, pattern: &str, more: Option<&Value>) -> Result<Value, Problem> {
         let mut text = String::new();
         let mut rest = pattern;
         while let Some((before, after)) = rest.split_once(['{', '}']) {
@@ -139,7 +138,7 @@ impl Evaluator<'_> {
                 continue;
             }
             let Some((name, after)) = after.split_once('}').filter(|_| brace == "{") else {
-                return Err("unmatched brace in the template".to_owned());
+                return Err("unmatched brace in the template".into());
             };
             let name = name.trim();
             let own = more.and_then(|more| more.as_object()?.field(name));
@@ -166,7 +165,7 @@ fn mismatch(name: &str, values: &[Value]) -> String {
 }
 
 /// The functions of texts and numbers. None if it is none, or has other arguments.
-fn of_texts(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<Value, String>> {
+fn of_texts(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<Value, Problem>> {
     Some(match (name, values) {
         ("format", [Value::String(pattern), rest @ ..]) => format(pattern, rest, decimals),
         ("basename", [Value::String(path), suffix @ ..]) => {
@@ -187,7 +186,7 @@ fn of_texts(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<V
                 .into())
         }
         ("like", [Value::String(text), Value::String(pattern)]) => {
-            let pattern = regex_lite::Regex::new(pattern).map_err(|error| error.to_string());
+            let pattern = regex_lite::Regex::new(pattern).map_err(|error| error.to_string().into());
             pattern.map(|pattern| pattern.is_match(text).into())
         }
         ("escape", [Value::String(text)]) => {
@@ -204,14 +203,14 @@ fn of_texts(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<V
             Ok((number.as_f64().unwrap_or_default().floor() as i64).into())
         }
         ("error", [message, ..]) => {
-            text_of(message, decimals).and_then(|text| Err(text.into_owned()))
+            text_of(message, decimals).and_then(|text| Err(text.into_owned().into()))
         }
         _ => return None,
     })
 }
 
 /// The functions of lists and objects. None if it is none, or has other arguments.
-fn of_lists(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<Value, String>> {
+fn of_lists(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<Value, Problem>> {
     Some(match (name, values) {
         ("range", _) => range(values),
         ("join", [Value::Array(list), separator @ ..]) => join(list, separator.first(), decimals),
@@ -271,7 +270,7 @@ fn schema(list: &[Value]) -> Value {
     )
 }
 
-fn join(list: &[Value], separator: Option<&Value>, decimals: Decimals) -> Result<Value, String> {
+fn join(list: &[Value], separator: Option<&Value>, decimals: Decimals) -> Result<Value, Problem> {
     let separator = separator.map_or(Ok(" ".into()), |it| text_of(it, decimals))?;
     let mut text = String::new();
     for (at, item) in list.iter().enumerate() {
@@ -283,21 +282,21 @@ fn join(list: &[Value], separator: Option<&Value>, decimals: Decimals) -> Result
     Ok(text.into())
 }
 
-fn range(arguments: &[Value]) -> Result<Value, String> {
+fn range(arguments: &[Value]) -> Result<Value, Problem> {
     Ok(range_numbers(arguments)?.map(Value::from).collect())
 }
 
 /// Returns the numbers of `range` with these arguments.
 pub(super) fn range_numbers(
     arguments: &[Value],
-) -> Result<impl ExactSizeIterator<Item = i64> + use<>, String> {
+) -> Result<impl ExactSizeIterator<Item = i64> + use<>, Problem> {
     let numbers: Option<Vec<i64>> = arguments.iter().map(Value::as_i64).collect();
     let (start, stop, step) = match numbers.as_deref() {
         Some([stop]) => (0, *stop, 1),
         Some([start, stop]) => (*start, *stop, 1),
-        Some([_, _, 0]) => return Err("the step of a range must not be 0".to_owned()),
+        Some([_, _, 0]) => return Err("the step of a range must not be 0".into()),
         Some([start, stop, step]) => (*start, *stop, *step),
-        _ => return Err("range takes one to three integers".to_owned()),
+        _ => return Err("range takes one to three integers".into()),
     };
     let (start, step) = (i128::from(start), i128::from(step));
     let count = ((i128::from(stop) - start + step - step.signum()) / step).max(0);
@@ -306,7 +305,7 @@ pub(super) fn range_numbers(
 }
 
 /// Formats values as C's `printf` does.
-fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, String> {
+fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, Problem> {
     let mut values = values.iter();
     let mut text = String::new();
     let mut rest = pattern;
@@ -324,17 +323,17 @@ fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, 
         let (options, letter) = (&after[..length], &after[length..=length]);
         let value = values
             .next()
-            .ok_or_else(|| "the format has more conversions than arguments".to_owned())?;
+            .ok_or("the format has more conversions than arguments")?;
         append_text(&mut text, &one(options, letter, value, decimals)?)?;
         rest = &after[length + 1..];
     }
     match values.next() {
-        Some(_) => Err("the format has fewer conversions than arguments".to_owned()),
+        Some(_) => Err("the format has fewer conversions than arguments".into()),
         None => Ok((text + rest).into()),
     }
 }
 
-fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result<String, String> {
+fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result<String, Problem> {
     let (width, precision) = options.split_once('.').unwrap_or((options, ""));
     let number = |text: &str| match text {
         "" => Ok(0),
@@ -353,7 +352,7 @@ fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result
         Some(number(precision)?)
     };
     if width.max(precision.unwrap_or(0)) > WIDTH_MAX {
-        return Err(format!("width and precision must be at most {WIDTH_MAX}"));
+        return Err(format!("width and precision must be at most {WIDTH_MAX}").into());
     }
     let float = || {
         value
@@ -371,7 +370,7 @@ fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result
         "g" | "G" if decimals == Decimals::AsJson => float()?.to_string(),
         "g" => general(float()?, precision.unwrap_or(6)),
         "G" => general(float()?, precision.unwrap_or(6)).to_uppercase(),
-        _ => return Err(format!("unknown conversion %{letter}")),
+        _ => return Err(format!("unknown conversion %{letter}").into()),
     };
     let missing = width.saturating_sub(text.chars().count());
     Ok(match (is_left, is_padded) {

@@ -6,27 +6,28 @@ use serde_json::Number;
 
 use super::Decimals;
 use super::value::{Value, append_text, kind_of, text_of};
+use crate::makeflow::error::Problem;
 use crate::makeflow::limits::JX_ITEMS;
 
-fn number(value: f64) -> Result<Value, String> {
+fn number(value: f64) -> Result<Value, Problem> {
     let number = Number::from_f64(value);
     number
         .map(Value::Number)
-        .ok_or_else(|| "the result is too large".to_owned())
+        .ok_or_else(|| "the result is too large".into())
 }
 
-pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, String> {
+pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, Problem> {
     match (operator, operand) {
         ("not", Value::Bool(holds)) => Ok((!holds).into()),
         ("-", Value::Number(n)) => match n.as_i64() {
             Some(n) => n
                 .checked_neg()
                 .map(Value::from)
-                .ok_or_else(|| "the result is too large".to_owned()),
+                .ok_or_else(|| "the result is too large".into()),
             None => number(-n.as_f64().unwrap_or_default()),
         },
         ("+", Value::Number(_) | Value::String(_)) => Ok(operand.clone()),
-        _ => Err(format!("{operator} cannot take {}", kind_of(operand))),
+        _ => Err(format!("{operator} cannot take {}", kind_of(operand)).into()),
     }
 }
 
@@ -35,10 +36,10 @@ pub(super) fn binary(
     left: &Value,
     right: &Value,
     decimals: Decimals,
-) -> Result<Value, String> {
+) -> Result<Value, Problem> {
     let mismatch = || {
         let (left, right) = (kind_of(left), kind_of(right));
-        Err(format!("{operator} cannot take {left} and {right}"))
+        Err(format!("{operator} cannot take {left} and {right}").into())
     };
     match operator {
         "==" => return Ok(equals(left, right).into()),
@@ -73,18 +74,18 @@ pub(super) fn binary(
     }
 }
 
-fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, String> {
+fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, Problem> {
     if let (Some(left), Some(right)) = (left.as_i64(), right.as_i64()) {
         let result = match operator {
             "+" => left.checked_add(right),
             "-" => left.checked_sub(right),
             "*" => left.checked_mul(right),
-            _ if right == 0 => return Err("division by zero".to_owned()),
+            _ if right == 0 => return Err("division by zero".into()),
             "/" => left.checked_div(right),
             _ => left.checked_rem(right),
         };
         let result = result.map(Value::from);
-        return result.ok_or_else(|| "the result is too large".to_owned());
+        return result.ok_or_else(|| "the result is too large".into());
     }
     let (left, right) = (
         left.as_f64().unwrap_or_default(),
@@ -94,7 +95,7 @@ fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, St
         "+" => left + right,
         "-" => left - right,
         "*" => left * right,
-        _ if right == 0.0 => return Err("division by zero".to_owned()),
+        _ if right == 0.0 => return Err("division by zero".into()),
         "/" => left / right,
         _ => left % right,
     })
@@ -125,7 +126,7 @@ fn place(index: &Value, length: usize) -> Option<i64> {
     Some(if index < 0 { index + length } else { index })
 }
 
-pub(super) fn index(whole: &Value, index: &Value) -> Result<Value, String> {
+pub(super) fn index(whole: &Value, index: &Value) -> Result<Value, Problem> {
     let found = match (whole, index) {
         (Value::Array(list), Value::Number(_)) => {
             let place = place(index, list.len()).and_then(|place| usize::try_from(place).ok());
@@ -134,17 +135,17 @@ pub(super) fn index(whole: &Value, index: &Value) -> Result<Value, String> {
         (Value::Object(fields), Value::String(name)) => fields.field(name),
         _ => {
             let (whole, index) = (kind_of(whole), kind_of(index));
-            return Err(format!("cannot index {whole} with {index}"));
+            return Err(format!("cannot index {whole} with {index}").into());
         }
     };
     found
         .cloned()
-        .ok_or_else(|| format!("no element has the index or key {}", index.to_json()))
+        .ok_or_else(|| format!("no element has the index or key {}", index.to_json()).into())
 }
 
-pub(super) fn slice(whole: &Value, bounds: &[Option<Value>; 2]) -> Result<Value, String> {
+pub(super) fn slice(whole: &Value, bounds: &[Option<Value>; 2]) -> Result<Value, Problem> {
     let Value::Array(list) = whole else {
-        return Err(format!("cannot slice {}", kind_of(whole)));
+        return Err(format!("cannot slice {}", kind_of(whole)).into());
     };
     let mut ends = [0, list.len()];
     for (end, bound) in ends.iter_mut().zip(bounds) {

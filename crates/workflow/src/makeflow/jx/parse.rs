@@ -6,6 +6,7 @@ use serde_json::Number;
 
 use super::value::Value;
 use crate::makeflow::SyntaxError;
+use crate::makeflow::error::Problem;
 use crate::makeflow::limits::{JX_DEPTH, JX_RECURSION};
 
 /// An expression. Numbers are places in the text, for errors.
@@ -101,7 +102,7 @@ const LEVELS: [&[&str]; 5] = [
 const COMPARISON: usize = 2;
 
 impl Parser<'_> {
-    fn error(&self, message: &str) -> SyntaxError {
+    fn error(&self, message: impl Into<Problem>) -> SyntaxError {
         SyntaxError::at(self.text, self.at, message)
     }
 
@@ -149,16 +150,14 @@ impl Parser<'_> {
         if self.take(token) {
             Ok(())
         } else {
-            Err(self.error(&format!("{token:?} is expected here")))
+            Err(self.error(format!("{token:?} is expected here")))
         }
     }
 
     /// Notes that the syntax tree reaches `depth`.
     fn reach(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.deepest = self.deepest.max(depth);
-        JX_DEPTH
-            .check(depth)
-            .map_err(|message| self.error(&message))
+        JX_DEPTH.check(depth).map_err(|message| self.error(message))
     }
 
     fn expression(&mut self) -> Result<Expression, SyntaxError> {
@@ -349,7 +348,7 @@ impl Parser<'_> {
             let condition = self.take("if").then(|| self.expression()).transpose()?;
             JX_RECURSION
                 .check(loops.len())
-                .map_err(|message| self.error(&message))?;
+                .map_err(|message| self.error(message))?;
             loops.push(Loop {
                 at,
                 name: name.into(),

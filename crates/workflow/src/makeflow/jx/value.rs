@@ -9,6 +9,7 @@ use std::rc::Rc;
 use serde_json::{Number, Value as Json};
 
 use super::decimals::{Decimals, general};
+use crate::makeflow::error::Problem;
 use crate::makeflow::limits::TEXT_BYTES;
 
 /// An immutable JSON value.
@@ -222,7 +223,7 @@ impl From<String> for Value {
 }
 
 /// Returns a value as a part of a text.
-pub(super) fn text_of(value: &Value, decimals: Decimals) -> Result<Cow<'_, str>, String> {
+pub(super) fn text_of(value: &Value, decimals: Decimals) -> Result<Cow<'_, str>, Problem> {
     if let (Value::Number(number), Decimals::AsMakeflow) = (value, decimals)
         && let Some(number) = number.as_f64().filter(|_| number.is_f64())
     {
@@ -236,7 +237,7 @@ pub(super) fn text_of(value: &Value, decimals: Decimals) -> Result<Cow<'_, str>,
 }
 
 /// Appends to a text, unless it would be too long.
-pub(super) fn append_text(text: &mut String, more: &str) -> Result<(), String> {
+pub(super) fn append_text(text: &mut String, more: &str) -> Result<(), Problem> {
     TEXT_BYTES.check(text.len() + more.len())?;
     text.push_str(more);
     Ok(())
