@@ -13,12 +13,12 @@ use crate::directory::{Directory, token_key};
 
 /// The timers of a leader; empty on all other replicas.
 #[derive(Debug, Default)]
-pub(crate) struct Leases {
+pub(crate) struct RegistrationLeases {
     deadlines: BTreeSet<(Time, Key)>,
     by_key: BTreeMap<Key, (Time, u64)>,
 }
 
-impl Leases {
+impl RegistrationLeases {
     /// Restarts all timers when this replica becomes leader.
     pub(crate) fn restart_all(&mut self, now: Time, directory: &Directory) {
         self.clear();

@@ -37,7 +37,7 @@ use muster_proto::wire::CatalogOperation;
 use muster_proto::{Lsn, Peer, Span, Time};
 use raft::{Config as RaftConfig, RawNode, StateRole};
 
-use crate::leases::Leases;
+use crate::leases::RegistrationLeases;
 use crate::log::Log;
 use crate::membership::PendingChange;
 use crate::reads::PendingReads;
@@ -228,7 +228,7 @@ pub struct CatalogReplica {
     links: BTreeSet<NodeId>,
     requests: Requests,
     reads: PendingReads,
-    leases: Leases,
+    leases: RegistrationLeases,
     /// The catalog's own commands that wait to be proposed, and the requests that they answer.
     own_commands: Vec<(Option<RequestId>, CatalogCommand)>,
     pending_change: Option<PendingChange>,
@@ -314,7 +314,7 @@ impl CatalogReplica {
             links: BTreeSet::new(),
             requests: Requests::default(),
             reads: PendingReads::default(),
-            leases: Leases::default(),
+            leases: RegistrationLeases::default(),
             own_commands: Vec::new(),
             pending_change: None,
             recent_hashes: VecDeque::new(),

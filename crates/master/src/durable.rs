@@ -1,7 +1,7 @@
 //! The durable state: the fold of the journal, and the formats of its records.
 //!
 //! It owns all that survives a restart. It reads no live state and no clock, and emits no effect,
-//! so a replay gives the same state. Other folders change it only by `Journal::record`.
+//! so a replay gives the same state. Other folders change it only by `MasterJournal::record`.
 //!
 //! A task enters `state` by the `event` `Submitted`. `progress` adds its checkpoints and the inputs
 //! that other tasks have made. `Accounted` replaces the task by its outcome, and `Delivered` drops

@@ -33,7 +33,7 @@ use crate::files::intermediate_outputs::IntermediateOutputs;
 use crate::files::output_cache::CacheEviction;
 use crate::files::site_data::DataRequests;
 use crate::files::site_outputs::UnrecordedOutputs;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect};
 
 /// The live state of this folder.
@@ -75,7 +75,7 @@ impl Files {
     pub fn evict_outputs(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         arrivals: &Arrivals,
         out: &mut Vec<Effect>,
     ) {

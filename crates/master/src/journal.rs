@@ -12,7 +12,7 @@ use crate::{DurableState, Effect, LogEntry, LogEvent, LogRequest, MasterConfig, 
 
 /// The durable state, with the position of the journal that it is the fold of.
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub(crate) struct MasterJournal {
     state: DurableState,
     /// Assignments wait for the records of the epoch and of the tasks that they refer to.
     position: JournalPosition,
@@ -22,9 +22,12 @@ pub(crate) struct Journal {
     unlogged: VecDeque<LogEntry>,
 }
 
-impl Journal {
+impl MasterJournal {
     /// Folds the records of earlier processes.
-    pub fn replay(config: &MasterConfig, events: impl IntoIterator<Item = MasterEvent>) -> Journal {
+    pub fn replay(
+        config: &MasterConfig,
+        events: impl IntoIterator<Item = MasterEvent>,
+    ) -> MasterJournal {
         let mut state = DurableState::default();
         let mut lsn = config.compacted;
         let mut unlogged = VecDeque::new();
@@ -39,7 +42,7 @@ impl Journal {
             state.apply(&event);
         }
         state.take_unused_templates();
-        Journal {
+        MasterJournal {
             state,
             position: JournalPosition::new(lsn),
             has_event_log: config.logged.is_some(),

@@ -37,9 +37,9 @@ use crate::chains::Chains;
 use crate::chains::awaited_outputs::AwaitedOutputs;
 use crate::chains::dependents::Dependents;
 use crate::files::Files;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::users::Users;
-use crate::users::project::Project;
+use crate::users::project::ProjectIdentity;
 use crate::views::Views;
 use crate::{DurableState, MasterConfig, MasterEvent};
 
@@ -48,8 +48,8 @@ use crate::{DurableState, MasterConfig, MasterEvent};
 pub struct Master {
     config: MasterConfig,
     start: Start,
-    project: Option<Project>,
-    journal: Journal,
+    project: Option<ProjectIdentity>,
+    journal: MasterJournal,
     users: Users,
     chains: Chains,
     attempts: Attempts,
@@ -70,7 +70,7 @@ impl Master {
         files: impl IntoIterator<Item = FileRef>,
         replay: impl IntoIterator<Item = MasterEvent>,
     ) -> Self {
-        let journal = Journal::replay(&config, replay);
+        let journal = MasterJournal::replay(&config, replay);
         let state = journal.state();
         let start = Start::new(now, &config, state);
         let stored: Vec<FileRef> = files.into_iter().collect();
@@ -123,7 +123,7 @@ impl Master {
     /// Sets the name of its project, and the person who has created that.
     #[must_use]
     pub fn with_project(mut self, name: String, owner: String) -> Self {
-        self.project = Some(Project { name, owner });
+        self.project = Some(ProjectIdentity { name, owner });
         self
     }
 

@@ -7,4 +7,4 @@ mod views;
 
 pub use access::{Access, AccessRefusal, parse_token};
 pub use server::Server;
-pub use views::Views;
+pub use views::ServedProjects;

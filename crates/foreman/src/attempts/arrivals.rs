@@ -18,7 +18,7 @@ pub(crate) const SPOOL_BATCH: usize = 256;
 
 /// Results whose files are being fetched from children, and complete ones that are not spooled.
 #[derive(Debug, Default)]
-pub(crate) struct Arrivals {
+pub(crate) struct SiteArrivals {
     results: BTreeMap<AttemptId, ArrivingResult>,
     /// Results whose files were all here at some time, in that order.
     complete: Vec<AttemptId>,
@@ -27,7 +27,7 @@ pub(crate) struct Arrivals {
     pub fetches: ResultFetches<AttemptId>,
 }
 
-impl Arrivals {
+impl SiteArrivals {
     /// Adds a result and starts to fetch its `files`. Returns the earlier report that it replaces.
     pub fn insert(
         &mut self,
@@ -99,7 +99,7 @@ impl Arrivals {
         self.linger.end();
     }
 
-    /// Returns up to `count` attempts for [`Arrivals::remove_complete`], oldest first.
+    /// Returns up to `count` attempts for [`SiteArrivals::remove_complete`], oldest first.
     pub fn take_batch(&mut self, count: usize) -> Vec<AttemptId> {
         let rest = self.complete.split_off(count.min(self.complete.len()));
         std::mem::replace(&mut self.complete, rest)

@@ -18,7 +18,7 @@ use muster_sched::{
 use rustc_hash::FxHashMap;
 
 use crate::Spool;
-use crate::attempts::arrivals::Arrivals;
+use crate::attempts::arrivals::SiteArrivals;
 use crate::attempts::leases_ahead::Successors;
 use crate::links::parent_links::ParentLinks;
 use crate::links::site_links::SiteLinks;
@@ -34,7 +34,7 @@ pub(crate) struct SiteLeases {
     pub admission: Admission<TaskKey>,
     pub successors: Successors,
     pub sched: Scheduler,
-    pub arrivals: Arrivals,
+    pub arrivals: SiteArrivals,
     /// The scheduler's class of each template that a lease has used.
     classes: BTreeMap<(MasterId, TemplateId), ClassId>,
     /// Leases that were too large for a child, with the bytes that they need at least.
@@ -218,7 +218,7 @@ impl SiteLeases {
             admission: Admission::default(),
             successors: Successors::default(),
             sched: Scheduler::new(seed),
-            arrivals: Arrivals::default(),
+            arrivals: SiteArrivals::default(),
             classes: BTreeMap::new(),
             too_large: BTreeMap::new(),
             counts: AttemptCounts::default(),

@@ -8,7 +8,7 @@ use muster_proto::wire::{DataUnavailable, FindData, FoundData, RetainFiles, Rete
 use muster_proto::{Digest, LinkId, MasterId, RelPath};
 use muster_sched::{Cache, send_after, send_now};
 
-use crate::attempts::arrivals::Arrivals;
+use crate::attempts::arrivals::SiteArrivals;
 use crate::durable::journal::SpoolJournal;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
@@ -143,7 +143,7 @@ impl ForwardedData {
     /// Fetches what a foreman below has found.
     pub fn fetch_found(
         &mut self,
-        arrivals: &mut Arrivals,
+        arrivals: &mut SiteArrivals,
         journal: &SpoolJournal,
         link: LinkId,
         reply: FoundData,

@@ -21,7 +21,7 @@ use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::queues::Queues;
 use crate::attempts::results::ReportedRun;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent, MasterEvent, OpenTask};
 
@@ -61,7 +61,7 @@ pub(crate) fn is_interruption(state: &DurableState, task: TaskId, ran: &RunResul
 /// The task cannot be continued, or is being cancelled.
 pub(crate) fn continue_task(
     now: Time,
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     leases: &mut Leases,
     queues: &mut Queues,
     run: &ReportedRun,
@@ -115,7 +115,7 @@ pub(crate) fn continue_task(
 
 /// Records the checkpoint of an attempt that has failed, for the next attempt or a retry.
 pub(crate) fn keep_for_retry(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     task: TaskId,
     ran: &RunResult,
     out: &mut Vec<Effect>,
@@ -137,7 +137,7 @@ pub(crate) fn keep_for_retry(
 /// Marks the snapshot of a task that ends without success, so that it is kept for
 /// `retry --continue`. Returns whether the task has one.
 pub(crate) fn finalize_checkpoint(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     task: TaskId,
     out: &mut Vec<Effect>,
 ) -> bool {
@@ -170,7 +170,7 @@ pub(crate) fn saved_work(state: &DurableState, task: TaskId, attempts: u32) -> O
 }
 
 fn record_checkpoint(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     task: TaskId,
     next: Checkpoint,
     out: &mut Vec<Effect>,

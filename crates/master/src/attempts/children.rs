@@ -7,9 +7,9 @@ use muster_sched::{ChildId, RunClock};
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
-use crate::attempts::recovery::Recovery;
+use crate::attempts::recovery::RecoveryWait;
 use crate::attempts::returned_runs::has_come_further;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent, OpenTask};
 
@@ -19,7 +19,7 @@ impl Attempts {
     pub fn reconcile_attempt(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         link: LinkId,
         child: ChildId,
         held: &HeldAttempt,
@@ -100,7 +100,7 @@ impl Attempts {
     fn adopt(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         child: ChildId,
         held: &HeldAttempt,
         out: &mut Vec<Effect>,
@@ -131,7 +131,7 @@ impl Attempts {
     fn switch_attempt(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         child: ChildId,
         held: &HeldAttempt,
         out: &mut Vec<Effect>,
@@ -151,7 +151,7 @@ impl Attempts {
     fn adopt_ahead(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         child: ChildId,
         held: &HeldAttempt,
         out: &mut Vec<Effect>,
@@ -200,8 +200,8 @@ pub(crate) fn disconnect_child(
 
 /// Records that a child which was removed holds no leases, so that no recovery waits for it.
 pub(crate) fn clear_lessee(
-    journal: &mut Journal,
-    recovery: Option<&Recovery>,
+    journal: &mut MasterJournal,
+    recovery: Option<&RecoveryWait>,
     peer: Peer,
     out: &mut Vec<Effect>,
 ) {

@@ -22,7 +22,7 @@ use crate::attempts::variants::Variants;
 use crate::chains::dependents::Dependents;
 use crate::chains::recompute::update_inputs;
 use crate::files::Sites;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::event_log::log_started;
 use crate::views::history::{TaskEvent, TaskHistory};
 use crate::{DurableState, Effect, MasterEvent, OpenTask};
@@ -93,7 +93,7 @@ impl Leases {
     pub fn place_tasks(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         variants: &Variants,
         dependents: &Dependents,
         out: &mut Vec<Effect>,
@@ -163,7 +163,7 @@ impl Leases {
     /// Sends a child attempts, with the templates that it lacks.
     pub fn assign(
         &mut self,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         variants: &Variants,
         child: ChildId,
         tasks: Vec<Assigned>,
@@ -195,7 +195,7 @@ impl Leases {
     /// recovery waits for the inventories of these children only.
     pub(super) fn record_lessee(
         &mut self,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         child: ChildId,
         out: &mut Vec<Effect>,
     ) {

@@ -12,7 +12,7 @@ use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::results::ReportedRun;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent};
 
@@ -55,7 +55,7 @@ impl Attempts {
     pub fn accept_loss(
         &mut self,
         now: Time,
-        journal: &Journal,
+        journal: &MasterJournal,
         child: ChildId,
         attempt: AttemptId,
         loss: Loss,
@@ -80,7 +80,7 @@ impl Attempts {
     pub fn lose_attempt(
         &mut self,
         now: Time,
-        journal: &Journal,
+        journal: &MasterJournal,
         task: TaskId,
         loss: Loss,
         out: &mut Vec<Effect>,
@@ -136,7 +136,7 @@ impl Attempts {
     pub fn abort(
         &mut self,
         now: Time,
-        journal: &Journal,
+        journal: &MasterJournal,
         task: TaskId,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {

@@ -8,16 +8,16 @@ use muster_sched::{ChildId, ChildRegistry, ClassId, QueueEnd, Scheduler};
 use crate::attempts::checkpoints::BackOffs;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
-use crate::attempts::recovery::Recovery;
+use crate::attempts::recovery::RecoveryWait;
 use crate::attempts::results::ReportedRun;
 use crate::attempts::second_tries::SecondTries;
 use crate::attempts::suspects::Suspects;
 use crate::attempts::template_classes::TemplateClasses;
 use crate::attempts::template_numbers::TemplateNumbers;
 use crate::attempts::too_large::TooLargeTasks;
-use crate::attempts::variants::{Variants, Workers};
+use crate::attempts::variants::{KnownWorkers, Variants};
 use crate::chains::awaited_outputs::AwaitedOutputs;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent};
 
@@ -27,7 +27,7 @@ pub(crate) struct Queues {
     pub variants: Variants,
     pub classes: TemplateClasses,
     pub(super) second_tries: SecondTries,
-    pub(super) recovery: Option<Recovery>,
+    pub(super) recovery: Option<RecoveryWait>,
     pub(super) suspects: Suspects,
     pub(super) back_offs: BackOffs,
     pub(super) too_large: TooLargeTasks,
@@ -48,10 +48,10 @@ impl Queues {
 
     /// Keeps the open tasks of a journal from their queues until the children have listed theirs.
     pub fn begin_recovery(&mut self, now: Time, state: &DurableState, children: &ChildRegistry) {
-        self.recovery = Recovery::of(now, state, children);
+        self.recovery = RecoveryWait::of(now, state, children);
     }
 
-    pub fn recovery(&self) -> Option<&Recovery> {
+    pub fn recovery(&self) -> Option<&RecoveryWait> {
         self.recovery.as_ref()
     }
 
@@ -80,7 +80,7 @@ impl Queues {
 
     /// Returns the first time at which a task that is held back needs a turn.
     pub fn deadline(&self) -> Option<Deadline> {
-        let recovery = self.recovery().map(Recovery::deadline);
+        let recovery = self.recovery().map(RecoveryWait::deadline);
         let deadlines = [
             recovery,
             self.too_large.deadline(),
@@ -203,7 +203,7 @@ impl Queues {
     pub fn release_recovered(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         leases: &mut Leases,
         awaited_outputs: &AwaitedOutputs,
         out: &mut Vec<Effect>,
@@ -285,7 +285,7 @@ impl Queues {
     }
 
     /// Tells children which templates no more tasks refer to.
-    pub fn retire_templates(&mut self, journal: &mut Journal, leases: &mut Leases) {
+    pub fn retire_templates(&mut self, journal: &mut MasterJournal, leases: &mut Leases) {
         let mut unused = journal.take_unused_templates();
         let variants = unused
             .iter()
@@ -301,8 +301,8 @@ impl Queues {
         }
     }
 
-    fn workers<'a>(&self, sched: &'a Scheduler, children: &'a ChildRegistry) -> Workers<'a> {
-        Workers {
+    fn workers<'a>(&self, sched: &'a Scheduler, children: &'a ChildRegistry) -> KnownWorkers<'a> {
+        KnownWorkers {
             sched,
             children,
             may_return: self.recovery.is_some(),

@@ -9,12 +9,12 @@ use muster_sched::{ChildId, send_after};
 use crate::Effect;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 
 /// Asks for tasks that other children have room for.
 pub(crate) fn recall_tasks(
     now: Time,
-    journal: &Journal,
+    journal: &MasterJournal,
     leases: &mut Leases,
     out: &mut Vec<Effect>,
 ) {
@@ -30,7 +30,7 @@ pub(crate) fn recall_tasks(
 
 /// Asks a child for those of its tasks that have not begun.
 pub(crate) fn send_recall(
-    journal: &Journal,
+    journal: &MasterJournal,
     leases: &Leases,
     child: ChildId,
     tasks: &[TaskId],

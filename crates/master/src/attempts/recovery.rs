@@ -13,7 +13,7 @@ use crate::DurableState;
 
 /// The tasks of earlier epochs that are kept from the queue.
 #[derive(Debug)]
-pub(crate) struct Recovery {
+pub(crate) struct RecoveryWait {
     /// The inventories that may list attempts at these tasks.
     pub(super) awaited: AwaitedInventories,
     /// The last task that went back to its queue. Those after it, up to `last`, wait.
@@ -23,9 +23,9 @@ pub(crate) struct Recovery {
     avoid: BTreeMap<TaskId, ChildId>,
 }
 
-impl Recovery {
+impl RecoveryWait {
     /// The recovery that a start on this state needs; none without open tasks.
-    pub fn of(now: Time, state: &DurableState, children: &ChildRegistry) -> Option<Recovery> {
+    pub fn of(now: Time, state: &DurableState, children: &ChildRegistry) -> Option<RecoveryWait> {
         let graces = state
             .lessees
             .iter()
@@ -33,7 +33,7 @@ impl Recovery {
         let grace = graces.fold(FOREMAN_GRACE, Ord::max);
         let last = state.open.keys().next_back()?;
         let lessees = state.lessees.iter().cloned();
-        Some(Recovery {
+        Some(RecoveryWait {
             awaited: AwaitedInventories::new(lessees, now + grace),
             cursor: TaskId(0),
             last,

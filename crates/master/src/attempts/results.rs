@@ -24,7 +24,7 @@ use crate::attempts::returned_runs::has_later_checkpoint;
 use crate::attempts::verdict::{LateFacts, Rival, RunEnd, RunFacts, Verdict, judge};
 use crate::chains::recompute::missing_site_output;
 use crate::files::site_outputs::foreman_peer;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent, MasterEvent};
 
@@ -249,7 +249,7 @@ impl Attempts {
     pub fn take_arrived(
         &mut self,
         now: Time,
-        journal: &Journal,
+        journal: &MasterJournal,
         task: TaskId,
         out: &mut Vec<Effect>,
     ) -> Option<ReportedRun> {
@@ -285,7 +285,7 @@ impl Attempts {
     pub fn settle_run(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         run: &mut ReportedRun,
         out: &mut Vec<Effect>,
     ) -> Option<u32> {
@@ -328,7 +328,7 @@ impl Attempts {
     fn repeat_failed(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         run: &ReportedRun,
         out: &mut Vec<Effect>,
     ) -> bool {

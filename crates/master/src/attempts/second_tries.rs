@@ -13,7 +13,7 @@ use muster_proto::{AttemptId, Resources, TaskId, TemplateId};
 use crate::DurableState;
 use crate::attempts::live_tasks::LiveTasks;
 use crate::attempts::results::ReportedRun;
-use crate::attempts::variants::{Difference, Variants, Workers};
+use crate::attempts::variants::{Difference, KnownWorkers, Variants};
 use crate::views::history::TaskEvent;
 
 /// The open tasks that need more memory or disk.
@@ -56,7 +56,7 @@ impl SecondTries {
     pub fn plan(
         &mut self,
         state: &DurableState,
-        workers: Workers<'_>,
+        workers: KnownWorkers<'_>,
         variants: &mut Variants,
         tasks: &mut LiveTasks,
         run: &ReportedRun,
@@ -103,7 +103,7 @@ impl SecondTries {
     pub fn fit(
         &self,
         state: &DurableState,
-        workers: Workers<'_>,
+        workers: KnownWorkers<'_>,
         variants: &mut Variants,
         tasks: &mut LiveTasks,
         task: TaskId,
@@ -163,7 +163,7 @@ fn wanted_amount(
 /// Gives a task a variant for processors above `level`, if a worker can run that.
 fn give_later_processor(
     state: &DurableState,
-    workers: Workers<'_>,
+    workers: KnownWorkers<'_>,
     variants: &mut Variants,
     tasks: &mut LiveTasks,
     task: TaskId,
@@ -186,7 +186,7 @@ fn give_later_processor(
 
 /// Returns the most of a resource that a worker has which has all else that a variant needs.
 fn most_at_workers(
-    workers: Workers<'_>,
+    workers: KnownWorkers<'_>,
     submitted: &Template,
     mut difference: Difference,
     resource: Resource,

@@ -10,7 +10,7 @@ use muster_proto::{Epoch, Incarnation, LinkId, Role, Time};
 use muster_sched::{ChildRegistry, send_after};
 
 use crate::attempts::template_numbers::TemplateNumbers;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterConfig, MasterEvent, NewIncarnation, Opened};
 
 /// The start of this process.
@@ -70,7 +70,7 @@ impl Start {
     }
 
     /// Records the start, unless that is done. Returns whether it was not.
-    pub fn record_once(&mut self, journal: &mut Journal, out: &mut Vec<Effect>) -> bool {
+    pub fn record_once(&mut self, journal: &mut MasterJournal, out: &mut Vec<Effect>) -> bool {
         if std::mem::replace(&mut self.is_recorded, true) {
             return false;
         }
@@ -84,7 +84,7 @@ impl Start {
     pub fn announce(
         &self,
         now: Time,
-        journal: &Journal,
+        journal: &MasterJournal,
         link: LinkId,
         role: Role,
         out: &mut Vec<Effect>,
@@ -117,7 +117,7 @@ impl Start {
     /// learn it and the leases that they have ignored are reconciled.
     pub fn raise_epoch(
         &self,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         children: &ChildRegistry,
         link: LinkId,
         raise: RaiseEpoch,

@@ -11,7 +11,7 @@ use muster_sched::{ChildId, Placement, RunClock};
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::variants::Variants;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect};
 
@@ -36,7 +36,7 @@ impl Leases {
     pub fn assign_speculative_run(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         variants: &Variants,
         second: Placement,
         out: &mut Vec<Effect>,

@@ -12,7 +12,7 @@ use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::recall::send_recall;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::event_log::log_started;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent};
@@ -95,7 +95,7 @@ impl Leases {
 impl Attempts {
     /// Gives slots to the leases ahead that their sites may have started. A site that has too many
     /// tasks then returns the successors that have not begun.
-    pub fn start_successors(&mut self, now: Time, journal: &Journal, out: &mut Vec<Effect>) {
+    pub fn start_successors(&mut self, now: Time, journal: &MasterJournal, out: &mut Vec<Effect>) {
         let state = journal.state();
         let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();
         for task in self.leases.ahead.take_starting() {
@@ -124,7 +124,7 @@ impl Attempts {
     pub fn give_slot(
         &mut self,
         now: Time,
-        journal: &Journal,
+        journal: &MasterJournal,
         task: TaskId,
         out: &mut Vec<Effect>,
     ) -> Option<ChildId> {
@@ -156,7 +156,7 @@ impl Attempts {
     pub fn discard_attempt(
         &mut self,
         now: Time,
-        journal: &Journal,
+        journal: &MasterJournal,
         attempt: AttemptId,
         out: &mut Vec<Effect>,
     ) {

@@ -15,7 +15,7 @@ use muster_sched::{ChildRegistry, Scheduler};
 use crate::attempts::allocation::CategoryUsage;
 use crate::attempts::live_tasks::LiveTasks;
 use crate::attempts::template_numbers::TemplateNumbers;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 /// The variants of all templates, and the counter that numbers templates and variants.
@@ -51,7 +51,7 @@ pub(crate) struct Difference {
 
 /// The workers to which the resources of a variant are fitted.
 #[derive(Clone, Copy)]
-pub(crate) struct Workers<'a> {
+pub(crate) struct KnownWorkers<'a> {
     pub sched: &'a Scheduler,
     pub children: &'a ChildRegistry,
     /// Whether workers from before a restart may still connect.
@@ -77,7 +77,7 @@ impl Variants {
     }
 
     /// Records the numbers of new variants. No assignment leaves before that is durable.
-    pub fn record_numbers(&self, journal: &mut Journal, out: &mut Vec<Effect>) {
+    pub fn record_numbers(&self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
         let count = self.counter.0;
         if count != journal.state().template_count {
             journal.record_before_assignments(MasterEvent::TemplatesNumbered(count), out);
@@ -190,7 +190,7 @@ impl Variants {
     pub(super) fn choose_allocations(
         &self,
         state: &DurableState,
-        workers: Workers<'_>,
+        workers: KnownWorkers<'_>,
         category: &str,
     ) -> Vec<(TemplateId, Resources)> {
         let choose = |template: &Template| {
@@ -255,7 +255,7 @@ impl Variants {
     }
 }
 
-impl<'a> Workers<'a> {
+impl<'a> KnownWorkers<'a> {
     /// Returns the shapes of the workers that can run the tasks of a template. Earlier releases do
     /// not say their features, and are assumed to have all.
     pub fn shapes_for(self, template: &'a Template) -> impl Iterator<Item = &'a Resources> {

@@ -22,7 +22,7 @@ use crate::attempts::leases::Leases;
 use crate::attempts::losses::outcome_without_site;
 use crate::attempts::template_classes::TemplateClasses;
 use crate::files::intermediate_outputs::IntermediateOutputs;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 /// Tasks that wait for others.
@@ -331,7 +331,7 @@ pub(crate) fn await_or_enqueue(
 /// Gives a task the outputs that meet these dependencies, also if it waits for more: its reference
 /// keeps them from being deleted.
 pub(crate) fn give_outputs(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     classes: &mut TemplateClasses,
     intermediate_outputs: &mut IntermediateOutputs,
     task: TaskId,

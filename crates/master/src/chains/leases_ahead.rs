@@ -24,7 +24,7 @@ use crate::attempts::queues::Queues;
 use crate::attempts::recall::send_recall;
 use crate::chains::dependents::Dependents;
 use crate::chains::recompute::update_inputs;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LeasedAhead, MasterEvent};
 
@@ -41,7 +41,7 @@ struct Successor {
 /// Leases a bounded number of tasks ahead, the nearest successors first.
 pub(crate) fn lease_ahead(
     now: Time,
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     leases: &mut Leases,
     queues: &mut Queues,
     dependents: &Dependents,
@@ -137,7 +137,7 @@ fn as_successor(
 /// Records a lease ahead. Returns what its site needs.
 fn grant(
     now: Time,
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     leases: &mut Leases,
     queues: &mut Queues,
     successor: Successor,

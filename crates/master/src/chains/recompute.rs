@@ -13,7 +13,7 @@ use muster_proto::{AttemptNo, Digest, TaskId};
 
 use crate::attempts::live_tasks::LiveTasks;
 use crate::attempts::variants::Variants;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, Maker, MasterEvent, Submitted};
 
 /// The session under which a master submits tasks itself.
@@ -127,7 +127,7 @@ pub(crate) fn missing_site_output(
 /// Gives a task the new contents of inputs that were computed again, if it has any. It begins anew:
 /// its checkpoint and its attempts so far come from the lost contents.
 pub(crate) fn update_inputs(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     tasks: &LiveTasks,
     task: TaskId,
     out: &mut Vec<Effect>,

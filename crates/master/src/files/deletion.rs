@@ -8,7 +8,7 @@ use muster_proto::{Digest, Time};
 use crate::attempts::arrivals::Arrivals;
 use crate::files::site_outputs::{is_kept_here, retains_outputs};
 use crate::files::{Files, Sites};
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 impl Files {
@@ -17,7 +17,7 @@ impl Files {
     pub fn delete_unreferenced(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         sites: &mut Sites<'_>,
         out: &mut Vec<Effect>,
     ) -> bool {
@@ -44,7 +44,7 @@ impl Files {
     /// Deletes those files of deferred results at once that nothing else needs.
     pub fn delete_deferred(
         &self,
-        journal: &Journal,
+        journal: &MasterJournal,
         arrivals: &Arrivals,
         digests: Vec<Digest>,
         out: &mut Vec<Effect>,
@@ -60,7 +60,7 @@ impl Files {
     }
 
     /// Sets the timers of the files that may have lost their last reference.
-    fn start_grace_periods(&mut self, now: Time, journal: &mut Journal) {
+    fn start_grace_periods(&mut self, now: Time, journal: &mut MasterJournal) {
         let collector = &mut self.collector;
         collector.add_candidates(journal.take_unreferenced());
         let state = journal.state();
@@ -97,7 +97,7 @@ impl Files {
     fn free_site_output(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         sites: &mut Sites<'_>,
         digest: Digest,
         out: &mut Vec<Effect>,
@@ -128,7 +128,7 @@ fn needs_file(state: &DurableState, digest: Digest) -> bool {
 
 /// Returns the request to delete a file. It waits for the journal: a crash that lost the last
 /// records would bring the references back.
-fn forget(journal: &Journal, digest: Digest) -> Effect {
+fn forget(journal: &MasterJournal, digest: Digest) -> Effect {
     let gate = Gate::Durable(journal.last());
     Output::Forget { digest, gate }
 }

@@ -9,7 +9,7 @@ use muster_proto::{Digest, LinkId, MasterId, Peer, Role};
 
 use crate::files::Sites;
 use crate::files::site_outputs::outputs_at;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 /// The site outputs on their way home.
@@ -74,7 +74,7 @@ impl FullSites {
     /// its copy once the record is durable.
     pub fn end_move(
         &mut self,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         sites: &mut Sites<'_>,
         link: LinkId,
         digest: Digest,

@@ -12,7 +12,7 @@ use muster_proto::{Digest, TaskId, Time};
 
 use crate::attempts::arrivals::Arrivals;
 use crate::files::full_disk::OwnDisk;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 /// The outputs of delivered tasks. A part of the durable state.
@@ -114,7 +114,7 @@ impl CacheEviction {
     pub(super) fn evict(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         disk: &OwnDisk,
         arrivals: &Arrivals,
         out: &mut Vec<Effect>,

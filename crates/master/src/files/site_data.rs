@@ -7,7 +7,7 @@ use muster_proto::{Digest, LinkId, RelPath, Span};
 use muster_sched::{ChildRegistry, send_now};
 
 use crate::files::site_outputs::{is_site_disconnected, link_to_holder};
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 /// The numbers of requests to foremen begin here. A foreman of an earlier release takes them for reads of an output, which have smaller
@@ -21,12 +21,12 @@ pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
 #[derive(Debug, Default)]
 pub(crate) struct DataRequests {
     count: u64,
-    open: BTreeMap<u64, DataRequest>,
+    open: BTreeMap<u64, UserDataRequest>,
 }
 
 /// A request to a foreman.
 #[derive(Debug)]
-pub(crate) struct DataRequest {
+pub(crate) struct UserDataRequest {
     pub asker: Asker,
     pub path: RelPath,
     foreman: LinkId,
@@ -54,7 +54,7 @@ impl DataRequests {
             let (ask, found) = (find.ask, Err(DataUnavailable::NoSite));
             return out.push(send_now(link, FoundData { ask, found }));
         };
-        let request = DataRequest {
+        let request = UserDataRequest {
             asker: Asker::User(link, find.ask),
             path: find.path,
             foreman,
@@ -84,7 +84,7 @@ impl DataRequests {
         };
         let asker = Asker::Lost(digest);
         if self.open.values().all(|request| request.asker != asker) {
-            let request = DataRequest {
+            let request = UserDataRequest {
                 asker,
                 path: path.clone(),
                 foreman,
@@ -108,7 +108,7 @@ impl DataRequests {
     }
 
     /// Takes the request that the foreman at `link` has answered.
-    pub fn take_answered(&mut self, link: LinkId, ask: u64) -> Option<DataRequest> {
+    pub fn take_answered(&mut self, link: LinkId, ask: u64) -> Option<UserDataRequest> {
         self.open.get(&ask).filter(|it| it.foreman == link)?;
         self.open.remove(&ask)
     }
@@ -136,7 +136,7 @@ impl DataRequests {
         &mut self,
         state: &DurableState,
         site: String,
-        request: DataRequest,
+        request: UserDataRequest,
         out: &mut Vec<Effect>,
     ) {
         self.count += 1;
@@ -154,7 +154,7 @@ impl DataRequests {
 
 /// Records the path from which the foreman at `link` has read a file, if the file stays there.
 pub(crate) fn record_data_path(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     children: &ChildRegistry,
     link: LinkId,
     digest: Digest,

@@ -11,7 +11,7 @@ use muster_sched::{ChildId, ChildRegistry};
 
 use crate::attempts::results::ReportedRun;
 use crate::files::{Files, Sites};
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 /// Whether a child retains outputs: foremen do, workers do not.
@@ -69,7 +69,7 @@ impl Files {
     /// enough: of a file that is available elsewhere the new copy is released.
     pub fn record_site_outputs(
         &mut self,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         sites: &mut Sites<'_>,
         peer: Peer,
         files: Vec<FileRef>,

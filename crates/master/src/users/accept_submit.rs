@@ -11,7 +11,7 @@ use muster_sched::{QueueEnd, send_after};
 use crate::attempts::Attempts;
 use crate::attempts::variants::Variants;
 use crate::chains::dependents::{Dependents, await_or_enqueue};
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent, RECOMPUTE_SESSION, Session, SubmitPart, Submitted};
 
@@ -30,7 +30,7 @@ pub(crate) struct Sender {
 /// Returns the answer to a submit that adds nothing: the session has sent it before, or is the
 /// master's own.
 pub(crate) fn answer_known_session(
-    journal: &Journal,
+    journal: &MasterJournal,
     link: LinkId,
     submit: &Submit,
 ) -> Option<Effect> {
@@ -70,7 +70,7 @@ pub(crate) fn check_submit(
 
 /// Numbers the new tasks of a group and their template, and records who submits them.
 pub(crate) fn number_group(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     variants: &mut Variants,
     sender: &Sender,
     group: TaskGroup,
@@ -115,7 +115,7 @@ pub(crate) fn number_group(
 /// Records tasks and puts them into their queue.
 pub(crate) fn accept_tasks(
     now: Time,
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     attempts: &mut Attempts,
     dependents: &mut Dependents,
     submitted: Submitted,
@@ -154,7 +154,11 @@ pub(crate) fn accept_tasks(
 }
 
 /// Releases the templates of sessions without a link, and with them their common inputs.
-pub(crate) fn end_sessions(journal: &mut Journal, mut sessions: Vec<u64>, out: &mut Vec<Effect>) {
+pub(crate) fn end_sessions(
+    journal: &mut MasterJournal,
+    mut sessions: Vec<u64>,
+    out: &mut Vec<Effect>,
+) {
     let state = journal.state();
     sessions.retain(|id| state.sessions.contains_key(id) && !state.ended_sessions.contains(id));
     if !sessions.is_empty() {

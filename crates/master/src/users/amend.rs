@@ -12,12 +12,12 @@ use muster_proto::{Capabilities, RelPath, TaskId, TemplateId};
 
 use crate::attempts::variants::Variants;
 use crate::durable::snapshot::ITEM_BYTES;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{Amended, DurableState, Effect, MasterEvent};
 
 /// Replaces the inputs of the failed tasks of `person` by those of `files` and `tasks`.
 pub(crate) fn amend_tasks(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     variants: &mut Variants,
     person: Option<&str>,
     files: &Template,
@@ -66,7 +66,7 @@ pub(crate) fn amend_tasks(
 
 /// Replaces options of failed tasks.
 pub(crate) fn change_options(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     variants: &mut Variants,
     tasks: &[TaskId],
     changes: &OptionChanges,
@@ -88,7 +88,7 @@ pub(crate) fn change_options(
 
 /// Records that failed tasks of `template` have these bodies, and the template `amended`.
 fn record_amended(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     variants: &mut Variants,
     mut template: TemplateId,
     amended: Template,

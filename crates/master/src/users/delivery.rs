@@ -11,7 +11,7 @@ use muster_proto::wire::{CloseCode, Outcomes, Watch};
 use muster_proto::{Digest, LinkId, TaskId};
 use muster_sched::{SeqMap, send_after};
 
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::users::ownership::Person;
 use crate::users::packed_streams::UnsentStreams;
 use crate::{DurableState, Effect};
@@ -199,7 +199,7 @@ impl Watchers {
     /// Sends watchers the outcomes that they lack, as far as their windows allow.
     pub fn push_outcomes(
         &mut self,
-        journal: &Journal,
+        journal: &MasterJournal,
         streams: &mut UnsentStreams,
         out: &mut Vec<Effect>,
     ) {

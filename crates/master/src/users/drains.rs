@@ -5,12 +5,12 @@ use muster_proto::wire::{DrainChange, Drains};
 use muster_proto::{LinkId, Role, Time, WallStart};
 use muster_sched::{ChildRegistry, Scheduler, send_after};
 
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 /// Changes the drains as a user wishes, tells the foremen, and answers with all that there are.
 pub(crate) fn change_drains(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     sched: &mut Scheduler,
     children: &ChildRegistry,
     wall: WallStart,
@@ -41,7 +41,7 @@ pub(crate) fn change_drains(
 
 /// Tells a child that has connected of the drains, if it is a foreman and there are any.
 pub(crate) fn tell_drains(
-    journal: &Journal,
+    journal: &MasterJournal,
     children: &ChildRegistry,
     link: LinkId,
     out: &mut Vec<Effect>,

@@ -12,7 +12,7 @@ use muster_proto::wire::ReleaseKeys;
 use muster_proto::{LinkId, TaskId, Time};
 
 use crate::attempts::arrivals::Arrivals;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::users::delivery::Watchers;
 use crate::{DurableState, Effect, MasterEvent};
 
@@ -61,7 +61,7 @@ impl LiveKeys {
     pub fn expire(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         watchers: &Watchers,
         arrivals: &Arrivals,
         out: &mut Vec<Effect>,
@@ -93,7 +93,7 @@ impl LiveKeys {
 
 /// Sends the outcomes of continued tasks again, also if they were delivered.
 pub(crate) fn reclaim_keys(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     watchers: &mut Watchers,
     link: LinkId,
     mut tasks: Vec<TaskId>,
@@ -112,7 +112,7 @@ pub(crate) fn reclaim_keys(
 /// Releases the keys of tasks whose results a program has taken. Returns those of the tasks whose
 /// delivery is not recorded yet.
 pub(crate) fn release_keys(
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     person: Option<&str>,
     frame: ReleaseKeys,
     out: &mut Vec<Effect>,
@@ -132,7 +132,7 @@ pub(crate) fn release_keys(
     undelivered
 }
 
-fn record_released(journal: &mut Journal, tasks: &[TaskId], out: &mut Vec<Effect>) {
+fn record_released(journal: &mut MasterJournal, tasks: &[TaskId], out: &mut Vec<Effect>) {
     for tasks in tasks.chunks(BATCH_MAX) {
         journal.record(MasterEvent::KeysReleased(tasks.to_vec()), out);
     }

@@ -15,7 +15,7 @@ use muster_proto::record::{PLAIN, read, write};
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, RelPath, Span, TaskId, Time};
 
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::users::delivery::Watchers;
 use crate::{DurableState, Effect, MasterEvent};
 
@@ -113,7 +113,7 @@ impl UnsentStreams {
     pub fn record_pack(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         saved: Option<FileRef>,
         out: &mut Vec<Effect>,
     ) {

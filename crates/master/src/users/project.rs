@@ -5,19 +5,19 @@ use muster_proto::wire::ProjectInfo;
 use muster_sched::send_after;
 
 use crate::Effect;
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 
 /// A project with a name.
 #[derive(Debug)]
-pub(crate) struct Project {
+pub(crate) struct ProjectIdentity {
     pub name: String,
     /// The person who has created it.
     pub owner: String,
 }
 
-impl Project {
+impl ProjectIdentity {
     /// Tells a foreman that has connected of the project.
-    pub fn announce(&self, journal: &Journal, link: LinkId, out: &mut Vec<Effect>) {
+    pub fn announce(&self, journal: &MasterJournal, link: LinkId, out: &mut Vec<Effect>) {
         let project = ProjectInfo {
             master: journal.state().master,
             name: self.name.clone(),

@@ -11,7 +11,7 @@ use muster_sched::QueueEnd;
 use crate::attempts::Attempts;
 use crate::attempts::arrivals::Arrivals;
 use crate::chains::dependents::{Dependents, await_or_enqueue};
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent};
 
@@ -66,7 +66,7 @@ impl FailedTaskTimers {
     pub fn drop_due(
         &mut self,
         now: Time,
-        journal: &mut Journal,
+        journal: &mut MasterJournal,
         arrivals: &Arrivals,
         out: &mut Vec<Effect>,
     ) -> bool {
@@ -132,7 +132,7 @@ pub(crate) fn number_retries(
 /// ones start from their checkpoints.
 pub(crate) fn record_retried(
     now: Time,
-    journal: &mut Journal,
+    journal: &mut MasterJournal,
     attempts: &mut Attempts,
     dependents: &mut Dependents,
     tasks: &[(TaskId, TaskId)],

@@ -14,7 +14,7 @@ use muster_proto::{LinkId, Span, TaskId, TemplateId};
 use muster_sched::send_after;
 use serde::{Deserialize, Serialize};
 
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect};
 
 /// What the tasks of one frame add to their submit. A part of the journal's format.
@@ -67,7 +67,7 @@ struct Submit {
 
 /// Sends a user one of the user's own submits.
 pub(crate) fn send_submit(
-    journal: &Journal,
+    journal: &MasterJournal,
     link: LinkId,
     person: Option<&str>,
     query: QuerySubmit,

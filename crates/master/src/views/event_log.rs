@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::TaskId;
 use muster_sched::{ChildId, ChildRegistry, PoolTracker, Scheduler};
 
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{Effect, LogEvent};
 
 /// The numbers of slots that the event log has been told.
@@ -25,7 +25,7 @@ impl LoggedSlots {
     /// Tells the log which children have more or fewer slots than before.
     pub fn log_changes(
         &mut self,
-        journal: &Journal,
+        journal: &MasterJournal,
         sched: &Scheduler,
         children: &ChildRegistry,
         out: &mut Vec<Effect>,
@@ -52,7 +52,7 @@ impl LoggedSlots {
 
 /// Tells the log that tasks are handed to a child.
 pub(crate) fn log_started(
-    journal: &Journal,
+    journal: &MasterJournal,
     children: &ChildRegistry,
     child: ChildId,
     tasks: impl IntoIterator<Item = TaskId>,
@@ -67,7 +67,7 @@ pub(crate) fn log_started(
 }
 
 /// Tells the log the pools, if they have changed.
-pub(crate) fn log_pools(journal: &Journal, pools: &mut PoolTracker, out: &mut Vec<Effect>) {
+pub(crate) fn log_pools(journal: &MasterJournal, pools: &mut PoolTracker, out: &mut Vec<Effect>) {
     if pools.take_changed() {
         let event = LogEvent::Pools(pools.summaries());
         journal.log(event, out);

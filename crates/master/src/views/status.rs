@@ -11,7 +11,7 @@ use crate::attempts::arrivals::Arrivals;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::project_resources::project_resources_note;
-use crate::attempts::recovery::Recovery;
+use crate::attempts::recovery::RecoveryWait;
 use crate::chains::recompute::{mixture_notes, recompute_note};
 use crate::users::drains::drain_notes;
 use crate::views::demand::pool_notes;
@@ -20,7 +20,7 @@ use crate::views::phases::PhaseView;
 /// What the status is made from.
 pub(crate) struct StatusView<'a> {
     pub phases: PhaseView<'a>,
-    pub recovery: Option<&'a Recovery>,
+    pub recovery: Option<&'a RecoveryWait>,
     pub pools: &'a PoolTracker,
     pub owner: Option<&'a str>,
     pub wall: WallStart,

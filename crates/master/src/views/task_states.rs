@@ -7,7 +7,7 @@ use muster_proto::wire::{KnownState, QueueInfo, QueueSize, StateRange, TaskState
 use muster_proto::{LinkId, TaskId};
 use muster_sched::{send_after, send_now};
 
-use crate::journal::Journal;
+use crate::journal::MasterJournal;
 use crate::{DurableState, Effect};
 
 /// Sends a user the task numbers and the limits.
@@ -30,7 +30,7 @@ pub(crate) fn describe_queue(
 
 /// Sends a user the states of the first tasks of a range.
 pub(crate) fn send_states(
-    journal: &Journal,
+    journal: &MasterJournal,
     link: LinkId,
     person: Option<&str>,
     range: TaskRange,

@@ -18,14 +18,14 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::Views;
+use super::ServedProjects;
 use super::access::{Access, AccessRefusal};
 use super::body::PageBody;
 
 /// The server of the pages.
 #[derive(Debug)]
 pub struct Server {
-    views: Views,
+    views: ServedProjects,
     access: Access,
     /// Open connections.
     readers: Cell<usize>,
@@ -40,7 +40,7 @@ struct Reply {
 
 impl Server {
     /// Makes the server.
-    pub fn new(views: Views, access: Access) -> Rc<Server> {
+    pub fn new(views: ServedProjects, access: Access) -> Rc<Server> {
         Rc::new(Server {
             views,
             access,

@@ -23,7 +23,7 @@ use crate::{CatalogFollower, ProjectFollower};
 
 /// The projects and the catalog that a server shows.
 #[derive(Debug)]
-pub struct Views {
+pub struct ServedProjects {
     /// The project whose pages are at `/`. Without one, that is the page of the federation.
     home: Option<Rc<ProjectFollower>>,
     catalog: Option<(Rc<CatalogFollower>, MasterLocation)>,
@@ -41,19 +41,19 @@ pub(super) struct Page {
     pub interval: Duration,
 }
 
-impl Views {
+impl ServedProjects {
     /// Shows a project, a catalog, or both. The location with the catalog finds its projects.
     /// Needs a `LocalSet`.
     pub fn new(
         home: Option<ProjectFollower>,
         catalog: Option<(CatalogFollower, MasterLocation)>,
-    ) -> Views {
+    ) -> ServedProjects {
         let home = home.map(|home| start(home).0);
         let catalog = catalog.map(|(catalog, location)| (Rc::new(catalog), location));
         if let Some((catalog, _)) = catalog.clone() {
             spawn_local(async move { catalog.run().await });
         }
-        Views {
+        ServedProjects {
             home,
             catalog,
             others: RefCell::default(),

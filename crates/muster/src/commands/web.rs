@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_frontend::{FileError, user_credentials};
-use muster_monitor::web::{Access, Server, Views, parse_token};
+use muster_monitor::web::{Access, ServedProjects, Server, parse_token};
 use muster_monitor::{CatalogFollower, ProjectFollower};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::net::TcpListener;
@@ -71,14 +71,14 @@ async fn open_views(
     master: &MasterAddressArgs,
     project: Option<String>,
     replicas: Option<Vec<String>>,
-) -> Result<Views, CommandError> {
+) -> Result<ServedProjects, CommandError> {
     let mut home = None;
     if let Some(name) = project {
         let client = master.connect(CONNECT_TIMEOUT).await?;
         home = Some(ProjectFollower::new(name, master.location(), Some(client)));
     }
     let Some(replicas) = replicas else {
-        return Ok(Views::new(home, None));
+        return Ok(ServedProjects::new(home, None));
     };
     let credentials = Arc::new(user_credentials(master.keys.clone())?);
     let location = MasterLocation {
@@ -88,5 +88,5 @@ async fn open_views(
         ..master.location()
     };
     let catalog = CatalogFollower::new(replicas, credentials);
-    Ok(Views::new(home, Some((catalog, location))))
+    Ok(ServedProjects::new(home, Some((catalog, location))))
 }

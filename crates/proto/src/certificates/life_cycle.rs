@@ -79,7 +79,7 @@ impl Need {
 
 /// The back-off of attempts that have left a need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attempts {
+pub struct RenewalAttempts {
     /// Those in a row.
     failures: u32,
     /// The time of the last.
@@ -88,7 +88,7 @@ pub struct Attempts {
     trust: u64,
 }
 
-impl Attempts {
+impl RenewalAttempts {
     /// Whether the next attempt is due. A new list of trusted keys, or a clock that was set back, ends the wait.
     pub fn is_due(&self, now_ms: u64, need: Need, trust: u64) -> bool {
         let wait_max_ms = match need {
@@ -109,7 +109,7 @@ impl Attempts {
         } else {
             self.failures.saturating_add(1)
         };
-        *self = Attempts {
+        *self = RenewalAttempts {
             failures,
             at_ms: now_ms,
             trust,
@@ -142,7 +142,7 @@ mod tests {
     struct Holder {
         held: HeldCertificate,
         life_ms: u64,
-        attempts: Attempts,
+        attempts: RenewalAttempts,
         asked: u64,
     }
 
@@ -151,7 +151,7 @@ mod tests {
             Holder {
                 held: issued(START_MS, life_ms),
                 life_ms,
-                attempts: Attempts::default(),
+                attempts: RenewalAttempts::default(),
                 asked: 0,
             }
         }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use muster_proto::certificates::CertificateRefusal;
-use muster_proto::certificates::life_cycle::{Attempts, Need, WARNING_MS};
+use muster_proto::certificates::life_cycle::{Need, RenewalAttempts, WARNING_MS};
 use muster_proto::reason::NoteKind;
 use muster_proto::{Digest, Peer, Span};
 
@@ -27,7 +27,7 @@ pub(super) struct Sources {
     pools: Option<PathBuf>,
     /// The port at which it listens.
     port: Option<u16>,
-    attempts: Attempts,
+    attempts: RenewalAttempts,
     /// The reason why the last attempt has failed.
     failure: Option<String>,
     /// The first end of the certificates of its host.

@@ -14,7 +14,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_proto::certificates::life_cycle::{Attempts, Need};
+use muster_proto::certificates::life_cycle::{Need, RenewalAttempts};
 use muster_proto::certificates::{CertificateRefusal, SHARED_WORKER, life_of_derived};
 use muster_proto::{Peer, Role};
 use tokio::sync::mpsc;
@@ -277,7 +277,7 @@ impl JoinedHost {
         let own_need = |kept: &Option<Kept>| kept.as_ref().map_or(host.need(), Kept::need);
         let need = |kept: &Option<Kept>| own_need(kept).max(host.need());
         let path = self.dir.join(ATTEMPTS);
-        let mut attempts: Attempts = fs::read(&path)
+        let mut attempts: RenewalAttempts = fs::read(&path)
             .ok()
             .and_then(|text| serde_json::from_slice(&text).ok())
             .unwrap_or_default();
