@@ -180,8 +180,8 @@ impl Draft for PathDraft<'_> {
 /// Syncs that are under way at once.
 const THREADS_MAX: usize = 8;
 
-/// Syncs that are worth the start of a thread.
-const SYNCS_PER_THREAD_MIN: usize = 2;
+/// Syncs that are worth the start of a thread. Each is short, because its contents are on their way.
+const SYNCS_PER_THREAD_MIN: usize = 8;
 
 #[cfg(test)]
 mod tests {
