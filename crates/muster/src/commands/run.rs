@@ -252,7 +252,7 @@ async fn execute(
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
     let left = left.unwrap_or_default().match_tasks(&mut ensemble);
-    let total = ensemble.task_count();
+    let (total, halt) = (ensemble.task_count(), args.halt_condition());
     let (run, start) = execution::lock(recorder).describe();
     let mut execution = Execution {
         client,
@@ -264,8 +264,8 @@ async fn execute(
         notes: RunNotes::new(Syntax::CommandLine, ensemble.related_files()),
         ensemble: Arc::new(ensemble),
         scratch: scratch.path().join("streams"),
-        halt: args.halt_condition(),
-        failures_max: args.halt_condition().map(|halt| halt.limit.of(total)),
+        halt,
+        failures_max: halt.map(|halt| halt.limit.of(total)),
         job_log,
         recorder: Arc::clone(recorder),
         run,
@@ -293,9 +293,8 @@ async fn execute(
     kept.keep(client, &execution.places).await?;
     let events = args.keep_events(client, master_use, &scratch).await;
     execution.patterns.warn();
-    let result_notes = execution.places.notes();
+    let (result_notes, elapsed) = (execution.places.notes(), execution.progress.elapsed());
     let (tally, notes) = (execution.tally, execution.notes);
-    let elapsed = execution.progress.elapsed();
     tokio::select! {
         () = backend.stop(&end) => {}
         // The children die with this process.

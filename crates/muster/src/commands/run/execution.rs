@@ -195,10 +195,8 @@ impl Execution<'_> {
         while let Ok(more) = fed.try_recv() {
             self.add_part(more)?;
         }
-        let running_tasks = self.halt.map(|halt| halt.running_tasks);
-        if matches!(end, Ok(Completion::FailureLimit))
-            && running_tasks == Some(AtFailureLimit::Kept)
-        {
+        let at_limit = self.halt.map(|halt| halt.running_tasks);
+        if matches!(end, Ok(Completion::FailureLimit)) && at_limit == Some(AtFailureLimit::Kept) {
             self.client.cancel_waiting(self.rows.ranges()).await?;
             tokio::select! {
                 result = self.receive_rest() => return result.and(end),
