@@ -270,7 +270,7 @@ fn a_run_waits_for_tasks_that_were_submitted() {
     let line = format!("run --master {address} --after 3 -- echo never");
     let ran = fixture.run(line, SOON).ended_with(1);
     assert!(
-        ran.stdout.is_empty() && ran.stderr.contains("because t3"),
+        ran.stdout.is_empty() && ran.stderr.contains("predecessor t3"),
         "{ran:?}"
     );
 }

@@ -124,7 +124,7 @@ mod tests {
         assert_eq!(bytes[bytes.len() - 8..], (-300.0_f64).to_le_bytes());
         let error = matrix(["1", "x", "", ""]).npy().unwrap_err();
         assert!(
-            error.to_string().contains("=a and b is no number"),
+            error.to_string().contains("=a and b is not a number"),
             "{error}"
         );
     }

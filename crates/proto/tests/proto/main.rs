@@ -13,6 +13,7 @@ mod json;
 mod key_samples;
 mod later_samples;
 mod output_list;
+mod output_samples;
 mod reason_samples;
 mod reasons;
 mod samples;

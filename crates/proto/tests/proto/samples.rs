@@ -17,10 +17,9 @@ use muster_proto::task::{
 use muster_proto::wire::{
     Ack, Assign, Assigned, Cancel, CancelTasks, CancelWaiting, Cancelled, CatalogCancel, Delivered,
     Demand, DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, Frame,
-    FrameKind, HeldAttempt, Hello, Inventory, Offer, Outcomes, OutputChunk, OutputSource,
-    OutputUnavailable, PoolCapacity, ReadOutput, ReadOutputReply, Recall, ReplicaHello, Reports,
-    RetainFiles, Retention, RetireTemplates, Speculate, Started, Status, StatusReply, Stop,
-    StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Vacate, WaitingTasks, Watch,
+    FrameKind, HeldAttempt, Hello, Inventory, Offer, Outcomes, PoolCapacity, Recall, ReplicaHello,
+    Reports, RetainFiles, Retention, RetireTemplates, Speculate, Started, Status, StatusReply,
+    Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Vacate, WaitingTasks, Watch,
 };
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, MasterId, RelPath, Resources, Span, TaskId, TaskKey,
@@ -28,9 +27,10 @@ use muster_proto::{
 };
 
 use crate::catalog;
+use crate::output_samples::{output_requests, peeked};
 use crate::status_samples::{about_data, about_processes, status_reply};
 
-const MASTER: MasterId = MasterId(0x1122_3344_5566_7788);
+pub const MASTER: MasterId = MasterId(0x1122_3344_5566_7788);
 
 /// A frame of a kind that has nothing but attempts.
 pub fn frame_about_attempts(
@@ -754,44 +754,6 @@ fn outcomes() -> Frame {
         outcomes: every_outcome(),
         open: 17,
     })
-}
-
-fn output_requests() -> Vec<Frame> {
-    let below = ReadOutput {
-        ask: 300,
-        master: Some(MASTER),
-        task: TaskId(7),
-        source: OutputSource::Stdout,
-        from: 1 << 20,
-    };
-    let of = |source| ReadOutput {
-        master: None,
-        source,
-        ..below.clone()
-    };
-    let asked = [
-        OutputSource::Stderr,
-        OutputSource::File(path("out/größe.log")),
-    ]
-    .map(of);
-    [below].into_iter().chain(asked).map(Frame::from).collect()
-}
-
-fn peeked() -> Vec<Frame> {
-    let chunk = OutputChunk {
-        attempt_no: attempt_no(1),
-        at: 300,
-        bytes: b"energy 7\n\xff".to_vec(),
-    };
-    let unseen = [
-        OutputUnavailable::Waiting,
-        OutputUnavailable::Ended,
-        OutputUnavailable::Unknown,
-        OutputUnavailable::NoFile,
-    ];
-    let seen = [Ok(chunk)].into_iter().chain(unseen.map(Err));
-    seen.map(|seen| Frame::from(ReadOutputReply { ask: 300, seen }))
-        .collect()
 }
 
 fn explained() -> Frame {

@@ -432,6 +432,6 @@ fn mistakes_are_told() {
     };
     assert!(told(&[]).contains("no command"));
     assert!(told(&[":::", "a"]).contains("no command"));
-    assert!(told(&["e", ":::+", "a"]).contains(":::+ links"));
+    assert!(told(&["e", ":::+", "a"]).contains(":::+ needs an earlier :::"));
     assert!(told(&["e", "::::", "gone"]).contains("gone"));
 }
