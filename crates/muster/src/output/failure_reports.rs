@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::mem::{Discriminant, discriminant};
+use std::path::Path;
 
 use muster_proto::TaskId;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
@@ -29,7 +30,7 @@ pub struct FailureReports {
 #[derive(Debug)]
 struct FailureGroup {
     cause: Cause,
-    /// The last lines of standard error, without the directories of absolute paths.
+    /// See [`compared_lines`].
     compared_lines: String,
     tasks: TaskSet,
     /// The line that describes the first task, and the last lines of its standard error.
@@ -44,6 +45,8 @@ struct FailureGroup {
 enum Cause {
     Exact(Failure),
     Limit(Resource, u64),
+    /// An output with this extension is missing.
+    Output(String),
     Kind(Discriminant<Failure>),
 }
 
@@ -68,7 +71,7 @@ impl FailureReports {
             OutcomeKind::GivenUp(failure) => (Cause::of(failure), String::new()),
             OutcomeKind::Cancelled => (Cause::of(&Failure::Cancelled), String::new()),
         };
-        let compared_lines = without_directories(&last_lines);
+        let compared_lines = compared_lines(outcome, &last_lines);
         let is_equal =
             |it: &&mut FailureGroup| it.cause == cause && it.compared_lines == compared_lines;
         if let Some(group) = self.groups.iter_mut().find(is_equal) {
@@ -166,8 +169,11 @@ impl Cause {
             Failure::Exhausted {
                 resource, limit, ..
             } => Cause::Limit(*resource, *limit),
+            Failure::OutputMissing(name) => {
+                let extension = Path::new(name.as_str()).extension().unwrap_or_default();
+                Cause::Output(extension.to_string_lossy().into_owned())
+            }
             Failure::InputMissing(_)
-            | Failure::OutputMissing(_)
             | Failure::OutputUnchanged(_)
             | Failure::OutputGone(..)
             | Failure::NoCheckpoint(_)
@@ -226,6 +232,20 @@ fn last_lines(bytes: &[u8], lines_max: usize, indent: &str) -> String {
         .collect()
 }
 
+/// Returns the text by which failures with one cause differ: the `shown` lines, and without their
+/// digits the lines before them, because a traceback may begin with its message. A program that
+/// writes nothing to standard error may have printed its error.
+fn compared_lines(outcome: &Outcome, shown: &str) -> String {
+    let mut earlier = match &outcome.kind {
+        OutcomeKind::Ran { ran, .. } if ran.result == Err(Failure::Cancelled) => String::new(),
+        OutcomeKind::Ran { ran, .. } if shown.is_empty() => last_lines(&ran.stdout.tail, 1, ""),
+        OutcomeKind::Ran { ran, .. } => last_lines(&ran.stderr.tail, COMPARED_LINES_MAX, ""),
+        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => String::new(),
+    };
+    earlier.retain(|letter| !letter.is_ascii_digit());
+    without_directories(&(earlier + shown))
+}
+
 /// Shortens each absolute path to its base name. Programs such as Python print the path of the
 /// sandbox, which differs between slots and workers.
 fn without_directories(text: &str) -> String {
@@ -242,6 +262,7 @@ const GROUPS_MAX: usize = 20;
 /// Commands that a group lists besides its first.
 const COMMANDS_SHOWN_MAX: usize = 9;
 const STDERR_LINES_MAX: usize = 3;
+const COMPARED_LINES_MAX: usize = 30;
 const COMMAND_CHARS_MAX: usize = 160;
 
 #[cfg(test)]
@@ -280,6 +301,31 @@ mod tests {
              t2 ended with exit code 2 (on w1): sim 2\n \
              t3 ended with exit code 1 (on w1): sim 3\n   \
              | no licence\n"
+        );
+    }
+
+    #[test]
+    fn tracebacks_differ_by_their_messages_and_not_by_their_times() {
+        let said = ["10:01 NoFile", "10:02 NoFile", "10:03 OutOfMemory"];
+        let told = describe(said.map(|it| {
+            (
+                Failure::Exit(1),
+                format!("{it}\n{}", "at main\n".repeat(12)),
+            )
+        }));
+        assert!(
+            told.starts_with(" 2 tasks failed in the same way (tasks 1-2)"),
+            "{told}"
+        );
+    }
+
+    #[test]
+    fn missing_outputs_differ_by_their_extensions() {
+        let missing = |name| Failure::OutputMissing(muster_proto::RelPath::new(name).unwrap());
+        let told = describe(["1.b", "2.a", "3.a"].map(|it| (missing(it), String::new())));
+        assert!(
+            told.contains(" 2 tasks failed in the same way (tasks 2-3)"),
+            "{told}"
         );
     }
 
