@@ -262,6 +262,25 @@ fn equal_failures_are_reported_once_with_their_count_and_numbers() {
 }
 
 #[test]
+fn the_status_leaves_out_failures_that_a_retry_has_repeated() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    fixture.write("step.sh", "echo bad header >&2; false");
+    run(&fixture, "submit --wait sh step.sh ::: 1 2 3", 1);
+    fixture.write("step.sh", "[ $1 != 3 ] || { echo disk quota >&2; false; }");
+    run(&fixture, "retry", 0);
+    run(&fixture, "wait last", 1);
+
+    let status = run(&fixture, "status", 0).stdout;
+
+    assert!(
+        status.contains("t6: ended with exit code 1: disk quota"),
+        "{status}"
+    );
+    assert!(!status.contains("bad header"), "{status}");
+}
+
+#[test]
 fn an_output_that_could_not_be_placed_fails_each_wait() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);

@@ -2,6 +2,8 @@
 
 mod text;
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
@@ -9,8 +11,11 @@ use clap::Args;
 use muster_frontend::Client;
 use muster_frontend::connect::status_json;
 use muster_frontend::records::running_runs::running_runs;
+use muster_proto::TaskId;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::phase::Phase;
 use muster_report::live::LiveProject;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Authority;
@@ -94,10 +99,41 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     if is_master && live.status.tasks.waiting > 0 {
         live.overview.queues = client.overview().await?.unwrap_or_default().queues;
     }
-    if is_master && phases.failed > 0 {
-        live.failures = client.failures().await?.unwrap_or_default();
-    }
+    live.failures = match live.status.failed {
+        0 => Vec::new(),
+        failed if failed == phases.failed => client.failures().await?.unwrap_or_default(),
+        // The master's groups include the failures that a retry has repeated.
+        _ => group_unretried(client).await?,
+    };
     Ok(())
+}
+
+/// Returns the size and the first task of each group of equal failures that no retry has repeated,
+/// the largest first. It reads at most [`FAILURE_PAGES_MAX`] pages of failed tasks.
+async fn group_unretried(client: &Client) -> Result<Vec<(u64, TaskRecord)>, CommandError> {
+    let (mut groups, mut next) = (BTreeMap::new(), TaskId(1));
+    for _ in 0..FAILURE_PAGES_MAX {
+        let page = client
+            .list_phase((next, TaskId(u64::MAX)), Phase::Failed)
+            .await?;
+        let page = page.unwrap_or_default();
+        let Some(last) = page.last() else {
+            let mut groups = Vec::from_iter(groups.into_values());
+            groups.sort_by_key(|(count, first): &(u64, TaskRecord)| (Reverse(*count), first.task));
+            return Ok(groups);
+        };
+        next = TaskId(last.task.0.saturating_add(1));
+        for record in page {
+            if record.state == TaskState::Failed && record.retried_as.is_none() {
+                groups
+                    .entry(record.failure_pattern())
+                    .or_insert((0, record))
+                    .0 += 1;
+            }
+        }
+    }
+    // The counts of a part would mislead.
+    Ok(Vec::new())
 }
 
 /// Whether the user is an invited person, or has the authority by which one has joined.
@@ -131,3 +167,5 @@ fn describe_other_runs(project: &str) -> String {
 /// Moves to the first line of a terminal and clears what is below.
 const CLEAR: &str = "\x1b[H\x1b[J";
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// Pages of failed tasks that are read to group them.
+const FAILURE_PAGES_MAX: usize = 20;

@@ -4,6 +4,7 @@
 //! that stands before ` attempts`.
 
 use muster_frontend::connect::status_json;
+use muster_proto::outcome::Failure;
 use muster_proto::reason::NoteKind;
 use muster_proto::text::explanation_text::describe_named_loss;
 use muster_proto::text::quantity::counted;
@@ -112,25 +113,29 @@ fn describe_failed(status: &StatusReply) -> Option<String> {
 
 /// Returns a line for each of the largest groups of equal failures.
 fn describe_failures(live: &LiveProject) -> Vec<String> {
-    // Failures that a retry has made good are history.
-    let groups = live.failures.iter().filter(|_| live.status.failed > 0);
-    let lines = groups.take(FAILURE_GROUPS_MAX).map(|(tasks, first)| {
-        let line = format!(
-            "{}: {}",
-            name_tasks(*tasks, first.task),
-            describe_group(first, *tasks)
-        );
-        let message: String = first
-            .last_error_line()
-            .chars()
-            .take(MESSAGE_CHARS_MAX)
-            .collect();
-        if message.is_empty() {
-            line
-        } else {
-            format!("{line}: {message}")
-        }
-    });
+    let lines = live
+        .failures
+        .iter()
+        .take(FAILURE_GROUPS_MAX)
+        .map(|(tasks, first)| {
+            let line = format!(
+                "{}: {}",
+                name_tasks(*tasks, first.task),
+                describe_group(first, *tasks)
+            );
+            let message: String = first
+                .last_error_line()
+                .chars()
+                .take(MESSAGE_CHARS_MAX)
+                .collect();
+            match first.command.first() {
+                _ if !message.is_empty() => format!("{line}: {message}"),
+                Some(program) if first.failure == Some(Failure::NotFound) => {
+                    format!("{line}: {program} on {}", first.host)
+                }
+                Some(_) | None => line,
+            }
+        });
     lines.collect()
 }
 
