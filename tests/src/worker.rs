@@ -222,6 +222,8 @@ fn the_status_says_why_a_task_fits_no_worker() {
         status("--tasks 2 --json").json_lines()[0]["wait"]["kind"],
         "nothing_fits"
     );
+    let waited = fixture.run(format!("wait --master {address} --timeout 12s 1-2"), LONG);
+    assert_eq!(waited.stderr.matches(reason).count(), 1, "{waited:?}");
 }
 
 /// A foreman's only worker lacks what the tasks need, until another one comes.

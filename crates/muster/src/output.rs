@@ -1,5 +1,6 @@
 //! What commands write to the terminal. Standard output is data, standard error is for people.
 
+mod blocked_tasks;
 mod catalog_item;
 mod confirm;
 mod duration;
@@ -16,6 +17,7 @@ mod tally;
 mod terminal_reporter;
 mod unmatched_patterns;
 
+pub use blocked_tasks::{find_blocked, print_blocked};
 pub use catalog_item::item_json;
 pub use confirm::confirm;
 pub use duration::{format_minutes, local_time};

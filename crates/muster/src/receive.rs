@@ -18,7 +18,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::time::timeout;
 
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
-use crate::output::print_pool_notes;
+use crate::output::{print_blocked, print_pool_notes};
 use crate::runtime::Interrupt;
 use receiver::Receiver;
 pub use selection::{People, WaitSelection, note_results_of_others};
@@ -41,7 +41,10 @@ pub async fn receive(
     let complete = async {
         let selection = selection.await?;
         let receiver = receiver.insert(Receiver::new(args, client, &selection, places)?);
-        complete(client, &selection, receiver).await
+        tokio::select! {
+            exit = complete(client, &selection, receiver) => exit,
+            never = print_blocked(client, &selection.watched) => match never {},
+        }
     };
     let exit = tokio::select! {
         received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),

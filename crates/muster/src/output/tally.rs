@@ -122,6 +122,11 @@ impl Tally {
         self.losses = status.losses;
     }
 
+    /// Notes why the first of the tasks that no worker can run waits, until the next status.
+    pub fn set_obstacle(&mut self, reason: String) {
+        self.notes.insert(0, reason);
+    }
+
     /// Says how many tasks wait, and for what.
     pub fn waiting_note(&self) -> Option<String> {
         let why = self

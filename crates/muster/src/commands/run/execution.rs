@@ -41,7 +41,9 @@ use super::result_files::ResultFiles;
 use super::streams::{Streams, TaggedStreams};
 use super::window::Window;
 use crate::output::outcome_json;
-use crate::output::{Tally, UnmatchedPatterns, print_warnings, shell_quote, stdout_error};
+use crate::output::{
+    Tally, UnmatchedPatterns, find_blocked, print_warnings, shell_quote, stdout_error,
+};
 use crate::recorder::{EndRecorder, Recorder};
 use crate::runtime::Interrupt;
 
@@ -542,7 +544,18 @@ impl Execution<'_> {
     async fn update_status(&mut self) {
         if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, self.client.status()).await {
             self.window.update_slots(&status);
+            let has_idle_slots = status
+                .links
+                .iter()
+                .any(|it| it.is_below && u64::from(it.leased) < u64::from(it.slots));
+            let may_be_blocked = has_idle_slots && status.tasks.waiting > 0;
             self.tally.update_status(status);
+            if may_be_blocked
+                && let Ok(blocked) = timeout(STATUS_TIMEOUT, find_blocked(self.client)).await
+                && let Some((_, reason)) = blocked.into_iter().next()
+            {
+                self.tally.set_obstacle(reason);
+            }
         }
     }
 }

@@ -110,7 +110,8 @@ impl ProgressPrinter {
                     return;
                 }
                 self.last_line = now;
-                let waiting = tally.waiting_note().unwrap_or_default();
+                let waiting = tally.waiting_note().map(|note| format!(";{note}"));
+                let waiting = waiting.unwrap_or_default();
                 format!(
                     "{}{sent}{waiting}\n",
                     totals(tally, now.since(self.started))
