@@ -3,7 +3,7 @@
 //! The records say which task a file has come from. The file of an unsuccessful task gives way to
 //! that of its repeat, and of two results the one of the later run has the name.
 //!
-//! The downloader asks [`ResultPlaces::choose`] for the name of each file. That looks first at what
+//! The downloader asks `ResultPlaces::choose` for the name of each file. That looks first at what
 //! this command has written. For other files, `protects` compares the file's change time with the
 //! time of the submit, and its contents with the deliveries in the records. The loser of a conflict
 //! gets its task as a suffix, as in `result.txt.t2`, and a note for the user.
