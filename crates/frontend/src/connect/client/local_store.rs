@@ -35,7 +35,7 @@ impl LocalStore {
         blocking(move || store.remove_leftovers().map_err(io::Error::other))
             .await
             .ok();
-        let mut copies = VecDeque::new();
+        let (mut copies, arriving_bytes) = (VecDeque::new(), Arc::new(AtomicU64::new(0)));
         for (digest, path) in files {
             if copies.len() == threads()
                 && let Some(oldest) = copies.pop_front()
@@ -43,9 +43,11 @@ impl LocalStore {
                 finish(oldest).await;
             }
             let (store, digest, path) = (Arc::clone(&self.0), *digest, path.clone());
-            let sent_bytes = Arc::clone(sent_bytes);
+            let (sent_bytes, arriving_bytes) =
+                (Arc::clone(sent_bytes), Arc::clone(&arriving_bytes));
             copies.push_back(spawn_blocking(move || {
-                if let Err(why) = copy_to_store(&store, digest, &path, &sent_bytes) {
+                if let Err(why) = copy_to_store(&store, digest, &path, &sent_bytes, &arriving_bytes)
+                {
                     tracing::debug!(
                         path = %path.display(),
                         %why,
@@ -107,18 +109,36 @@ async fn finish(copy: JoinHandle<()>) {
     }
 }
 
+/// Copies a file if the store has room for it beside the `arriving_bytes` of other threads.
 fn copy_to_store(
     store: &ContentStore,
     digest: Digest,
     path: &Path,
     sent_bytes: &AtomicU64,
+    arriving_bytes: &AtomicU64,
 ) -> io::Result<()> {
     let bytes = std::fs::metadata(path)?.len();
     if path.ends_with(buffer_name(digest)) && store.link_in(path, digest).is_ok() {
         sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         return Ok(());
     }
-    if !store.admits_input(bytes) {
+    // The free space does not show yet what the others will write. Together they could leave no
+    // room for the sandbox of any task.
+    let others = arriving_bytes.fetch_add(bytes, Ordering::Relaxed);
+    let copied = copy_if_admitted(store, digest, path, bytes, others, sent_bytes);
+    arriving_bytes.fetch_sub(bytes, Ordering::Relaxed);
+    copied
+}
+
+fn copy_if_admitted(
+    store: &ContentStore,
+    digest: Digest,
+    path: &Path,
+    bytes: u64,
+    other_bytes: u64,
+    sent_bytes: &AtomicU64,
+) -> io::Result<()> {
+    if !store.admits_input(bytes + other_bytes) {
         // Caches on the master's disk make room while the master waits for it.
         for neighbour in store.neighbours() {
             std::fs::File::create_new(neighbour.join(CLEAN_REQUEST_FILE)).ok();
