@@ -253,7 +253,10 @@ fn inputs_that_together_exceed_the_disk_follow_as_tasks_end() {
     for outcome in queue.outcomes() {
         match outcome {
             Ok(finished) => printed.push(finished.stdout().unwrap()),
-            Err(Error::Task(failure)) => refused.push(failure.task().number()),
+            Err(Error::Task(failure)) => {
+                println!("{failure}");
+                refused.push(failure.task().number());
+            }
             Err(error) => panic!("{error}"),
         }
     }

@@ -273,6 +273,8 @@ impl QueueSession<'_> {
         if !unsent.awaited.is_empty() {
             return Ok(());
         }
+        // A master waits for its own deletions only once on each connection.
+        self.client.release_files().await;
         let with_inputs = self.find_open(&self.state.tasks_with_inputs()).await?;
         let count = match unsent
             .groups
