@@ -1,6 +1,6 @@
 //! The one way to change the durable state: a record is applied, and handed to the driver.
 //!
-//! A function that takes `&DurableState` records nothing. One that takes `&mut Journal` may.
+//! A function that takes `&DurableState` records nothing. One that takes `&mut MasterJournal` may.
 
 use std::collections::VecDeque;
 

@@ -2,7 +2,7 @@
 //!
 //! A pair of processes has at most one bulk connection, opened by the process that opens their control connection.
 //! Either side sends requests on it: each transfer is a stream that begins with one
-//! [`Request`](muster_proto::wire::bulk::Request). `fetch` sends requests and `serve` answers them; both use `parts`
+//! [`BulkRequest`](muster_proto::wire::bulk::BulkRequest). `fetch` sends requests and `serve` answers them; both use `parts`
 //! for large contents, and `push` sends small ones ahead of their requests. All changes of the content store go through one [`StoreHandle`], in order. Workers of a site
 //! fetch large contents from each other ([`SitePeers`]), and foremen download those that have a URL (`url_source`).
 //!

@@ -59,7 +59,7 @@ impl From<LoggedRun> for FinishedRun {
     }
 }
 
-/// Writes the fields of a [`LoggedRun`]. In postcard, nested tuples have the bytes of a struct.
+/// Writes the fields of a `LoggedRun`. In postcard, nested tuples have the bytes of a struct.
 impl Serialize for FinishedRun {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self {

@@ -19,11 +19,11 @@ use crate::{LISTED_MAX, wall_ms};
 pub enum LogQuestion {
     /// Complete these records, which are in order: the log knows more of ended tasks.
     Tasks(Vec<TaskRecord>),
-    /// See [`Question::Failures`].
+    /// See [`Question::Failures`](muster_proto::wire::Question::Failures).
     Failures,
-    /// See [`Question::History`].
+    /// See [`Question::History`](muster_proto::wire::Question::History).
     History(u64),
-    /// See [`Question::Events`].
+    /// See [`Question::Events`](muster_proto::wire::Question::Events).
     Events(LogPosition),
 }
 
