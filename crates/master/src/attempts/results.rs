@@ -365,7 +365,9 @@ impl Attempts {
     }
 
     /// Drops the live state of a task that has its outcome.
-    pub fn end_task(&mut self, now: Time, outcome: &Outcome) {
+    pub fn end_task(&mut self, now: Time, state: &DurableState, outcome: &Outcome) {
+        // The task's own site outputs may have ended its wait for an input, and queued it again.
+        self.leases.sched.remove(state.key(outcome.task));
         self.leases.tasks.remove(outcome.task);
         self.leases.refused.remove(outcome.task);
         self.queues.second_tries.remove(outcome.task);

@@ -51,7 +51,7 @@ impl Master {
     /// Tells the parts of an outcome that is about to be recorded.
     fn end_task(&mut self, now: Time, outcome: &Outcome, out: &mut Vec<Effect>) {
         let task = outcome.task;
-        self.attempts.end_task(now, outcome);
+        self.attempts.end_task(now, self.journal.state(), outcome);
         self.chains.dependents.note_end(task);
         self.users.streams.add(outcome);
         self.users.watchers.add_outcome(task);

@@ -216,6 +216,21 @@ fn a_task_that_waits_for_a_site_takes_an_equal_output_of_another() {
 }
 
 #[test]
+fn a_late_result_that_passes_on_the_awaited_input_leaves_no_lease() {
+    let (mut harness, holder, other) = Harness::with_output();
+    harness.disconnect(holder);
+    harness.submit_needing();
+    let needing = harness.take_assigned(other)[0];
+    harness.fail_without_input(other, needing);
+
+    harness.finish(other, needing, &[SITE_OUTPUT]);
+
+    assert_eq!(harness.outcomes().pop().map(|it| it.task), Some(TaskId(2)));
+    assert_eq!(harness.take_assigned(other), []);
+    assert_eq!(harness.counts().leased, 0);
+}
+
+#[test]
 fn an_output_that_the_master_has_lost_is_recomputed() {
     let (mut harness, worker, attempt) = Harness::with_attempt();
     harness.finish(worker, attempt, &[SITE_OUTPUT]);
