@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 
@@ -144,12 +145,14 @@ enum ProcessTable {
 
 impl ProcessTable {
     fn open() -> io::Result<Self> {
-        if Path::new(&format!(
-            "/proc/self/task/{}/children",
-            getpid().as_raw_pid()
-        ))
-        .exists()
-        {
+        static HAS_CHILDREN_FILES: LazyLock<bool> = LazyLock::new(|| {
+            Path::new(&format!(
+                "/proc/self/task/{}/children",
+                getpid().as_raw_pid()
+            ))
+            .exists()
+        });
+        if *HAS_CHILDREN_FILES {
             Ok(Self::ChildrenFiles)
         } else {
             Self::take_snapshot()
@@ -197,11 +200,19 @@ impl ProcessTable {
         let mut children = Vec::new();
         for thread in fs::read_dir(format!("/proc/{parent}/task"))?.flatten() {
             // A thread that has ended meanwhile has none.
-            let pids = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            let pids = read_proc_file(thread.path().join("children"));
             children.extend(pids.split_ascii_whitespace().filter_map(parse_pid));
         }
         Ok(children)
     }
+}
+
+/// Returns the text of a file in `/proc`; an empty one if its process has ended. Such a file has no
+/// length, so `fs::read_to_string` would read it in many small parts.
+pub(super) fn read_proc_file(path: impl AsRef<Path>) -> String {
+    let mut text = String::with_capacity(4096);
+    let read = fs::File::open(path).and_then(|file| file.take(u64::MAX).read_to_string(&mut text));
+    read.map_or_else(|_| String::new(), |_| text)
 }
 
 fn read_parent(process: Pid) -> Option<i32> {

@@ -1,7 +1,5 @@
 //! Measures the memory and the number of processes of a task while it runs, and ends one that exceeds a limit.
 
-use std::fs;
-
 use muster_proto::limits::PROCESSES_MAX;
 use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
@@ -109,7 +107,15 @@ impl UsageWatch {
 
 /// Returns the resident memory of a process; nothing if it has ended.
 fn resident_bytes(process: Pid) -> u64 {
-    kilobytes(process, "status", "VmRSS:").unwrap_or(0) << 10
+    // The kernel writes `statm` many times faster than `status`. Its second number counts pages.
+    let text = process_tree::read_proc_file(format!("/proc/{}/statm", process.as_raw_pid()));
+    let pages = text.split(' ').nth(1).and_then(|it| it.parse::<u64>().ok());
+    pages.unwrap_or(0) * page_bytes()
+}
+
+fn page_bytes() -> u64 {
+    // SAFETY: the call takes no pointer.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.unsigned_abs()
 }
 
 /// Returns the memory of a process with its part of what it shares with others; the resident memory where the system does not
@@ -121,7 +127,7 @@ fn proportional_bytes(process: Pid) -> u64 {
 
 /// Returns the number behind `key` in a file about a process.
 fn kilobytes(process: Pid, file: &str, key: &str) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{}/{file}", process.as_raw_pid())).ok()?;
+    let text = process_tree::read_proc_file(format!("/proc/{}/{file}", process.as_raw_pid()));
     let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     line.trim().trim_end_matches(" kB").parse().ok()
 }
