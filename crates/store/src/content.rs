@@ -6,7 +6,7 @@
 //! (a worker and its slot supervisors) share a store without any lock.
 //!
 //! A copy of a file is not synced, so a power cut may leave it truncated. [`ContentStore::verify`]
-//! finds that. The only copy is synced before a journal names it; see `durable`.
+//! finds that. The only copy is made durable before a journal names it; see `durable` and `redo_log`.
 //!
 //! Which contents are worth keeping, what uses them, and how they are transferred is decided elsewhere.
 
@@ -33,6 +33,7 @@ mod list;
 mod parallel_hash;
 mod partial;
 mod proof;
+mod redo_log;
 mod reserve;
 mod seal;
 mod store_copy;
@@ -49,6 +50,7 @@ pub use interleave::ProofInterleaver;
 pub use list::{Listing, StoredFile};
 pub use partial::Partial;
 pub use proof::{HashTree, PartsReader};
+pub use redo_log::RedoLog;
 pub use store_copy::LinkPolicy;
 pub use user_attributes::times_of;
 pub use verified_write::{VerifiedWriter, WriteProgress};

@@ -37,6 +37,10 @@ pub(super) fn open_store(
     let path = dir.join(fs::read_link(dir.join(STORE_DIR)).unwrap_or_else(|_| STORE_DIR.into()));
     let store = ContentStore::open(&path)?.with_durability(durability);
     store.remove_leftovers()?;
+    // A daemon must start on a full disk, too. The log then stays for the next start.
+    if let Err(why) = store.replay_redo_log() {
+        tracing::warn!(%why, "cannot restore the last small files from the store's redo log");
+    }
     let mut files = Vec::new();
     for stored in store.list() {
         let stored = stored.and_then(|stored| store.unseal(&stored).map(|()| stored));
@@ -81,6 +85,7 @@ pub(super) fn relocate_store(
                 ContentStore::open(&link)?,
                 ContentStore::open(&target)?.with_durability(Durability::Synced),
             );
+            old.replay_redo_log()?;
             for digest in needed.iter().filter(|it| old.contains(**it).is_some()) {
                 new.import(&old.path(*digest))?;
             }

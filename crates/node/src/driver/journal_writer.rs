@@ -19,6 +19,7 @@ use muster_proto::Lsn;
 use muster_proto::machine::Record;
 use muster_store::ContentStore;
 use muster_store::Journal;
+use muster_store::content::RedoLog;
 use tokio::sync::{oneshot, watch};
 
 /// Stores records durably: the store's journal, or a test's.
@@ -260,7 +261,8 @@ fn write_batches(
     state: &watch::Sender<JournalState>,
     is_closing: &AtomicBool,
 ) {
-    while let Some(first) = next_job(backend.as_mut(), jobs) {
+    let mut redo_log = store.map(RedoLog::new);
+    while let Some(first) = next_job(backend.as_mut(), redo_log.as_mut(), jobs) {
         let mut records = 0;
         let mut rewrite = None;
         let mut batches = Vec::new();
@@ -276,13 +278,14 @@ fn write_batches(
                 }
             }
         }
-        while let Err(why) = commit(backend.as_mut(), store, &mut batches) {
+        while let Err(why) = commit(backend.as_mut(), store, redo_log.as_mut(), &mut batches) {
             report_error(state, why);
             if is_closing.load(Ordering::Relaxed) || state.is_closed() {
                 return;
             }
             // Work in the background may have taken the room, and returns it when it is ended.
             backend.maintain();
+            redo_log.iter_mut().for_each(RedoLog::clear);
             thread::park_timeout(RETRY_INTERVAL);
         }
         state.send_modify(|state| {
@@ -295,13 +298,15 @@ fn write_batches(
             rewrite_journal(backend.as_mut(), facts, done, state);
         }
     }
+    redo_log.iter_mut().for_each(RedoLog::clear);
 }
 
-/// Syncs the files of `batches`, and then their records. After an error, the batches that the
-/// backend does not have yet remain.
+/// Makes the files of `batches` durable, and then their records. After an error, the batches that
+/// the backend does not have yet remain.
 fn commit(
     backend: &mut dyn JournalBackend,
     store: Option<&ContentStore>,
+    redo_log: Option<&mut RedoLog<'_>>,
     batches: &mut Vec<Batch>,
 ) -> Result<(), String> {
     let files: BTreeSet<Digest> = batches
@@ -309,8 +314,8 @@ fn commit(
         .flat_map(|batch| &batch.files)
         .copied()
         .collect();
-    store
-        .map_or(Ok(()), |store| store.make_durable(&files))
+    redo_log
+        .map_or(Ok(()), |log| log.make_durable(&files))
         .map_err(|error| error.to_string())?;
     for batch in batches.drain(..) {
         batch.records().for_each(|record| backend.append(record));
@@ -321,16 +326,30 @@ fn commit(
     })
 }
 
-/// Waits for a job; none if the [`JournalWriter`] is gone.
-fn next_job(backend: &mut dyn JournalBackend, jobs: &Receiver<Job>) -> Option<Job> {
-    while backend.maintain() {
-        match jobs.recv_timeout(MAINTENANCE_INTERVAL) {
-            Ok(job) => return Some(job),
-            Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return None,
+/// Waits for a job, and does the work in the background meanwhile. Returns none if the
+/// [`JournalWriter`] is gone.
+fn next_job(
+    backend: &mut dyn JournalBackend,
+    mut redo_log: Option<&mut RedoLog<'_>>,
+    jobs: &Receiver<Job>,
+) -> Option<Job> {
+    loop {
+        let is_trimming = redo_log.as_mut().is_some_and(|log| log.trim());
+        let is_busy = backend.maintain() || is_trimming;
+        let wait = if is_busy {
+            MAINTENANCE_INTERVAL
+        } else if redo_log.as_ref().is_some_and(|log| !log.is_empty()) {
+            REDO_LOG_IDLE_MAX
+        } else {
+            return jobs.recv().ok();
+        };
+        match (jobs.recv_timeout(wait), &mut redo_log) {
+            (Ok(job), _) => return Some(job),
+            (Err(RecvTimeoutError::Timeout), Some(log)) if !is_busy => log.close_segment(),
+            (Err(RecvTimeoutError::Timeout), _) => {}
+            (Err(RecvTimeoutError::Disconnected), _) => return None,
         }
     }
-    jobs.recv().ok()
 }
 
 /// Rewrites the journal. If the disk fails, `done` is dropped without an answer.
@@ -370,6 +389,8 @@ fn report_error(state: &watch::Sender<JournalState>, why: String) {
 const BATCHES_MAX: usize = 8;
 /// The interval at which the end of work in the background is checked.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(20);
+/// The time without a record after which the redo log returns its space.
+const REDO_LOG_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The time after which a failed commit is retried (M6: work resumes without a restart).
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes of records that wait while the disk fails, before links are no longer read: a million small records.

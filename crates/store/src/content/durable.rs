@@ -20,7 +20,7 @@ use crate::publish::{Durability, in_parallel, sync};
 /// What a process knows of the durability of its store.
 #[derive(Debug, Default)]
 pub(super) struct SyncState {
-    /// The files that were synced lately. Many records name the same inputs.
+    /// The files that were synced or logged lately. Many records name the same inputs.
     synced: BTreeMap<Digest, Stamp>,
     /// The directories whose own names are durable.
     directories: BTreeSet<PathBuf>,
@@ -39,13 +39,32 @@ impl ContentStore {
         if self.durability == Durability::Unsynced || digests.is_empty() {
             return Ok(());
         }
+        self.sync_files(self.find_unsynced(digests)?)
+    }
+
+    /// Returns those of these contents that the store has, and that may not be durable.
+    pub(super) fn find_unsynced(
+        &self,
+        digests: &BTreeSet<Digest>,
+    ) -> Result<Vec<(Digest, Stamp)>, ContentError> {
         self.rewrite_failed()?;
-        let stamped = digests
-            .iter()
-            .filter_map(|it| Some((*it, self.stamp(*it, FileUse::Data)?)));
-        let files: Vec<_> = stamped
-            .filter(|(digest, stamp)| self.sync_state().synced.get(digest) != Some(stamp))
-            .collect();
+        let mut files = self.with_stamps(digests.iter().copied());
+        let state = self.sync_state();
+        files.retain(|(digest, stamp)| state.synced.get(digest) != Some(stamp));
+        Ok(files)
+    }
+
+    /// Returns those of these contents that the store has, with their stamps.
+    pub(super) fn with_stamps(
+        &self,
+        digests: impl IntoIterator<Item = Digest>,
+    ) -> Vec<(Digest, Stamp)> {
+        let with_stamp = |digest| Some((digest, self.stamp(digest, FileUse::Data)?));
+        digests.into_iter().filter_map(with_stamp).collect()
+    }
+
+    /// Syncs files and their directories.
+    pub(super) fn sync_files(&self, files: Vec<(Digest, Stamp)>) -> Result<(), ContentError> {
         let mut paths: Vec<PathBuf> = files.iter().map(|(digest, _)| self.path(*digest)).collect();
         // The disk writes all contents at once, so that each sync has little left to wait for.
         let opened = paths.iter().filter_map(|path| File::open(path).ok());
@@ -74,12 +93,19 @@ impl ContentStore {
             .filter(|(_, result)| result.is_err());
         state.failed.extend(failed.map(|((digest, _), _)| *digest));
         results.into_iter().collect::<io::Result<()>>()?;
+        state.directories.extend(directories);
+        drop(state);
+        self.note_durable(files);
+        Ok(())
+    }
+
+    /// Notes that files need no further sync while they keep these stamps.
+    pub(super) fn note_durable(&self, files: Vec<(Digest, Stamp)>) {
+        let mut state = self.sync_state();
         if state.synced.len() > SYNCED_MAX {
             state.synced.clear();
         }
         state.synced.extend(files);
-        state.directories.extend(directories);
-        Ok(())
     }
 
     /// Makes [`ContentStore::has_intact`] read these files once.
