@@ -45,6 +45,8 @@ fn filled(children: u32, workers: u32) -> Scheduler {
         leased_max: None,
         submitter: String::new(),
         needs_permits: false,
+        excluded: Vec::new(),
+        time_need: None,
         group: None,
         needs: muster_proto::Capabilities::NONE,
         start_interval: None,

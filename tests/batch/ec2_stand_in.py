@@ -14,7 +14,7 @@ import tempfile
 import threading
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import boto3
 from moto.server import ThreadedMotoServer
@@ -35,8 +35,33 @@ exec curl --silent --output /dev/null --noproxy '*' {endpoint} \\
 NOBODY = 65534
 
 
+class Metadata(http.server.BaseHTTPRequestHandler):
+    """The metadata service of each instance, below ``/ID``. As IMDSv2 does, it answers only with a token."""
+
+    #: The instances that have got the notice of their interruption.
+    interrupted: ClassVar[set[str]] = set()
+
+    def do_PUT(self) -> None:
+        is_valid = self.path.endswith("/latest/api/token") and "X-aws-ec2-metadata-token-ttl-seconds" in self.headers
+        self.answer(200 if is_valid else 400, "session")
+
+    def do_GET(self) -> None:
+        _, id, path = self.path.split("/", 2)
+        if self.headers["X-aws-ec2-metadata-token"] != "session":
+            self.answer(401, "")
+        elif path == "latest/meta-data/spot/instance-action" and id in self.interrupted:
+            self.answer(200, '{"action": "terminate", "time": "2026-01-01T00:02:00Z"}')
+        else:
+            self.answer(404, "")
+
+    def answer(self, code: int, text: str) -> None:
+        self.send_response(code)
+        self.end_headers()
+        self.wfile.write(text.encode())
+
+
 class Cloud:
-    """Instances, and a web server with the program."""
+    """Instances, their metadata service, and a web server with the program."""
 
     def __init__(self, program: Path) -> None:
         os.environ.update(VARIABLES)
@@ -53,14 +78,17 @@ class Cloud:
         handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=self.place / "web")
         self.web = http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler)
         threading.Thread(target=self.web.serve_forever, daemon=True).start()
+        self.metadata = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Metadata)
+        threading.Thread(target=self.metadata.serve_forever, daemon=True).start()
         self.booted: dict[str, subprocess.Popen[bytes]] = {}
         self.closing = threading.Event()
         self.keeper = threading.Thread(target=self.keep)
         self.keeper.start()
 
-    def pool(self, foreman: str, options: str) -> str:
+    def pool(self, foreman: str, options: str, url: str | None = None) -> str:
         """Returns what follows ``muster pool add``."""
-        own = f"--program-url http://127.0.0.1:{self.web.server_port}/muster --address {foreman} --cores 1"
+        url = url or f"http://127.0.0.1:{self.web.server_port}/muster"
+        own = f"--program-url {url} --address {foreman} --cores 1"
         return f"ec2 {own} {options} -- --endpoint-url {self.endpoint} --image-id {self.image} --instance-type t3.micro"
 
     def instances(self) -> list[dict[str, Any]]:
@@ -94,7 +122,8 @@ class Cloud:
         user: dict[str, Any] = {"user": NOBODY, "group": NOBODY, "extra_groups": []} if os.geteuid() == 0 else {}
         if user:
             os.chown(home, NOBODY, NOBODY)
-        env = {"PATH": f"{home}:/usr/bin:/bin", "TMPDIR": str(home)}
+        metadata = f"http://127.0.0.1:{self.metadata.server_port}/{id}"
+        env = {"PATH": f"{home}:/usr/bin:/bin", "TMPDIR": str(home), "AWS_EC2_METADATA_SERVICE_ENDPOINT": metadata}
         with open(home / "console", "w") as console:
             streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": console, "stderr": console}
             self.booted[name] = subprocess.Popen(["sh", "user-data"], cwd=home, env=env, start_new_session=True, **streams, **user)
@@ -119,5 +148,6 @@ class Cloud:
         for instance in self.instances():
             self.ec2.terminate_instances(InstanceIds=[instance["InstanceId"]])
         self.web.shutdown()
+        self.metadata.shutdown()
         self.moto.stop()
         shutil.rmtree(self.place, ignore_errors=True)

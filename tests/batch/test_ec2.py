@@ -1,7 +1,7 @@
 """Pools of EC2, against moto's server on loopback. No real account is used."""
 
 import pytest
-from ec2_stand_in import VARIABLES, Cloud
+from ec2_stand_in import VARIABLES, Cloud, Metadata
 from federation import Site, until
 
 
@@ -32,6 +32,38 @@ def test_tagged_spot_instances_run_tasks_and_terminate_themselves_when_idle(site
     site.muster("pool pause ec2")
     until("no instance is left", lambda: not cloud.instances())
     assert not cloud.ec2.describe_volumes()["Volumes"]
+
+
+def test_the_notice_of_a_spot_instance_lets_its_task_save_and_go_on_at_another(site, cloud):
+    site.muster("pool add " + cloud.pool(site.foreman_address, "--max-workers 1 --spot"))
+    marks = cloud.place / "marks"
+    marks.mkdir()
+    marks.chmod(0o777)
+    script = f"cat state && exit; trap 'echo saved > state; exit' TERM; touch {marks}/started; sleep 600 & wait"
+    site.muster("submit --project p --checkpoint state -- sh -c", script)
+    until("the task runs", (marks / "started").exists)
+    first = cloud.instances()[0]["InstanceId"]
+
+    Metadata.interrupted.add(first)
+
+    assert site.wait(1)[0]["stdout"] == "saved\n"
+    assert "EC2 interrupts this spot instance" in cloud.console(first)
+    assert first not in [it["InstanceId"] for it in cloud.instances()]
+
+
+def test_an_expiring_url_is_refused_and_an_object_in_s3_is_signed_for_each_instance(site, cloud):
+    (cloud.place / "web" / "bucket").symlink_to(".")
+    site.env["AWS_ENDPOINT_URL_S3"] = f"http://127.0.0.1:{cloud.web.server_port}"
+    signed = site.run("aws", "s3", "presign", "s3://bucket/muster").strip()
+    assert signed.startswith("http://127.0.0.1:")
+    with pytest.raises(AssertionError, match="signature of --program-url expires"):
+        site.muster("pool add " + cloud.pool(site.foreman_address, "", signed))
+
+    site.muster("pool add " + cloud.pool(site.foreman_address, "--max-workers 1", "s3://bucket/muster"))
+    site.submit(1, "true")
+
+    site.wait(1)
+    assert "s3://" not in site.run("cat", *map(str, cloud.place.glob("i-*/user-data")))
 
 
 def test_a_token_works_once_and_an_instance_ends_without_its_foreman(site, cloud):

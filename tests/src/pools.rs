@@ -181,6 +181,25 @@ fn a_failed_prolog_is_shown_to_the_person_who_waits() {
 }
 
 #[test]
+fn a_worker_that_cannot_reach_its_foreman_is_shown_while_its_job_runs() {
+    let fixture = Fixture::new();
+    let mut site = Site::new(&fixture);
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
+    let address = silent.local_addr().expect("an address").to_string();
+    site.pool(&["add", "--address", &address, "local"])
+        .ended_with(0);
+    let master = site.master.address();
+    let submit = format!("submit --master {master} -- true");
+    finished(fixture.muster(submit), LONG).ended_with(0);
+    until_true("the address is named", LONG, || {
+        let status = finished(fixture.muster(format!("status --master {master}")), LONG);
+        let wanted = format!("cannot reach the foreman: no answer from {address}");
+        status.stdout.contains(&wanted)
+    });
+    site.pool(&["remove", "local"]).ended_with(0);
+}
+
+#[test]
 fn two_sites_do_not_both_start_workers_for_the_same_tasks() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);

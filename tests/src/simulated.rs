@@ -82,6 +82,11 @@ fn chaos_of_all_faults_breaks_no_guarantee() {
 }
 
 #[test]
+fn chaos_of_shared_sites_wastes_no_slot() {
+    assert_chaos_passes("sites");
+}
+
+#[test]
 fn chaos_in_the_catalog_breaks_no_guarantee() {
     assert_chaos_passes("catalog");
 }

@@ -9,6 +9,9 @@
 //! are here, anything else goes to `losses`. `releases` drops what its parent needs no longer.
 
 pub(crate) mod arrivals;
+pub(crate) mod backlog;
+pub(crate) mod host_faults;
+pub(crate) mod job_ends;
 pub(crate) mod leases;
 pub(crate) mod leases_ahead;
 pub(crate) mod long_runs;

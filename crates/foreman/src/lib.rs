@@ -43,8 +43,9 @@ use muster_proto::limits::SETTLE;
 use muster_proto::machine::{Deadline, Input, Machine, Output};
 use muster_proto::task::FileRef;
 use muster_proto::{Lsn, Peer, TaskKey, Time, WallStart};
-use muster_sched::{AwaitedInventories, Cache, PoolTracker, UserQueries};
+use muster_sched::{AwaitedInventories, Cache, JobEnds, PoolTracker, UserQueries};
 
+use crate::attempts::backlog::BacklogReports;
 use crate::attempts::leases::SiteLeases;
 use crate::attempts::recall::PendingRecalls;
 use crate::durable::journal::SpoolJournal;
@@ -92,6 +93,8 @@ pub struct Foreman {
 
     leases: SiteLeases,
     recalls: PendingRecalls,
+    backlog: BacklogReports,
+    job_ends: JobEnds,
 
     cache: Cache,
     disk: DiskPressure,
@@ -137,6 +140,8 @@ impl Foreman {
             pools: PoolTracker::default(),
             leases: SiteLeases::new(config.seed),
             recalls: PendingRecalls::default(),
+            backlog: BacklogReports::default(),
+            job_ends: JobEnds::default(),
             cache,
             disk: DiskPressure::default(),
             data_requests: ForwardedData::default(),
@@ -240,6 +245,7 @@ impl Machine for Foreman {
             self.leases.arrivals.deadline(),
             restart,
             placement,
+            self.backlog.deadline(),
             self.queries.deadline(),
             self.activity.as_ref().and_then(|it| it.deadline()),
             self.links.children.deadline(),

@@ -8,7 +8,7 @@ use muster_proto::wire::{CloseCode, ExplainSubject, Frame};
 use muster_proto::{LinkId, Time};
 use muster_sched::ActivityTable;
 
-use crate::attempts::{long_runs, placement, releases, stragglers};
+use crate::attempts::{job_ends, long_runs, placement, releases, stragglers};
 use crate::files::{inputs, retention, site_data};
 use crate::links::{masters, site_rules};
 use crate::views::demand;
@@ -111,13 +111,23 @@ impl Foreman {
             Frame::RetireTemplates(retire) => {
                 masters::retire_templates(leases, links, link, &retire)
             }
-            Frame::Offer(offer) => self.accept_offer(link, offer),
+            Frame::Offer(offer) => self.accept_offer(now, link, offer),
             Frame::Activity(report) => self.note_activity(|it| it.set_report(now, link, report)),
             Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
             Frame::InspectReply(reply) => self.queries.add_workers(link, reply),
             Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
             Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
             Frame::Started(started) => placement::mark_started(now, leases, links, link, &started),
+            Frame::Backlog(backlog) => {
+                if let Some(child) = links.children.child_at(link) {
+                    leases.sched.set_backlog(now, child, &backlog);
+                }
+            }
+            Frame::JobEnded(ended) => {
+                if links.children.child_at(link).is_some() {
+                    job_ends::send_job_end(links, ended, out);
+                }
+            }
             Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
             Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
             Frame::Demand(demand) => demand::set_demand(

@@ -3,7 +3,7 @@
 use muster_proto::Time;
 use muster_sched::send_now;
 
-use crate::attempts::{leases_ahead, losses, placement, stragglers};
+use crate::attempts::{job_ends, leases_ahead, losses, placement, stragglers};
 use crate::files::staging;
 use crate::links::{masters, projects};
 use crate::views::demand;
@@ -43,10 +43,12 @@ impl Foreman {
         if let Some(activity) = &mut self.activity {
             activity.report_if_due(now, &self.leases, &self.links, out);
         }
+        self.backlog
+            .report_if_due(now, &self.leases, &self.links.parents, out);
         // After the reports, so that an inventory that follows them need not list their attempts.
         self.finish_restart(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.links.children) {
-            out.push(send_now(link, self.complete_answer(now, answer)));
+            out.push(send_now(link, self.complete_answer(now, link, answer)));
         }
         self.needs_tick = self.leases.needs_turn;
     }
@@ -112,6 +114,10 @@ impl Foreman {
             &self.config.name,
             out,
         );
+        // Before the losses, so that a master knows their reason when it queues the tasks again.
+        for ended in self.job_ends.take_explained() {
+            job_ends::send_job_end(links, ended, out);
+        }
         links.outbox.flush(journal.gates(), out);
         links.parents.end_turn(journal.gates().recorded);
     }

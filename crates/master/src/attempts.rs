@@ -19,6 +19,8 @@ pub(crate) mod allocation;
 pub(crate) mod arrivals;
 pub(crate) mod checkpoints;
 pub(crate) mod children;
+pub(crate) mod host_faults;
+pub(crate) mod job_ends;
 pub(crate) mod leases;
 pub(crate) mod live_tasks;
 pub(crate) mod losses;

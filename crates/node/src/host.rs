@@ -153,6 +153,8 @@ impl BatchJob {
         }
         let of_pbs =
             variable("PBS_JOBID").and_then(|_| number("NCPUS").or_else(|| number("PBS_NUM_PPN")));
+        // `NCPUS` has the threads of one MPI rank, and each rank has a core at least.
+        let of_pbs = of_pbs.map(|cores| cores.max(pbs_ranks(variable).unwrap_or_default()));
         if let Some(cores) = variable("JOB_ID").and_then(|_| number("NSLOTS")).or(of_pbs) {
             return BatchJob {
                 cores: Some(cores),
@@ -166,6 +168,15 @@ impl BatchJob {
             memory_bytes: attribute(&text, "Memory").map(megabytes),
         })
     }
+}
+
+/// Returns the MPI ranks of a job of PBS on this node: its lines in the job's list of nodes.
+fn pbs_ranks(variable: &impl Fn(&str) -> Option<String>) -> Option<u64> {
+    let list = fs::read_to_string(variable("PBS_NODEFILE")?).ok()?;
+    let node = variable("PBS_NODENUM").map_or(Some(0), |it| it.parse().ok())?;
+    let mut seen = std::collections::BTreeSet::new();
+    let host = list.lines().filter(|it| seen.insert(*it)).nth(node)?;
+    Some(list.lines().filter(|it| *it == host).count() as u64)
 }
 
 /// The time that Slurm may take to answer: a worker does not wait for it.

@@ -7,7 +7,10 @@
 mod batch_command;
 mod directory;
 mod job_output;
+mod job_variables;
+mod job_watch;
 mod keeper;
+mod signed_url;
 mod site_state;
 mod submit;
 mod variables;
@@ -15,6 +18,7 @@ mod variables;
 pub use batch_command::{Ran, run_command};
 pub use directory::{PoolDir, pools_of};
 pub use job_output::job_output;
+pub use job_variables::is_job_variable;
 pub use keeper::{ParentLink, PoolParent, finish_removal, keep_pools};
 pub use site_state::SiteAnswer;
 pub use submit::{SCRIPT, SUBMISSION, Submitter, describe, excluded_nodes, trial};

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::Resources;
 use muster_proto::counted::Counted;
 use serde::{Deserialize, Serialize};
 
 /// A pool as its user has defined it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::struct_excessive_bools, reason = "they are separate options")]
 pub struct Definition {
     /// The name.
     pub name: String,
@@ -29,6 +31,12 @@ pub struct Definition {
     /// The nodes of each job, if a job starts a worker on each of its nodes.
     #[serde(default)]
     pub nodes: Option<u32>,
+    /// Whether that number is from the options for the batch system, which then state the cores, too.
+    #[serde(default)]
+    pub has_nodes_of_options: bool,
+    /// What a job asks for on each whole node, if the batch system needs to be told.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node_size: Option<Resources>,
     /// Workers at least, whether tasks wait or not.
     pub min_workers: u32,
     /// Workers at most, jobs that wait and jobs of which nothing is known included.
@@ -152,6 +160,8 @@ impl Definition {
             features: Vec::new(),
             counted: Counted::NONE,
             nodes: None,
+            has_nodes_of_options: false,
+            node_size: None,
             min_workers: 0,
             max_workers: MAX_WORKERS,
             backlog: 2,
@@ -181,11 +191,6 @@ impl Definition {
     /// Returns the number of workers in each job.
     pub fn workers_per_job(&self) -> u32 {
         self.nodes.unwrap_or(1).max(1)
-    }
-
-    /// Whether its jobs ask for whole nodes, whatever these have.
-    pub(crate) fn has_whole_nodes(&self) -> bool {
-        self.nodes.is_some() && self.cores_milli.is_none()
     }
 
     /// Returns the time without a foreman after which an instance ends, even if it runs tasks.

@@ -30,6 +30,12 @@ impl Hold {
         self.refusals += 1;
     }
 
+    /// Notes a refusal that ends by itself, so that the pool never waits for its user.
+    pub(crate) fn postpone(&mut self, now: WallMs, reason: &str) {
+        self.refusals = self.refusals.min(WAITS_MINUTES.len() as u32 - 1);
+        self.refuse(now, reason);
+    }
+
     /// Notes that a worker has connected.
     pub fn succeed(&mut self) {
         let resumed = self.resumed;

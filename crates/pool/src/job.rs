@@ -1,6 +1,7 @@
 //! A job of a pool, in which one worker runs on each node.
 
 use muster_proto::Resources;
+use muster_proto::wire::JobEndCause;
 use serde::{Deserialize, Serialize};
 
 use crate::{JobRequest, WallMs};
@@ -54,6 +55,15 @@ pub struct Job {
     /// Why it cannot start its worker; empty if nothing is known of that.
     #[serde(default)]
     pub failure: String,
+    /// Why its worker does not reach the foreman, as the job's output says; empty otherwise.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub connect_error: String,
+    /// The hosts that its tasks exclude.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
+    /// Why the batch system has last ended it, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_cause: Option<JobEndCause>,
     /// Whether the pool has yet to learn the limits of its worker.
     #[serde(default)]
     pub(crate) needs_sample: bool,
@@ -72,6 +82,12 @@ pub(crate) struct LiveJob {
     pub idle_workers: u32,
     /// The time since which it runs without a task.
     pub idle_since_ms: Option<WallMs>,
+    /// The time since which it does so beside tasks that fit it and exclude hosts.
+    pub passed_over_ms: Option<WallMs>,
+    /// The last time at which its workers had tasks, or were new.
+    pub active_ms: WallMs,
+    /// The last time at which they had tasks.
+    pub busy_ms: WallMs,
 }
 
 /// How far a job has come.
@@ -155,6 +171,9 @@ impl Job {
             is_lasting: false,
             workers: 0,
             failure: String::new(),
+            connect_error: String::new(),
+            excluded: Vec::new(),
+            end_cause: None,
             needs_sample: false,
             live: LiveJob::default(),
         }

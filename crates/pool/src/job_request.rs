@@ -89,6 +89,18 @@ impl JobRequest {
             ..self
         }
     }
+
+    /// Returns the same with time limits for a task that needs more than `needed_ms`, nobody knows
+    /// how much. The longest is first.
+    pub(crate) fn with_longer_times(self, needed_ms: u64) -> [JobRequest; 3] {
+        [4, 2, 1].map(|factor: u64| {
+            let minutes = (needed_ms.saturating_mul(factor) + START_AND_EXIT_MS).div_ceil(60_000);
+            JobRequest {
+                time_limit_ms: Some(minutes * 60_000),
+                ..self
+            }
+        })
+    }
 }
 
 fn whole_mib(bytes: u64) -> u64 {
@@ -99,3 +111,5 @@ fn whole_mib(bytes: u64) -> u64 {
 const CONDOR_BYTES_PER_CORE: u64 = 2 << 30;
 /// The time that a job has beyond the time limit of its task.
 const MARGIN_MINUTES: u64 = 5;
+/// The part of a job in which its worker runs no tasks, with some to spare.
+const START_AND_EXIT_MS: u64 = 40_000;

@@ -14,11 +14,14 @@
 //! Answers may be late, wrong or missing. A job is ended only if it is missing in several lists and its worker is not connected, and a
 //! job that is listed again is known again. A job is cancelled only after a list has shown that its number is still its own.
 
+mod ceiling;
 mod definition;
 mod event;
+mod exclusions;
 mod expected_worker;
 mod hold;
 mod job;
+mod job_ends;
 mod job_request;
 mod listing;
 mod plan;
@@ -32,6 +35,7 @@ pub use definition::{BatchSystem, Definition, Desired, Ec2Settings};
 pub use event::{JobChange, JobEvent};
 pub use hold::Hold;
 pub use job::{EndedJob, Job, JobState, JobTime};
+pub use job_ends::EndQuestion;
 pub use job_request::JobRequest;
 pub use listing::{JobListing, ListedJob, ListedState};
 pub use plan::PoolPlan;

@@ -87,6 +87,7 @@ impl Pool {
                 self.end(now, definition, number, reason);
             }
         }
+        self.check_ceiling();
         self.is_empty = present.is_empty();
         self.note_missing(now, definition, &present, &listing.silent_hosts);
     }
@@ -169,7 +170,7 @@ impl Pool {
                 (true, None) => SILENT_STARTS_MAX,
                 (false, _) => enough,
             };
-            if job.missing >= enough {
+            if job.missing >= enough && !crate::systems::may_be_unlisted(now, definition, job) {
                 gone.push(*number);
             }
         }

@@ -39,6 +39,7 @@ impl Pool {
         waiting: &[WaitingTasks],
     ) -> PoolPlan {
         self.follow_user(definition.resumed);
+        self.note_idle_workers(now, definition, waiting);
         let mut misfits = waiting
             .iter()
             .filter(|tasks| tasks.count > 0)
@@ -109,7 +110,7 @@ impl Pool {
         };
         // No job has to go if there is room, if none could be submitted in its place, or if one is
         // leaving already.
-        if self.jobs.len() < definition.max_jobs()
+        if self.jobs.len() < self.jobs_max(now, definition)
             || self.hold.is_on(now)
             || self.jobs.values().any(|job| job.cancelled_ms.is_some())
         {
@@ -206,12 +207,14 @@ impl Pool {
     ) {
         // As long as one submission is in doubt, another could double it.
         let has_hosts = definition.system.hosts().is_some();
-        if !has_hosts && self.jobs.values().any(|job| job.id.is_none()) {
+        if !has_hosts && self.jobs.values().any(|job| job.id.is_none())
+            || self.awaits_time_limit(now, definition)
+        {
             return;
         }
         for at in 0..waiting.len() {
             while waiting[at].count > 0
-                && self.has_room(definition)
+                && self.has_room(now, definition)
                 && let Some(job) = self.job_for(now, definition, &waiting[at])
                 && self.take(
                     now,
@@ -230,7 +233,7 @@ impl Pool {
             is_guess: false,
         };
         while self.lacks_lasting_job(definition)
-            && self.has_room(definition)
+            && self.has_room(now, definition)
             && let Some(job) = self.place(now, definition, &smallest)
         {
             plan.submit.push(self.add_job(now, definition, job));
@@ -238,13 +241,21 @@ impl Pool {
     }
 
     /// Whether one more job may be submitted.
-    fn has_room(&self, definition: &Definition) -> bool {
+    fn has_room(&self, now: WallMs, definition: &Definition) -> bool {
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
         // After a refusal, one job shows whether the batch system works again.
         let is_probe = |job: &Job| {
             self.hold.is_probing() && !job.has_connected && job.submitted_ms >= self.hold.until_ms
         };
-        self.jobs.len() < definition.max_jobs()
+        // If no worker reaches the foreman, more would not either.
+        let cut_off = self
+            .jobs
+            .values()
+            .filter(|job| !job.connect_error.is_empty());
+        let is_cut_off = cut_off.count() >= CUT_OFF_JOBS_MAX
+            && self.jobs.values().all(|job| job.connected_ms.is_none());
+        self.jobs.len() < self.jobs_max(now, definition)
+            && !is_cut_off
             && queued < self.backlog(definition) as usize
             && !self.jobs.values().any(is_probe)
     }
@@ -266,7 +277,9 @@ impl Pool {
         if proposal.is_guess && self.jobs.values().any(is_awaited) {
             return None;
         }
-        self.place(now, definition, &proposal)
+        let mut job = self.place(now, definition, &proposal)?;
+        job.excluded.clone_from(&tasks.excluded);
+        Some(job)
     }
 
     fn add_job(&mut self, now: WallMs, definition: &Definition, mut job: Job) -> u64 {
@@ -278,7 +291,7 @@ impl Pool {
     }
 
     /// Takes the tasks that so many idle workers of a job can run out of `waiting`, and returns their number.
-    fn take(
+    pub(crate) fn take(
         &self,
         now: WallMs,
         definition: &Definition,
@@ -294,6 +307,7 @@ impl Pool {
         for tasks in waiting
             .iter_mut()
             .filter(|tasks| tasks.count > 0 && definition.serves(tasks))
+            .filter(|tasks| !self.is_excluded(job, tasks))
         {
             let worker = self
                 .expect(definition, &job.request(), job.host.as_deref(), tasks)
@@ -347,7 +361,7 @@ impl Pool {
         };
         let hosts = hosts.iter().copied().filter(|host| {
             let avoided = self.avoided_hosts.get(*host);
-            let is_drained = self.drained_hosts.contains(*host);
+            let is_drained = self.has_host(&self.drained_hosts, host);
             !is_drained && avoided.is_none_or(|until| *until <= now) && workers_on(host) < most
         });
         let chosen = hosts.min_by_key(|host| workers_on(host))?;
@@ -365,7 +379,10 @@ impl Pool {
         });
         let is_leaving = definition.desired == Desired::Removed;
         let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none());
-        let interval = match (in_doubt || is_leaving, is_waiting) {
+        let interval = match (
+            in_doubt || is_leaving || self.awaits_reason(now),
+            is_waiting,
+        ) {
             (true, _) => usual.min(DOUBT_INTERVAL_MS),
             (false, true) => usual,
             (false, false) => CALM_INTERVAL_MS,
@@ -380,7 +397,7 @@ impl Pool {
 }
 
 impl Definition {
-    fn max_jobs(&self) -> usize {
+    pub(crate) fn max_jobs(&self) -> usize {
         (self.max_workers / self.workers_per_job()) as usize
     }
 
@@ -445,6 +462,9 @@ fn times(one: &Resources, count: u64) -> Resources {
 pub(crate) const INSTANCE_START_MS: u64 = 30 * 60_000;
 /// The time after which a new worker has its tasks. Until then they count as waiting, and the worker as coming.
 const SETTLE_MS: u64 = 5_000;
+/// Jobs whose workers may fail to reach the foreman before no more are submitted. One may be on a
+/// bad node.
+const CUT_OFF_JOBS_MAX: usize = 2;
 /// The time for which a queued job stays although no task needs it.
 const UNNEEDED_MS: u64 = 20_000;
 /// The time that a cancelled job has to end.

@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::ceiling::Ceiling;
+use crate::exclusions::UnservedExclusion;
 use crate::expected_worker::Sample;
 use crate::job::LiveJob;
+use crate::job_ends::{JobEnds, LostJob};
 use crate::{
-    Definition, ENDED_MAX, EndedJob, Hold, Job, JobChange, JobEvent, JobRequest, JobState, JobTime,
-    WallMs,
+    BatchSystem, Definition, ENDED_MAX, EndedJob, Hold, Job, JobChange, JobEvent, JobRequest,
+    JobState, JobTime, WallMs,
 };
 
 /// The state of a pool. It is stored as it is.
@@ -26,6 +29,9 @@ pub struct Pool {
     pub hold: Hold,
     /// Hosts on which no worker is to start. Only pools that choose hosts can heed them.
     pub drained_hosts: BTreeSet<String>,
+    /// The name of the host that keeps the pool, which is `localhost` among its hosts.
+    #[serde(skip)]
+    pub own_host: String,
     /// The reason why the batch system could not be asked the last time, if so.
     #[serde(alias = "silence")]
     pub list_error: String,
@@ -35,6 +41,15 @@ pub struct Pool {
     pub last_failure: String,
     /// The failure of a prolog after which the latest worker has started all the same.
     pub warning: String,
+    /// The warning that a job has got nodes without a worker.
+    pub unused_nodes: String,
+    /// The number of jobs beyond which the batch system has refused one.
+    pub(crate) ceiling: Option<Ceiling>,
+    /// The excluded hosts of tasks that jobs were of no use for.
+    pub(crate) unserved: Vec<UnservedExclusion>,
+    /// Why jobs have lately ended.
+    #[serde(skip)]
+    pub(crate) ends: JobEnds,
     /// The back-off of requests that the batch system has refused. Jobs with others are submitted.
     pub(crate) request_holds: Vec<(JobRequest, Hold)>,
     /// What workers have offered, oldest first.
@@ -101,6 +116,8 @@ impl Pool {
     pub(crate) fn follow_user(&mut self, resumed: u32) {
         if self.hold.follow_user(resumed) {
             self.request_holds.clear();
+            self.ceiling = None;
+            self.unserved.clear();
             self.samples.clear();
             self.avoided_hosts.clear();
             self.last_failure.clear();
@@ -128,7 +145,8 @@ impl Pool {
         definition: &Definition,
         workers: &BTreeMap<String, WorkerUse>,
     ) {
-        let mut changes = Vec::new();
+        self.ends.expire(now);
+        let (mut changes, mut lost) = (Vec::new(), Vec::new());
         for (number, job) in &mut self.jobs {
             let worker = job.observe_workers(now, &definition.job_name(*number), workers);
             let busy = worker
@@ -136,11 +154,26 @@ impl Pool {
             job.account(now, busy);
             let was_connected = job.connected_ms.is_some();
             let Some(worker) = worker else {
-                job.connected_ms = None;
+                let since = job.connected_ms.take();
+                if now < job.live.active_ms + LEAVING_MS {
+                    lost.extend(
+                        since.map(|since| (*number, job.clone(), now.saturating_sub(since))),
+                    );
+                }
                 changes.extend(was_connected.then_some((*number, JobChange::Disconnected)));
                 continue;
             };
             changes.extend((!was_connected).then_some((*number, JobChange::Connected)));
+            if !was_connected {
+                self.ends.remove(*number);
+                job.connect_error.clear();
+            }
+            if worker.tasks > 0 {
+                job.live.busy_ms = now;
+            }
+            if !was_connected || worker.tasks > 0 {
+                job.live.active_ms = now;
+            }
             if !job.has_connected {
                 let waited = now.saturating_sub(job.submitted_ms);
                 self.queue_wait_ms = (3 * self.queue_wait_ms + waited) / 4;
@@ -159,7 +192,19 @@ impl Pool {
                 self.worker_slots = worker.slots / job.workers.max(1);
             }
         }
+        for (number, job, life_ms) in lost {
+            let end = LostJob {
+                job: &job,
+                at_ms: now,
+                life_ms: Some(life_ms),
+            };
+            self.inquire(definition, number, end);
+        }
         for (number, change) in changes {
+            if change == JobChange::Connected {
+                // Some sites limit the jobs that wait.
+                self.retry_ceiling();
+            }
             self.note(now, number, change);
         }
     }
@@ -184,6 +229,7 @@ impl Pool {
             // It is looked for in the next list.
             Err(text) => job.reason = text,
         }
+        self.check_ceiling();
     }
 
     /// Notes that a trial submission was refused: no job is there.
@@ -195,10 +241,19 @@ impl Pool {
         let Some(job) = self.jobs.remove(&number) else {
             return;
         };
-        if let Some(host) = job.host {
+        if let Some(host) = job.host.clone() {
             // Others may do.
             self.last_failure = format!("{host}: {reason}");
             self.avoided_hosts.insert(host, now + AVOIDED_MS);
+        } else if self.note_ceiling(now, definition, &job, reason) {
+            // Its other jobs go on, and are replaced.
+        } else if BatchSystem::is_job_limit(reason) {
+            // The user's other jobs will end.
+            if !self.hold.is_on(now) {
+                self.hold.postpone(now, reason);
+            }
+        } else if !job.excluded.is_empty() && job.time_limit_ms.is_none() {
+            self.note_refused_exclusion(now, &job, reason);
         } else if !self.hold_request(now, definition, job.request(), reason) {
             self.hold.refuse(now, reason);
         }
@@ -214,6 +269,12 @@ impl Pool {
         reason: &str,
     ) -> bool {
         let is_new = self.request_holds.iter().all(|(held, _)| *held != request);
+        if let Some(limit_ms) = request.time_limit_ms.filter(|_| is_new) {
+            // The refusals of longer jobs say no more than this one.
+            self.request_holds.retain(|(held, _)| {
+                held.shape != request.shape || held.time_limit_ms < Some(limit_ms)
+            });
+        }
         if is_new
             && self.request_holds.len() < REQUEST_HOLDS_MAX
             && request != JobRequest::smallest(definition)
@@ -237,6 +298,7 @@ impl Pool {
     pub fn is_like(&self, other: &Pool) -> bool {
         let without_time = |pool: &Pool| {
             let mut pool = pool.clone();
+            pool.ends = JobEnds::default();
             let jobs = pool.jobs.values_mut();
             jobs.for_each(|job| (job.time, job.live) = Default::default());
             pool
@@ -257,6 +319,21 @@ impl Pool {
         job.account(now, None);
         if !reason.is_empty() {
             job.reason = reason;
+        }
+        self.retry_ceiling();
+        if job.has_connected {
+            self.ends.note_last_state(number, &job);
+        } else {
+            // Its worker may have come and gone between two looks.
+            let end = LostJob {
+                job: &job,
+                at_ms: now,
+                life_ms: None,
+            };
+            self.inquire(definition, number, end);
+            if job.failure.is_empty() {
+                job.failure.clone_from(&job.connect_error);
+            }
         }
         let has_failed =
             !job.failure.is_empty() || !job.was_unobserved && job.cancelled_ms.is_none();
@@ -352,6 +429,8 @@ impl Job {
 
 /// Requests with a back-off of their own. A system that refuses more probably refuses all.
 const REQUEST_HOLDS_MAX: usize = 8;
+/// The time from the last task of a worker that is told to exit to the end of its link.
+const LEAVING_MS: u64 = 15_000;
 /// Jobs in a row that may end before their workers connect.
 const FAILED_STARTS_MAX: u32 = 3;
 /// The time for which a host is avoided on which a worker did not start.

@@ -1,11 +1,11 @@
 //! Decides whether a pool can start a worker for tasks, and says why not.
 
 use muster_proto::Span;
-use muster_proto::fit::{Misfit, WorkerLimits};
+use muster_proto::fit::{Misfit, TimeNeed, WorkerLimits};
 use muster_proto::served_people::OWNER;
 use muster_proto::wire::WaitingTasks;
 
-use crate::{Definition, Desired, JobRequest, Pool, WallMs};
+use crate::{Definition, Desired, Hold, JobRequest, Pool, WallMs};
 
 /// A job whose worker is expected to take some tasks.
 #[derive(Debug)]
@@ -39,10 +39,19 @@ impl Pool {
             ))
         } else if self.hold.is_on(now) {
             Some(format!("it tries again later: {reason}"))
+        } else if let Some(error) = self.connect_error() {
+            Some(error.to_owned())
+        } else if !self.last_failure.is_empty() {
+            Some(format!("its last job has failed: {}", self.last_failure))
         } else {
-            (!self.last_failure.is_empty())
-                .then(|| format!("its last job has failed: {}", self.last_failure))
+            self.ceiling_note(now)
         }
+    }
+
+    /// Returns why the worker of a job does not reach the foreman.
+    pub fn connect_error(&self) -> Option<&str> {
+        let mut errors = self.jobs.values().map(|job| job.connect_error.as_str());
+        errors.find(|error| !error.is_empty())
     }
 
     /// Returns why some or all jobs are not submitted again until the user resumes the pool.
@@ -74,12 +83,18 @@ impl Pool {
         if let Some(hosts) = definition.system.hosts() {
             return self.propose_hosts(definition, request, hosts, tasks);
         }
+        if let Some(reason) = self.exclusion(None, tasks) {
+            return Err(reason);
+        }
         let mut worker = self.expect(definition, &request, None, tasks);
-        let may_ask_for_time =
-            definition.time_limit_ms.is_none() && !definition.fixed_limits().time;
-        let needs_time = definition.asks_for_time && tasks.time_limit().is_some()
-            || tasks.misfit(&worker.limits, Span::ZERO) == Some(Misfit::Time);
-        if may_ask_for_time && needs_time {
+        let is_short = tasks.misfit(&worker.limits, Span::ZERO) == Some(Misfit::Time);
+        let needs_time = definition.asks_for_time && tasks.time_limit().is_some() || is_short;
+        // A worker that does not know its time limit may be like the one that the tasks have used up.
+        let required = required_time(tasks).filter(|_| is_short || worker.limits.time.is_none());
+        if let Some(required) = required.filter(|_| definition.may_ask_for_time()) {
+            request = self.longer_request(now, request, required)?;
+            worker = self.expect(definition, &request, None, tasks);
+        } else if definition.may_ask_for_time() && needs_time {
             request = request.with_time_for(tasks.span.0 / 1_000);
             worker = self.expect(definition, &request, None, tasks);
         }
@@ -98,6 +113,31 @@ impl Pool {
         }
     }
 
+    /// Returns the longest job that the batch system has not refused, for tasks that need more than
+    /// `required`.
+    fn longer_request(
+        &self,
+        now: WallMs,
+        usual: JobRequest,
+        required: Span,
+    ) -> Result<JobRequest, String> {
+        let mut reason = "";
+        for request in usual.with_longer_times(required.0.div_ceil(1_000)) {
+            // The first refusal must still count when the last is known.
+            let rules_out = |(held, hold): &&(JobRequest, Hold)| {
+                held.shape == request.shape
+                    && held.time_limit_ms <= request.time_limit_ms
+                    && (hold.is_final || now < hold.until_ms + TIME_REFUSAL_MS)
+                    && (held.time_limit_ms.is_some() || hold.is_on(now))
+            };
+            match self.request_holds.iter().find(rules_out) {
+                Some((_, hold)) => reason = &hold.reason,
+                None => return Ok(request),
+            }
+        }
+        Err(format!("a longer job for them was refused: {reason}"))
+    }
+
     fn propose_hosts<'a>(
         &self,
         definition: &Definition,
@@ -108,7 +148,8 @@ impl Pool {
         let mut reason = String::new();
         hosts.retain(|host| {
             let worker = self.expect(definition, &request, Some(host), tasks);
-            check_fit(tasks, &worker.limits)
+            (self.exclusion(Some(host), tasks))
+                .map_or_else(|| check_fit(tasks, &worker.limits), Err)
                 .map_err(|misfit| reason = misfit)
                 .is_ok()
         });
@@ -130,6 +171,14 @@ impl Definition {
         self.person
             .as_deref()
             .is_none_or(|person| person == tasks.submitter.as_deref().unwrap_or(OWNER))
+    }
+}
+
+/// Returns the time that tasks need at least, if they have used up a shorter job.
+fn required_time(tasks: &WaitingTasks) -> Option<Span> {
+    match tasks.time_need? {
+        TimeNeed::Required(span) => Some(span.max(tasks.time_limit().unwrap_or_default())),
+        TimeNeed::Preferred(_) => None,
     }
 }
 
@@ -164,6 +213,10 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
             tasks.counted
         ),
         Misfit::Feature(name) => format!("tasks need the feature {name}, and its workers lack it"),
+        Misfit::Time if required_time(tasks).is_some() => format!(
+            "tasks have used up the time limit of a whole job, and its workers have only {} s for tasks",
+            worker.time.unwrap_or_default().0 / 1_000_000
+        ),
         Misfit::Time => format!(
             "tasks have a time limit of {} s, which is longer than the {} s that its workers have for tasks",
             tasks.span.0.div_ceil(1_000_000),
@@ -174,3 +227,6 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
         }
     })
 }
+
+/// The time after its back-off for which a refused time limit rules out longer ones.
+const TIME_REFUSAL_MS: u64 = 3_600_000;

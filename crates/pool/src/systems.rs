@@ -1,13 +1,18 @@
 //! How to talk to batch systems: the commands to run, and what their answers mean.
 
 mod ec2;
+mod end_causes;
 mod gridengine;
 mod hosts;
 mod htcondor;
 mod options;
 mod pbs;
+mod pbs_nodes;
 mod slurm;
 mod templates;
+
+pub(crate) use ec2::may_be_unlisted;
+pub use ec2::sign_program_url;
 
 use std::collections::BTreeMap;
 
@@ -278,6 +283,9 @@ impl BatchSystem {
     pub fn output(&self, definition: &Definition, name: &str, job: &Job) -> Option<CommandLine> {
         if let BatchSystem::Ec2(_) = self {
             return job.id.as_deref().map(|id| ec2::output(definition, id));
+        }
+        if *self == BatchSystem::HtCondor && job.live.is_listed && !job.is_queued() {
+            return job.id.as_deref().map(|id| htcondor::tail(definition, id));
         }
         let host = job
             .host

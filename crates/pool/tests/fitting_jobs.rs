@@ -97,6 +97,8 @@ fn draw_class(rng: &mut Rng) -> ClassSpec {
         leased_max: None,
         submitter: String::new(),
         needs_permits: false,
+        excluded: Vec::new(),
+        time_need: None,
         start_interval: None,
         template: None,
         group: None,

@@ -45,6 +45,7 @@ capabilities! {
     START_REPORTS = 16, "--delay between real starts";
     COUNTED = 17, "--resource";
     LEASES_AHEAD = 18, "a lease before their predecessors have ended";
+    EXCLUDE = 19, "--exclude";
 }
 
 impl Capabilities {
@@ -124,6 +125,7 @@ impl Template {
             | Capabilities::SOFTWARE.when(self.software.is_some())
             | Capabilities::CHECKPOINT_INTERVAL.when(self.checkpoint_interval.is_some())
             | Capabilities::FEATURES.when(!self.features.is_empty())
+            | Capabilities::EXCLUDE.when(!self.excluded.is_empty())
             | Capabilities::COUNTED.when(!self.counted.is_empty())
             | texts.map(needs_of_text).collect()
             | needs_of_files(&self.inputs, &self.outputs)

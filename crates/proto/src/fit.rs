@@ -43,6 +43,33 @@ pub struct WorkerLimits {
     pub unseen_places: BTreeSet<u64>,
 }
 
+/// The time that a task needs of a worker, as far as the ends of earlier jobs show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TimeNeed {
+    /// More than this, unless the worker has never had as much. The task then tries a whole job.
+    Preferred(Span),
+    /// More than this, which is longer than a job that the task has used up.
+    Required(Span),
+}
+
+impl TimeNeed {
+    /// Whether a worker that has `left` of its `whole` time is too short.
+    pub fn exceeds(self, left: Span, whole: Span) -> bool {
+        match self {
+            TimeNeed::Preferred(span) => outlasts(None, Some(span), left, whole),
+            TimeNeed::Required(span) => outlasts(Some(span), None, left, whole),
+        }
+    }
+}
+
+/// Whether `name`, as users give it to `--exclude`, is that of a host. The domain may be left out.
+pub fn names_host(name: &str, host: &str) -> bool {
+    let has_domain = |long: &str, short: &str| {
+        (long.strip_prefix(short)).is_some_and(|rest| rest.starts_with('.') && !short.contains('.'))
+    };
+    name == host || has_domain(host, name) || has_domain(name, host)
+}
+
 /// The reason why a worker does not take a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Misfit {
@@ -149,10 +176,11 @@ impl WaitingTasks {
             return Some(Misfit::Feature(feature.to_owned()));
         }
         let usual = self.is_estimate.then_some(self.span);
-        if worker
-            .time
-            .is_some_and(|whole| outlasts(self.time_limit(), usual, whole - age, whole))
-        {
+        let is_too_short = |whole: Span| {
+            outlasts(self.time_limit(), usual, whole - age, whole)
+                || (self.time_need).is_some_and(|need| need.exceeds(whole - age, whole))
+        };
+        if worker.time.is_some_and(is_too_short) {
             return Some(Misfit::Time);
         }
         worker

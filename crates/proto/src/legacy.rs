@@ -6,7 +6,7 @@
 //! as paths, resources and failures; golden files guard those.
 
 pub mod frames;
-pub(crate) mod full_disks;
+pub(crate) mod ninth;
 pub mod outcome;
 pub mod outputs;
 pub mod sentences;
@@ -19,6 +19,8 @@ use crate::wire::VERSIONS;
 pub const FIRST_VERSION: u16 = 1;
 /// The last wire version without tagged fields.
 pub const LAST_VERSION: u16 = 8;
+/// The first wire version with tagged fields.
+const TAGGED_VERSION: u16 = 9;
 
 /// Returns the version that is spoken to a peer whose newest is `newest`. Versions 2 to 7 were
 /// never released, and read version 1.
@@ -46,6 +48,7 @@ pub fn capabilities_of(version: u16) -> Capabilities {
                 | Capabilities::PACING
                 | Capabilities::DEPENDENCIES
         }
+        TAGGED_VERSION => Capabilities::ALL.without(Capabilities::EXCLUDE),
         _ => Capabilities::ALL,
     }
 }

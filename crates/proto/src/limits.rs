@@ -315,3 +315,19 @@ pub const SUBMIT_NOTE_BYTES_MAX: usize = 128 << 10;
 /// Memory for the submits that a master remembers, beyond those with tasks that it still has. It
 /// holds at least 20 000 submits of ordinary command lines.
 pub const SUBMITS_BYTES_MAX: usize = 32 << 20;
+
+/// Hosts and sites that a task excludes.
+pub const EXCLUDED_MAX: usize = 256;
+/// Bytes of their names together, so that the demand of all shapes fits into a frame.
+pub const EXCLUDED_BYTES_MAX: usize = 2 << 10;
+/// Times that a task is moved from a host that may be at fault (S2).
+pub const MOVES_MAX: u8 = 2;
+/// The run time below which a failure may be that of the host. A program that has run longer works
+/// there.
+pub const AT_ONCE_MAX: Span = Span::secs(10);
+/// Tasks that a site reports as waiting, and that a parent recalls at once.
+pub const RECALLED_MAX: usize = 1_000;
+/// The time for which a task waits beside a free slot that fits, at most, for each level of
+/// foremen (S1). Most move within two seconds; a site that has just returned a task counts as busy
+/// for half of this time.
+pub const IDLE_FIT_MAX: Span = Span::secs(60);

@@ -88,6 +88,10 @@ pub struct RunResult {
     pub ran_in_bash: bool,
     /// The names of some processes that still ran when the task ended, and were killed.
     pub killed_processes: ThinVec<String>,
+    /// The number of times that its task was moved from a host that could not run it.
+    pub moves: u8,
+    /// Whether it has failed at a host where tasks of its kind work.
+    pub kind_works_here: bool,
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
@@ -103,7 +107,7 @@ tagged_fields!(RunResult {
         outputs + [dropped_files, lower_limits, list_layout] via output_list
     ],
     required: [interruption],
-    ignorable: [site, basis, ran_in_bash, killed_processes],
+    ignorable: [site, basis, ran_in_bash, killed_processes, moves, kind_works_here],
 });
 
 impl RunResult {
@@ -124,6 +128,8 @@ impl RunResult {
             basis: Basis::default(),
             ran_in_bash: false,
             killed_processes: ThinVec::new(),
+            moves: 0,
+            kind_works_here: false,
         }
     }
 
@@ -341,6 +347,8 @@ pub enum Failure {
     NoRoom(u64),
     /// It ran in the user's directory, whose disk or quota was full at its end.
     DirectoryFull,
+    /// It has twice used up the time or the memory of a whole batch job. This is the last of them.
+    OutlastsJobs(crate::wire::JobEnd),
 }
 
 /// The reason why an archive is not unpacked.
@@ -449,6 +457,9 @@ impl Loss {
         Loss::ALL[self as usize].1
     }
 }
+
+/// The name, in status and reports, of attempts whose task has moved to another host.
+pub const MOVED: &str = "moved";
 
 /// Displays the reason as a text.
 impl fmt::Display for Loss {

@@ -16,6 +16,6 @@ mod wait;
 pub use explanation::{
     CacheState, CurrentState, Explanation, FileInCache, FileKeeper, TaskEnd, TaskEvent,
 };
-pub use note::{IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart};
+pub use note::{HostFailure, IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart};
 pub use sentence::{HasSentence, Kinds, Sentence};
 pub use wait::{Wait, WaitCause};

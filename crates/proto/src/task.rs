@@ -89,6 +89,10 @@ pub struct Template {
     /// Whether a line that stands as `sh -c LINE` at the end of a command runs in bash, where the
     /// worker has it. It is no part of a task's identity.
     pub prefers_bash: bool,
+    /// The hosts, workers and sites at which its tasks do not run.
+    pub excluded: Vec<String>,
+    /// The time that a worker must have left. A master sets it for tasks that a job's end has cut.
+    pub time_need: Option<crate::fit::TimeNeed>,
 }
 
 tagged_fields!(Template {
@@ -115,6 +119,7 @@ tagged_fields!(Template {
         batch_job,
         body_needs,
         counted,
+        excluded,
     ],
     ignorable: [
         allocation,
@@ -124,7 +129,8 @@ tagged_fields!(Template {
         submit,
         gpu_share_milli,
         side_effects,
-        prefers_bash
+        prefers_bash,
+        time_need
     ],
     json: legacy::task::Template,
 });
@@ -664,7 +670,12 @@ impl Template {
             .environment
             .iter()
             .flat_map(|(name, value)| [name, value]);
-        let lists = [&self.streams, &self.features, &self.policy.preferred];
+        let lists = [
+            &self.streams,
+            &self.features,
+            &self.policy.preferred,
+            &self.excluded,
+        ];
         let texts = variables
             .chain(lists.into_iter().flatten())
             .chain(&self.submitter)

@@ -9,6 +9,7 @@
 //! input makes it panic or allocate more than a small multiple of the payload.
 
 mod activity;
+mod backlog;
 pub(crate) mod bounded_decoder;
 mod bounds;
 pub mod bulk;
@@ -20,6 +21,7 @@ mod drains;
 mod frames;
 mod inspect;
 mod interruptions;
+mod job_ends;
 mod keys;
 mod live_output;
 mod pools;
@@ -33,6 +35,7 @@ mod task_states;
 mod workers;
 
 pub use activity::{ActiveTask, Activity, ActivitySummary, Load, SiteActivity, WorkerActivity};
+pub use backlog::Backlog;
 pub use catalog::{
     CatalogCancel, CatalogOperation, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };
@@ -50,6 +53,7 @@ pub use inspect::{
     WaitingQueue,
 };
 pub use interruptions::{Speculate, Vacate};
+pub use job_ends::{CutAttempt, EndedPoolJob, GrowablePool, JobEnd, JobEndCause, JobEnded};
 pub use keys::{KeyedTasks, KeysReleased, ReleaseKeys, WorkKey};
 pub use live_output::{
     Follow, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
@@ -145,6 +149,7 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::KeyedTasks
         | FrameKind::KeysReleased
         | FrameKind::SubmitInfo => role == Role::Master,
+        FrameKind::Backlog | FrameKind::JobEnded => role == Role::Foreman,
         FrameKind::TimeLeft => role == Role::Worker,
         // Who runs a site starts its pools, and may only look otherwise.
         FrameKind::PoolCapacity | FrameKind::Pools => {

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::outcome::Loss;
+use muster_proto::outcome::{Loss, MOVED};
+use muster_proto::wire::JobEndCause;
 
 /// The attempts since the start of this process.
 #[derive(Debug, Default)]
 pub struct AttemptCounts {
     leased: u64,
     losses: BTreeMap<Loss, u64>,
+    /// The losses whose causes only a parent learns, by name.
+    others: BTreeMap<&'static str, u64>,
 }
 
 impl AttemptCounts {
@@ -32,8 +35,24 @@ impl AttemptCounts {
         self.leased
     }
 
-    /// Returns the number of lost attempts by cause.
-    pub fn losses(&self) -> &BTreeMap<Loss, u64> {
-        &self.losses
+    /// Counts an attempt whose task has moved to another host.
+    pub fn add_move(&mut self) {
+        *self.others.entry(MOVED).or_default() += 1;
+    }
+
+    /// Counts an attempt that was counted as `loss` under the reason of its batch system.
+    pub fn explain_loss(&mut self, loss: Loss, cause: JobEndCause) {
+        if let Some(count @ 1..) = self.losses.get_mut(&loss) {
+            *count -= 1;
+            self.losses.retain(|_, count| *count > 0);
+            *self.others.entry(cause.as_str()).or_default() += 1;
+        }
+    }
+
+    /// Returns the number of lost attempts by the name of their cause.
+    pub fn losses(&self) -> Vec<(String, u64)> {
+        let mut counts = Loss::count_by_name(&self.losses);
+        counts.extend((self.others.iter()).map(|(name, count)| ((*name).to_owned(), *count)));
+        counts
     }
 }

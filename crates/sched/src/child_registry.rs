@@ -203,6 +203,7 @@ impl ChildRegistry {
             } else {
                 sched.resume(*child);
             }
+            sched.set_search_paths(*child, offer.search_paths);
             sched.set_capabilities(*child, offer.capabilities);
             sched.set_sites_below(*child, &offer.sites);
             sched.set_counted_workers(*child, &offer.counted);
@@ -211,8 +212,8 @@ impl ChildRegistry {
                 known.processor_level = offer.processor_level;
                 known.featured.clone_from(&offer.featured);
                 known.sites.clone_from(&offer.sites);
-                let is_earlier_worker =
-                    known.peer.role == Role::Worker && offer.capabilities != Capabilities::ALL;
+                let is_earlier_worker = known.peer.role == Role::Worker
+                    && !offer.capabilities.contains(Capabilities::LEASES_AHEAD);
                 known.protection = if is_earlier_worker {
                     vec![(Protection::None, 1)]
                 } else {
@@ -223,8 +224,9 @@ impl ChildRegistry {
     }
 
     /// Returns the workers with features that the children have offered last.
-    pub fn featured_workers(&self) -> impl Iterator<Item = &FeaturedWorker> {
-        self.children.values().flat_map(|child| &child.featured)
+    pub fn featured_workers(&self) -> impl Iterator<Item = (ChildId, &FeaturedWorker)> {
+        let children = self.children.iter();
+        children.flat_map(|(id, child)| child.featured.iter().map(move |it| (id, it)))
     }
 
     /// Returns how the workers of connected children protect keys.

@@ -61,11 +61,13 @@ impl DemandShares {
     /// count. Other links get the whole count, so that they go on saying why they cannot.
     ///
     /// Tasks that need features or counted resources are in each part: pools of earlier releases do
-    /// not say that they lack these.
+    /// not say that they lack these. So are tasks that exclude hosts or sites.
     pub fn share(&self, link: LinkId, waiting: &[WaitingTasks]) -> Vec<WaitingTasks> {
         let own = self.rooms.get(&link).copied().map_or(0, u128::from);
         let part = |tasks: &WaitingTasks| {
-            let is_special = !tasks.features.is_empty() || !tasks.counted.is_empty();
+            let is_special = !tasks.features.is_empty()
+                || !tasks.counted.is_empty()
+                || !tasks.excluded.is_empty();
             if own > 0 && (is_special || self.refuses(link, tasks)) {
                 return tasks.count;
             }

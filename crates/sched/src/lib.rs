@@ -18,6 +18,7 @@
 //! | spread a large file among workers | `broadcast_tree` | [`BroadcastTrees`] |
 //! | answer users' questions about the sites below | `user_queries`, `status` | [`UserQueries`] |
 //! | divide waiting tasks among the pools of sites | `demand_shares` | [`DemandShares`] |
+//! | find out why the jobs of workers have ended | `job_ends` | [`JobEnds`] |
 //! | know what children run | `activity_table`, `debounce` | [`ActivityTable`], [`Debounce`] |
 //! | count workers by site and pool | `pool_table` | [`PoolTable`] |
 //! | maps for consecutive and for few keys | `seq_map`, `small_map` | [`SeqMap`], [`SmallMap`] |
@@ -35,6 +36,7 @@ mod demand_shares;
 mod fan_out;
 mod forwarded_requests;
 mod inventory;
+mod job_ends;
 mod journal_position;
 mod linger;
 mod outbox;
@@ -62,6 +64,7 @@ pub use child_registry::{ChildRegistry, ExpiredChild};
 pub use debounce::Debounce;
 pub use demand_shares::DemandShares;
 pub use inventory::{AwaitedInventories, send_inventory, send_results};
+pub use job_ends::{Departure, JobEnds};
 pub use journal_position::JournalPosition;
 pub use linger::{LINGER_DEADLINE, Linger};
 pub use outbox::{Gates, Outbox, send_after, send_now};
@@ -70,11 +73,12 @@ pub use pool_tracker::PoolTracker;
 pub use recall_timer::RecallTimer;
 pub use run_clock::RunClock;
 pub use scheduler::{
-    ChildId, ChildKind, ClassId, ClassSpec, Counts, LimitGroup, Placement, PlacementProgress,
-    Quarantine, QueueEnd, QueuedTasks, Scheduler, Stragglers, TaskInputs, WaitReason,
+    ChildId, ChildKind, ClassId, ClassSpec, Counts, HostRun, HostVerdict, LimitGroup, MoveScope,
+    Placement, PlacementProgress, Quarantine, QueueEnd, QueuedTasks, Scheduler, Stragglers,
+    TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;
 pub use small_map::SmallMap;
-pub use status::parent_link_status;
+pub use status::{host_notes, parent_link_status};
 pub use user_queries::{KnownWorkers, SiteReplies, UserAnswer, UserQueries};

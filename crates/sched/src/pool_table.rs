@@ -147,6 +147,7 @@ mod tests {
             sites: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            search_paths: 0,
         };
         let peers = [
             (Role::Worker, "muster-big-gpu-0a12ff-1"),
@@ -181,9 +182,8 @@ mod tests {
         table.set_reported(
             LinkId(4),
             Pools {
-                paused: Vec::new(),
                 pools,
-                notes: Vec::new(),
+                ..Pools::default()
             },
             &children,
         );

@@ -1,6 +1,7 @@
 //! What a master or foreman knows of the pools below it.
 
 use muster_proto::LinkId;
+use muster_proto::limits::DRAINS_MAX;
 use muster_proto::wire::{Demand, Offer, PoolNote, PoolSummary, Pools, WaitingTasks};
 
 use crate::worker_samples::WorkerSamples;
@@ -45,9 +46,18 @@ impl PoolTracker {
         sched: &Scheduler,
     ) -> Demand {
         let is_own = children.child_at(link).is_none();
+        let site = children.child_at(link).and_then(|it| children.peer_of(it));
+        let mut tasks = self.shares.share(link, waiting);
+        tasks.retain(|it| site.is_none_or(|peer| !it.excluded.contains(&peer.site)));
+        let mut drained = sched.drained_names();
+        // No job should start on a host that all waiting tasks exclude.
+        let excluded = tasks.first().into_iter().flat_map(|it| &it.excluded);
+        let useless = excluded.filter(|name| tasks.iter().all(|it| it.excluded.contains(name)));
+        let room = DRAINS_MAX.saturating_sub(drained.len());
+        drained.extend(useless.take(room).cloned());
         Demand {
-            tasks: self.shares.share(link, waiting),
-            drained: sched.drained_names(),
+            tasks,
+            drained,
             samples: if is_own {
                 self.samples.collect(sched)
             } else {

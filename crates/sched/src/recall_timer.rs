@@ -3,73 +3,80 @@
 
 use std::collections::BTreeSet;
 
+use muster_proto::limits::RECALLED_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;
 use muster_proto::{Span, TaskKey, Time};
 
 use crate::{ChildId, Placement, Scheduler};
 
-/// Asks at growing intervals while the answer is the same: most tasks that children hold run, and stay.
-#[derive(Debug)]
+/// Looks for such tasks soon after each change. While the answer is the same, it asks at growing
+/// intervals.
+#[derive(Debug, Default)]
 pub struct RecallTimer {
-    next: Time,
+    /// The earliest time of the next search, which looks at every child.
+    next_search: Time,
+    /// The time of the next search, if tasks may wait at children.
+    due: Option<Time>,
+    /// The time at which the same tasks are asked for again, and the wait before it.
+    next_repeat: Time,
     wait: Span,
     /// The tasks that were asked for last and have not been returned.
     asked: BTreeSet<Placement>,
-    /// Those that were asked for because a larger task needs their worker.
-    in_the_way: BTreeSet<Placement>,
-}
-
-impl Default for RecallTimer {
-    fn default() -> Self {
-        Self {
-            next: Time(0),
-            wait: WAIT_MIN,
-            asked: BTreeSet::new(),
-            in_the_way: BTreeSet::new(),
-        }
-    }
+    /// Those of the request before, whose answers may still be on their way.
+    asked_before: BTreeSet<Placement>,
+    /// Those that were asked for because a larger task needs their worker, or a parent wants them.
+    wanted: BTreeSet<Placement>,
 }
 
 impl RecallTimer {
     /// When children are asked again.
     pub fn deadline(&self) -> Option<Deadline> {
-        (!self.asked.is_empty()).then_some(Deadline {
-            at: self.next,
+        self.due.map(|at| Deadline {
+            at,
             why: "children may return what they have not begun",
         })
     }
 
-    /// Returns the tasks to ask for now, each with the child that holds it.
+    /// Returns the tasks to ask for now, each with the child that holds it. Called in each turn.
     pub fn take_due(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
-        let in_the_way = sched.held_at_reserved();
-        if !in_the_way.is_empty() {
-            self.in_the_way = in_the_way.iter().copied().collect();
-            return in_the_way;
-        }
-        let counts = sched.counts();
-        // Leases ahead may leave a site with far more than the prefetch limit.
-        let is_fed = counts.ready > 0 && !sched.has_oversubscribed_site();
-        if is_fed || counts.leased == 0 {
-            *self = Self {
-                in_the_way: std::mem::take(&mut self.in_the_way),
-                ..Self::default()
-            };
-            return Vec::new();
-        }
-        if now < self.next {
-            return Vec::new();
-        }
-        let held = sched.held_beside_free_slots(RECALLED_MAX);
-        let asked: BTreeSet<Placement> = held.iter().copied().collect();
-        self.wait = if !asked.is_empty() && asked == self.asked {
-            (self.wait + self.wait).min(WAIT_MAX)
+        let mut held = sched.held_at_reserved();
+        self.note_wanted(&held);
+        self.due = None;
+        if !sched.may_have_unstarted() {
+            self.wait = Span::ZERO;
+        } else if now < self.next_search {
+            self.due = Some(self.next_search);
         } else {
-            // The search looks at every child.
-            Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT))
-        };
-        self.next = now + self.wait;
-        self.asked = asked;
+            held.extend(self.search(now, sched));
+        }
+        held
+    }
+
+    /// Notes tasks that the caller asks for.
+    pub fn note_wanted(&mut self, held: &[Placement]) {
+        if self.wanted.len() > 16 * RECALLED_MAX {
+            // Most of them have run.
+            self.wanted.clear();
+        }
+        self.wanted.extend(held);
+    }
+
+    fn search(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
+        let pause = Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT));
+        self.next_search = now + pause;
+        let held = sched.held_beside_free_slots(RECALLED_MAX);
+        let is_known = held.iter().all(|it| self.asked.contains(it));
+        if is_known && now < self.next_repeat {
+            self.due = Some(self.next_repeat.max(self.next_search));
+            return Vec::new();
+        }
+        // A task may be returned later: when it has its inputs, or has come back from a worker.
+        let longer = (self.wait + self.wait).min(WAIT_MAX);
+        self.wait = if is_known { longer.max(pause) } else { pause };
+        self.next_repeat = now + self.wait;
+        self.due = Some(self.next_repeat);
+        self.asked_before = std::mem::replace(&mut self.asked, held.iter().copied().collect());
         held
     }
 
@@ -83,7 +90,9 @@ impl RecallTimer {
     ) -> bool {
         // A child that leaves returns what it has begun, too. It has offered nothing before.
         let returned = Placement { key, child };
-        let is_asked = self.asked.remove(&returned) || self.in_the_way.remove(&returned);
+        let is_asked = [&mut self.asked, &mut self.asked_before, &mut self.wanted]
+            .map(|asked| asked.remove(&returned))
+            .contains(&true);
         is_asked && matches!(loss, Loss::Evicted | Loss::Returned) && sched.is_open(child)
     }
 }
@@ -93,6 +102,4 @@ const WAIT_MIN: Span = Span::millis(250);
 /// Children for which the first wait is longer by as much again.
 const CHILDREN_PER_WAIT: u64 = 200;
 /// The longest wait.
-const WAIT_MAX: Span = Span::secs(300);
-/// Tasks that are asked for at once.
-const RECALLED_MAX: usize = 1_000;
+const WAIT_MAX: Span = Span::secs(8);

@@ -19,11 +19,13 @@
 //! trip: at most `limits::PREFETCH_MAX` of work as measured, none while run times are unknown, and never more than an
 //! even share of the queue. A site gets more for the time that its tasks take beside their runs, staging included. While a class waits for a slot, classes behind it prefetch nothing where it could run.
 //!
-//! A child that fails whatever it is given gets work at growing intervals; see `quarantine`.
+//! A child that fails whatever it is given gets work at growing intervals; see `quarantine`. One that fails one kind of tasks
+//! gets no more of them; see `host_faults`. Tasks that wait at a child beside a free slot are taken back; see `recall`.
 //!
 //! The scheduler is deterministic: integers, ordered sets, ties broken by the order of joining, one seeded generator.
 //! Callers pass the time. Attempts, retries, links and journals are not its business.
 
+mod avoidance;
 mod capabilities;
 mod check;
 mod child;
@@ -33,9 +35,11 @@ mod demand;
 mod drains;
 mod explain;
 mod file_groups;
+mod host_faults;
 mod interruptions;
 mod leases_ahead;
 mod limits;
+mod parking;
 mod placement;
 mod project_resources;
 mod quarantine;
@@ -53,12 +57,13 @@ mod too_large;
 pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
 pub use explain::{QueuedTasks, WaitReason};
+pub use host_faults::{HostRun, HostVerdict, MoveScope};
 pub use placement::{Placement, PlacementProgress, TaskInputs};
 pub use quarantine::Quarantine;
 pub use stragglers::Stragglers;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use muster_proto::counted::CountedWorker;
 use muster_proto::rng::Rng;
@@ -69,6 +74,7 @@ use self::child_table::{ChildRef, ChildTable};
 use self::class::{Class, ClassTable, Rank};
 use self::drains::Drain;
 use self::file_groups::FileGroups;
+use self::host_faults::HostFaults;
 use self::interruptions::Affinity;
 use self::limits::Limits;
 use self::project_resources::ProjectResources;
@@ -88,6 +94,14 @@ pub struct Scheduler {
     file_groups: FileGroups,
     /// Every class with ready tasks, in the order of service.
     service_order: BTreeSet<Rank>,
+    /// The same without the `parked` classes, which no child could run.
+    open_order: BTreeSet<Rank>,
+    parked: BTreeSet<u32>,
+    /// The classes with names of `--exclude`.
+    excluding: BTreeSet<u32>,
+    host_faults: HostFaults,
+    /// The tasks that avoid a site, by the end of that.
+    avoiding: VecDeque<(Time, TaskKey)>,
     counts: Counts,
     /// The next arrival numbers at the back and at the front. They start in the middle and move apart.
     arrival_back: u64,
@@ -117,8 +131,8 @@ pub struct Scheduler {
     total: ResourceSum,
     /// Leases that wait at their child for others to end.
     prefetched: u64,
-    /// Children at which leases ahead may wait for slots.
-    oversubscribed: BTreeSet<ChildId>,
+    /// The foremen that report waiting tasks, or have not reported.
+    backlogged: BTreeSet<ChildId>,
     /// Children that are foremen.
     foremen: u32,
     /// Since when, and until when slots are kept for a master that has received less than others.
@@ -159,6 +173,11 @@ impl Scheduler {
             categories: Categories::default(),
             file_groups: FileGroups::default(),
             service_order: BTreeSet::new(),
+            open_order: BTreeSet::new(),
+            parked: BTreeSet::new(),
+            excluding: BTreeSet::new(),
+            host_faults: HostFaults::default(),
+            avoiding: VecDeque::new(),
             counts: Counts::default(),
             arrival_back: 1 << 63,
             arrival_front: (1 << 63) - 1,
@@ -176,7 +195,7 @@ impl Scheduler {
             handed_over: Vec::new(),
             total: ResourceSum::default(),
             prefetched: 0,
-            oversubscribed: BTreeSet::new(),
+            backlogged: BTreeSet::new(),
             foremen: 0,
             held_from: None,
             held_until: None,
@@ -196,6 +215,7 @@ impl Scheduler {
             let number = self.classes.insert(spec, category);
             self.limits
                 .add_class(number, &self.classes.get(number).spec);
+            self.apply_excluded_names(number);
             number
         });
         self.add_needs(number, needs);
@@ -229,6 +249,8 @@ impl Scheduler {
         let Some(number) = self.children.find(child) else {
             self.children.insert(child, kind, site, host);
             self.foremen += u32::from(kind == ChildKind::Foreman);
+            self.backlogged
+                .extend((kind == ChildKind::Foreman).then_some(child));
             return;
         };
         let known = self.children.get_mut(number);
@@ -238,6 +260,13 @@ impl Scheduler {
         if known.site != site || known.host != host {
             known.site = site.to_owned();
             known.host = host.to_owned();
+        }
+    }
+
+    /// Tells the workers of one host by their search paths. Until then each counts as a host.
+    pub fn set_search_paths(&mut self, child: ChildId, search_paths: u64) {
+        if let Some(number) = self.children.find(child) {
+            self.children.get_mut(number).identify_host(search_paths);
         }
     }
 
@@ -269,6 +298,7 @@ impl Scheduler {
             self.total.add_sum(self.children.get(number).total());
             self.prefetched += self.children.get(number).prefetched_leases();
             self.exclude_unsupported(number);
+            self.exclude_by_name(number);
         }
     }
 
@@ -304,6 +334,7 @@ impl Scheduler {
         if let Some(number) = self.children.find(child) {
             self.children.change(number, |child| child.is_paused = true);
             self.limits.forget_starts_at(self.now, number);
+            self.forget_backlog(number);
         }
     }
 
@@ -337,6 +368,7 @@ impl Scheduler {
             self.remove(*key);
         }
         self.forget_quarantine(number);
+        self.backlogged.remove(&child);
         self.total.subtract_sum(self.children.get(number).total());
         self.foremen -= u32::from(self.children.get(number).kind == ChildKind::Foreman);
         self.children.remove(number);
@@ -344,7 +376,7 @@ impl Scheduler {
     }
 
     /// Puts a task into the queue of its class. It goes to `avoid` only if no other child could ever run it, or once
-    /// that one has offered nothing and then something again. A task
+    /// that one has offered nothing and then something again; to a foreman also after a while. A task
     /// that is known stays as it is.
     ///
     /// # Panics
@@ -353,8 +385,11 @@ impl Scheduler {
         if self.tasks.find(key).is_some() {
             return;
         }
+        let avoid = avoid.or_else(|| self.avoided_child(key));
+        if let Some(child) = avoid {
+            self.limit_avoidance(key, child);
+        }
         let avoid = avoid
-            .or_else(|| self.avoided_child(key))
             .and_then(|child| self.children.find(child))
             .map(|number| self.children.get(number).offering_since);
         // `service_order` is sorted by the first task of each class. Its entry can only be found by
@@ -476,7 +511,6 @@ impl Scheduler {
         let SchedulingState::Leased { child } = self.tasks.get(task).state else {
             return;
         };
-        self.tasks.get_mut(task).state = SchedulingState::Running { child, since: now };
         self.watch(task, child, now);
     }
 
@@ -595,6 +629,9 @@ impl Scheduler {
         } else {
             self.classes.change_waiting(number, 1, 0);
             self.prefetched += 1;
+            if let Some(site) = &mut holder.backlog {
+                site.claim(&self.classes.get(number).spec.request);
+            }
         }
     }
 
@@ -620,6 +657,9 @@ impl Scheduler {
         let request = self.classes.get(number).spec.request.clone();
         self.project
             .release(&self.classes.get(number).spec.of_project);
+        if let Some(site) = &mut holder.backlog {
+            site.release(&request);
+        }
         // The freed slot may let a prefetched lease run, so the child's are counted anew.
         self.prefetched -= holder.prefetched_leases();
         holder.remove_lease(number, &request, &mut self.classes);
@@ -661,6 +701,8 @@ impl Scheduler {
         let Some(Class { category, spec, .. }) = self.classes.remove_unused(number) else {
             return;
         };
+        self.parked.remove(&number);
+        self.excluding.remove(&number);
         self.limits.remove_class(self.now, number, &spec);
         let forgotten = self.categories.release(category);
         self.children.forget_class(number, forgotten);
@@ -697,9 +739,13 @@ impl Scheduler {
         }
         if let Some(old) = old {
             self.service_order.remove(&old);
+            self.open_order.remove(&old);
         }
         if let Some(new) = new {
             self.service_order.insert(new);
+            if !self.parked.contains(&number) {
+                self.open_order.insert(new);
+            }
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Describes links for `muster status`. The driver adds what it measures: bytes and round trips.
 
 use muster_proto::limits::NOTES_PER_SITE_MAX;
-use muster_proto::reason::{NoteKind, OmittedItems};
+use muster_proto::reason::{HostFailure, NoteKind, OmittedItems};
 use muster_proto::wire::LinkStatus;
-use muster_proto::{Peer, Role, Time};
+use muster_proto::{MasterId, Peer, Role, Time};
 
 use crate::{ChildRegistry, Scheduler};
 
@@ -58,6 +58,24 @@ impl ChildRegistry {
         ));
         notes
     }
+}
+
+/// Names the hosts and sites that fail tasks of the masters which the reader may know of.
+pub fn host_notes(
+    now: Time,
+    sched: &Scheduler,
+    is_visible: impl Fn(MasterId) -> bool,
+) -> Vec<NoteKind> {
+    let mut failures: Vec<&HostFailure> = Vec::new();
+    for (_, failure) in sched.failing_hosts(now).filter(|(it, _)| is_visible(*it)) {
+        // The workers of one host share a note.
+        let is_known = failures.iter().any(|it| {
+            (&it.site, &it.host, &it.program) == (&failure.site, &failure.host, &failure.program)
+        });
+        failures.extend((!is_known).then_some(failure));
+    }
+    let named = failures.into_iter().take(NAMED_MAX).cloned();
+    named.map(NoteKind::HostFails).collect()
 }
 
 /// Children that notes name; the others are only counted.

@@ -111,6 +111,8 @@ pub struct SimulatedRun {
     pub grace: Span,
     /// The level of its host's processor; 0 if that is not known.
     pub processor_level: u8,
+    /// Whether its host lacks the program that some tasks need. The world sets it.
+    pub lacks_program: bool,
     /// The time of its start. The world sets it.
     pub started: Time,
     /// The time after which it is killed.

@@ -117,6 +117,11 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
             generated.longest_run,
         ));
     }
+    if profile.topology == Topology::Sites {
+        checkers.calm_since = Time(0);
+    } else if generated.fault_plan.cache_disk_bytes.is_none() {
+        checkers.calm_since = Time(0) + generated.fault_plan.duration + CALMING_TIME;
+    }
     let witness = ChaosObserver {
         event_hash: EventHash::new(),
         checkers,
@@ -233,6 +238,8 @@ fn run_phases(
             return report_unfinished(world);
         }
         check_reasons(world);
+        let now = world.now();
+        world.observer.checkers.check_idle_fit(now);
         let until = world.now() + FINISH_POLL_INTERVAL;
         if !advance(world, until) {
             return;
@@ -431,6 +438,8 @@ fn add_violation(
 /// that no task may run while something is unfinished.
 pub const RECOVERY_MAX: Span = Span::secs(600);
 
+/// The time after the last fault until graces, quarantines and drain windows are over.
+const CALMING_TIME: Span = Span::secs(180);
 /// The time between two looks for the end. Users ask at whole seconds, and must not be in step.
 const FINISH_POLL_INTERVAL: Span = Span::millis(4_321);
 /// The least time between two replays of all journals, which cost more than all else.

@@ -60,6 +60,8 @@ pub enum Quirk {
     NeedsCorrection,
     /// It gets SIGILL on a processor below [`LATE_PROCESSOR`].
     NeedsLateProcessor,
+    /// It exits with [`EXIT_NOT_FOUND`] at once on a host that lacks its program.
+    NeedsProgram,
 }
 
 /// The feature that some tasks need.
@@ -68,6 +70,8 @@ pub(crate) const LICENCE: &str = "licence";
 pub(crate) const CARD: &str = "card";
 /// A counted resource of each project, and its amount.
 pub(crate) const SEATS: (&str, u32) = ("seat", 3);
+/// The exit code of a shell that does not find a command.
+pub const EXIT_NOT_FOUND: i32 = 127;
 /// The processor level that some programs need.
 pub const LATE_PROCESSOR: u8 = 3;
 
@@ -78,10 +82,11 @@ impl OnSignal {
 
 impl Quirk {
     /// Every quirk, in the order of their numbers.
-    pub const ALL: [Quirk; 3] = [
+    pub const ALL: [Quirk; 4] = [
         Quirk::None,
         Quirk::NeedsCorrection,
         Quirk::NeedsLateProcessor,
+        Quirk::NeedsProgram,
     ];
 }
 

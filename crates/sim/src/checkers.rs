@@ -17,7 +17,9 @@ mod durable;
 mod failures;
 mod fairness;
 mod features;
+mod host_faults;
 mod identity;
+mod idle_fit;
 mod leases;
 mod ledger;
 mod limits;
@@ -48,14 +50,17 @@ use ledger::OutcomeChecker;
 
 use self::failures::FailureChecker;
 use self::features::FeatureTracker;
+use self::host_faults::HostFaultChecker;
+use self::idle_fit::IdleFitChecker;
 use self::limits::LimitChecker;
 use self::order::OrderChecker;
 use self::progress::ProgressChecker;
 use self::reference::ReferenceChecker;
 use self::rules::RuleChecker;
 use self::runs::RunLog;
-use self::task_book::{Origin, TaskBook};
+use self::task_book::{Origin, SentTask, TaskBook};
 use crate::actor::{ActorId, Observation, Observer};
+use crate::chaos_task::Quirk;
 use crate::world::HostClock;
 
 /// A broken guarantee.
@@ -84,6 +89,8 @@ pub struct ActorsByRole {
     pub features: BTreeMap<ActorId, BTreeSet<String>>,
     /// The counted resources of each worker.
     pub counted: BTreeMap<ActorId, muster_proto::counted::Counted>,
+    /// The workers whose hosts lack the program that some tasks need.
+    pub lacking_program: BTreeSet<ActorId>,
     /// The invited people with their names.
     pub submitters: BTreeMap<ActorId, String>,
     /// The grace times that operators have set, by parent and foreman.
@@ -115,6 +122,55 @@ impl ActorsByRole {
         all.filter(move |child| self.parents[child.0].contains(&parent))
     }
 
+    /// Returns the workers at any depth below an actor.
+    pub fn workers_below(&self, parent: ActorId) -> impl Iterator<Item = ActorId> {
+        let workers = self.workers.iter().map(|(worker, _)| *worker);
+        workers.filter(move |it| self.path_to(*it, parent).is_some())
+    }
+
+    /// Returns the workers that serve a queue.
+    fn workers_of(&self, queue: MasterId) -> impl Iterator<Item = ActorId> {
+        let masters = self.masters.iter().filter(move |(_, it)| *it == queue);
+        masters.flat_map(|(master, _)| self.workers_below(*master))
+    }
+
+    /// Returns the workers at which a task of a queue may run and finds its program.
+    fn able_workers(&self, queue: MasterId, task: &SentTask) -> impl Iterator<Item = ActorId> {
+        let master = self.masters.iter().find(|(_, it)| *it == queue);
+        let template = &task.template;
+        let is_excluded = |actor: &ActorId| {
+            let peer = &self.peers[actor.0];
+            template.excluded.contains(&peer.name) || template.excluded.contains(&peer.site)
+        };
+        let able = self.workers.iter().filter(move |(worker, shape)| {
+            let path = master.and_then(|(master, _)| self.path_to(*worker, *master));
+            path.is_some_and(|path| !path.iter().any(is_excluded))
+                && template.resources.fits(shape)
+                && (template.features.iter()).all(|it| self.features[worker].contains(it))
+                && (task.program.quirk != Quirk::NeedsProgram
+                    || !self.lacking_program.contains(worker))
+        });
+        able.map(|(worker, _)| *worker)
+    }
+
+    /// Returns the actors from `child` up to, but without, `ancestor`.
+    fn path_to(&self, child: ActorId, ancestor: ActorId) -> Option<Vec<ActorId>> {
+        if child == ancestor {
+            return Some(Vec::new());
+        }
+        let mut parents = self.parents[child.0].iter();
+        let above = parents.find_map(|parent| self.path_to(*parent, ancestor))?;
+        Some([vec![child], above].concat())
+    }
+
+    /// Returns the greatest number of foremen between a master and a worker.
+    fn levels_of_foremen(&self) -> u64 {
+        let paths = (self.foremen.iter()).flat_map(|foreman| {
+            (self.masters.iter()).filter_map(|(master, _)| self.path_to(*foreman, *master))
+        });
+        paths.map(|path| path.len() as u64).max().unwrap_or(0)
+    }
+
     /// Returns the key of a master's task.
     pub fn task_key(&self, actor: ActorId, task: TaskId) -> Option<TaskKey> {
         self.queue_of(actor).map(|master| TaskKey { master, task })
@@ -144,7 +200,9 @@ pub struct Checkers {
     leases: LeaseChecker,
     durable: DurabilityChecker,
     failures: FailureChecker,
+    host_faults: HostFaultChecker,
     identity: IdentityChecker,
+    idle_fit: IdleFitChecker,
     limits: LimitChecker,
     order: OrderChecker,
     progress: ProgressChecker,
@@ -153,6 +211,8 @@ pub struct Checkers {
     features: FeatureTracker,
     /// The shares of masters that contend for a foreman, in worlds where they do.
     pub fairness: Option<FairnessChecker>,
+    /// The time from which no fault has an effect any more.
+    pub calm_since: Time,
     /// The violations found, oldest first.
     pub violations: Vec<Violation>,
 }
@@ -182,7 +242,10 @@ impl Checkers {
             runs: RunLog::default(),
             ledger: OutcomeChecker::default(),
             failures: FailureChecker::default(),
+            host_faults: HostFaultChecker::default(),
             identity: IdentityChecker::default(),
+            idle_fit: IdleFitChecker::default(),
+            calm_since: Time(u64::MAX),
             limits: LimitChecker::default(),
             order: OrderChecker::default(),
             progress: ProgressChecker::default(),
@@ -262,6 +325,21 @@ impl Checkers {
         self.features.coverage()
     }
 
+    /// Checks that no task has waited too long beside a free slot.
+    pub fn check_idle_fit(&mut self, now: Time) {
+        if now < self.calm_since {
+            return;
+        }
+        let facts = Facts {
+            actors: &self.actors,
+            book: &self.book,
+            runs: &self.runs,
+        };
+        let violations = &mut self.violations;
+        let findings = &mut Findings { now, violations };
+        self.idle_fit.check(now, self.calm_since, facts, findings);
+    }
+
     /// Checks a record that a master has made durable.
     fn check_record(&mut self, now: Time, actor: ActorId, master: MasterId, record: &[u8]) {
         let findings = &mut Findings {
@@ -296,6 +374,8 @@ impl Checkers {
             };
             ledger::check_run(facts, key, outcome, findings);
             self.failures.check(facts, key, outcome, findings);
+            self.host_faults
+                .check(self.calm_since, facts, key, outcome, findings);
             self.order.check(facts.book, key, outcome, findings);
             self.reference.check(facts.book, key, outcome, findings);
         }
@@ -330,6 +410,8 @@ impl Observer for Checkers {
         self.durable.observe(facts, observation, findings);
         self.ledger.observe(facts, observation, findings);
         self.identity.observe(facts, observation, findings);
+        self.host_faults.observe(now, facts, observation, findings);
+        self.idle_fit.observe(now, facts, observation);
         self.cache.observe(observation, findings);
         self.cancel.observe(observation, findings);
         self.capacity.observe(observation, findings);

@@ -38,6 +38,7 @@ pub enum RoleMachine {
 
 /// The configuration of a role's state machine.
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub enum RoleConfig {
     /// The configuration of a master.
     Master {

@@ -103,6 +103,8 @@ pub struct WorldConfig {
     pub disk_full_permille: u64,
     /// The size of the disks of foremen and workers, if it is limited. Each grows to hold its largest task.
     pub cache_disk_bytes: Option<u64>,
+    /// The workers whose hosts lack the program that some tasks need.
+    pub lacking_program: std::collections::BTreeSet<ActorId>,
     /// Whether a crash drops the files that were not synced.
     pub has_power_cuts: bool,
     /// Throughput of one transfer, in bytes per second.
@@ -153,6 +155,7 @@ impl Default for WorldConfig {
             fetch_failure_permille: 0,
             disk_full_permille: 0,
             cache_disk_bytes: None,
+            lacking_program: std::collections::BTreeSet::new(),
             has_power_cuts: false,
             transfer_bytes_per_s: 100_000_000,
             stream_above_bytes: 1 << 20,

@@ -142,6 +142,7 @@ pub fn offer(cores: u32) -> Offer {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        search_paths: 0,
     }
 }
 

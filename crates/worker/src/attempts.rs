@@ -18,7 +18,7 @@ use std::sync::Arc;
 use muster_proto::features::{processor_level, suffice};
 use muster_proto::fit::Request;
 use muster_proto::limits::{
-    BODY_BYTES_MAX, FILES_PER_TASK_MAX, LEAVING_GRACE_MAX, RESULTS_HELD_MAX,
+    AT_ONCE_MAX, BODY_BYTES_MAX, FILES_PER_TASK_MAX, LEAVING_GRACE_MAX, RESULTS_HELD_MAX,
 };
 use muster_proto::machine::{FetchResult, Output};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
@@ -359,6 +359,7 @@ impl Worker {
             }
         }
         if let AttemptEnd::Ran(ran) = &mut end {
+            self.note_working_kind(now, key, ran);
             self.end_attempt_with(key, ran);
         } else {
             self.end_attempt(key);
@@ -431,6 +432,22 @@ impl Worker {
             }
         }
         self.end_attempt(key);
+    }
+
+    /// Notes in a failure that another task of its template has run here for long.
+    fn note_working_kind(&self, now: Time, key: TaskKey, ran: &mut Arc<RunResult>) {
+        let Some(failed) = self.attempts.get(&key).filter(|_| ran.result.is_err()) else {
+            return;
+        };
+        let works = self.attempts.iter().any(|(other_key, other)| {
+            *other_key != key
+                && Arc::ptr_eq(&other.template, &failed.template)
+                && matches!(other.stage, AttemptStage::Running { .. })
+                && other.clock.read(now) >= other.body.saved_time() + AT_ONCE_MAX
+        });
+        if works {
+            Arc::make_mut(ran).kind_works_here = true;
+        }
     }
 
     /// Removes an attempt that has a result, and notes in that what it has followed.

@@ -111,6 +111,7 @@ pub struct Worker {
     direct: replaced_project::DirectMasters,
     /// How it protects keys, if it serves a site.
     protection: ProtectionCounts,
+    search_paths: u64,
     /// `None` where no view reads it, as in simulations.
     activity: Option<Box<activity::ActivityReports>>,
     /// Delays messages to the parent while there is other work, so that they leave together.
@@ -152,6 +153,7 @@ impl Worker {
             is_draining: false,
             direct: replaced_project::DirectMasters::default(),
             protection: Vec::new(),
+            search_paths: 0,
             activity: None,
             linger: Linger::default(),
             has_urgent_report: false,
@@ -172,6 +174,13 @@ impl Worker {
     #[must_use]
     pub fn with_protection(mut self, protection: Option<Protection>) -> Self {
         self.protection = Vec::from_iter(protection.map(|protection| (protection, 1)));
+        self
+    }
+
+    /// Sets the hash of its user and search paths, which its offer has.
+    #[must_use]
+    pub fn with_search_paths(mut self, hash: u64) -> Self {
+        self.search_paths = hash;
         self
     }
 
@@ -272,6 +281,8 @@ impl Worker {
             | Frame::Started(_)
             | Frame::Speculate(_)
             | Frame::TimeLeft(_)
+            | Frame::Backlog(_)
+            | Frame::JobEnded(_)
             | Frame::Pools(_)
             | Frame::PoolCapacity(_)
             | Frame::Demand(_)
@@ -370,6 +381,7 @@ impl Worker {
             sites: Vec::new(),
             protection: self.protection.clone(),
             is_disk_full: false,
+            search_paths: self.search_paths,
         };
         out.push(send_now(link, offer));
     }

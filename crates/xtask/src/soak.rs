@@ -116,12 +116,13 @@ fn run_chaos(
 
 /// The other profiles, and the divisor of the number of seeds for each: faults that `default` includes get a tenth, and worlds
 /// that cost as much as a hundred others a hundredth.
-const PROFILES: [(&str, u64); 7] = [
+const PROFILES: [(&str, u64); 8] = [
     ("crashes", 10),
     ("network", 10),
     ("disks", 10),
     ("large", 100),
     ("fair", 100),
+    ("sites", 10),
     ("catalog", 10),
     ("standby", 1),
 ];

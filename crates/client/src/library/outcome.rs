@@ -8,6 +8,7 @@ use super::{Error, TaskNumber};
 use muster_frontend::StreamContents;
 use muster_frontend::queue::{EndedTask, TaskError};
 use muster_proto::outcome::Failure;
+use muster_proto::wire::JobEndCause;
 
 /// The outcome of one task. It is `Ok` only if the program exited with code 0 and all its outputs
 /// are in place. A task that failed is [`Error::Task`].
@@ -158,7 +159,10 @@ impl TaskFailure {
             TaskError::Failed(failure) => match failure {
                 Failure::Exit(_) | Failure::NoCheckpoint(_) => FailureKind::Exit(self.error.code()),
                 Failure::Signal(signal) => FailureKind::Signal(*signal),
-                Failure::TimeLimit => FailureKind::TimeLimit,
+                Failure::OutlastsJobs(job) if job.cause == JobEndCause::Memory => {
+                    FailureKind::Exhausted
+                }
+                Failure::TimeLimit | Failure::OutlastsJobs(_) => FailureKind::TimeLimit,
                 Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull => {
                     FailureKind::Exhausted
                 }

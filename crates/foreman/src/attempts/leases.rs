@@ -293,6 +293,8 @@ impl SiteLeases {
             leased_max: None,
             submitter: String::new(),
             needs_permits: false,
+            excluded: Vec::new(),
+            time_need: None,
             start_interval: None,
             template: None,
             group: None,
@@ -370,6 +372,7 @@ impl SiteLeases {
     /// Ends a lease, and releases its inputs.
     pub fn end(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey) -> Option<Lease> {
         self.sched.remove(key);
+        self.sched.forget_moves(key);
         // These two read the lease, so it is removed after them.
         self.end_speculative_run(links, key);
         self.unpin_inputs(cache, key);

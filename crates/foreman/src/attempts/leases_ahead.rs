@@ -316,7 +316,6 @@ fn start_forwarded(
         }
         children.mark_held(child, key);
         leases.sched.adopt(key, class, child);
-        leases.sched.note_start_ahead(child);
         leases.counts.add_lease();
     }
 }

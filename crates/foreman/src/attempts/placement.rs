@@ -74,6 +74,9 @@ pub(crate) fn assign(
         if leases.successors.is_awaited(*key) {
             body.progress.get_or_insert_default().is_awaited = true;
         }
+        if let moves @ 1.. = leases.sched.moves_of(*key) {
+            body.progress.get_or_insert_default().moves = moves;
+        }
         Some(Assigned {
             task: key.task,
             attempt_no: lease.attempt_no,
@@ -157,7 +160,13 @@ pub(crate) fn note_start(
     attempt: AttemptId,
 ) {
     leases.sched.mark_started(now, attempt.key);
-    report_paced_start(&leases.by_task, links, attempt.key);
+    let task = leases.by_task.get(&attempt.key).and_then(Lease::assigned);
+    if task.is_some_and(|it| it.template.policy.fast_abort_percent.is_some()) {
+        // The parent runs a straggler at another site, if this one has no free slot.
+        links.report_started(attempt);
+    } else {
+        report_paced_start(&leases.by_task, links, attempt.key);
+    }
 }
 
 /// Tells a master that spaces the starts of a task's submit that it need not wait any longer.

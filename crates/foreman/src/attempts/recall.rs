@@ -1,14 +1,14 @@
 //! Asks workers to return tasks that they have not begun, when others have room for them, and takes them back.
 //! Returns such tasks to parents that ask for them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use muster_proto::batch::cut;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Recall;
 use muster_proto::{AttemptId, AttemptNo, LinkId, MasterId, TaskId, TaskKey, Time};
-use muster_sched::{Cache, ChildId, ChildRegistry, QueueEnd, RecallTimer, send_after};
+use muster_sched::{Cache, ChildId, ChildRegistry, Placement, QueueEnd, RecallTimer, send_after};
 
 use crate::Effect;
 use crate::attempts::leases::{LeaseStage, SiteLeases};
@@ -38,14 +38,9 @@ impl PendingRecalls {
         journal: &SpoolJournal,
         out: &mut Vec<Effect>,
     ) {
-        let mut frames: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for placement in self.timer.take_due(now, &mut leases.sched) {
-            let key = placement.key;
-            if let Some(lease) = leases.by_task.get(&key) {
-                let attempts = frames.entry((placement.child, key.master)).or_default();
-                attempts.push((key.task, lease.attempt_no));
-            }
-        }
+        let mut frames = Recalls::new();
+        let due = self.timer.take_due(now, &mut leases.sched);
+        add_recalls(leases, due, &mut frames);
         send_recalls(children, journal, frames, out);
     }
 
@@ -63,6 +58,9 @@ impl PendingRecalls {
     /// Returns the recalled attempts that still wait. Tasks are placed first: a recall may come with
     /// its assignment, and two idle sites would otherwise return a task in turns for ever.
     ///
+    /// A recall goes on to the child that holds its attempt. What a worker returns waits here, until
+    /// the parent asks again.
+    ///
     /// If an attempt has ended meanwhile, the recall applies to the successors that have followed it.
     pub fn return_recalled(
         &mut self,
@@ -73,6 +71,7 @@ impl PendingRecalls {
         out: &mut Vec<Effect>,
     ) {
         let mut passed_on: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut at_workers: BTreeSet<Placement> = BTreeSet::new();
         let mut recalled = VecDeque::from(std::mem::take(&mut self.recalled));
         while let Some(attempt) = recalled.pop_front() {
             let AttemptId { key, attempt_no } = attempt;
@@ -86,7 +85,7 @@ impl PendingRecalls {
             };
             let is_waiting = !lease.dependencies().is_empty();
             match lease.holder() {
-                Some(child) if is_waiting => {
+                Some(child) if is_waiting || leases.sched.is_foreman(child) => {
                     let attempts = passed_on.entry((child, key.master)).or_default();
                     attempts.push((key.task, attempt_no));
                 }
@@ -95,9 +94,15 @@ impl PendingRecalls {
                 {
                     leases.lose(cache, links, key, Loss::Evicted);
                 }
+                Some(child) if !at_workers.contains(&Placement { key, child }) => {
+                    at_workers.extend(leases.sched.unstarted_like(key));
+                }
                 Some(_) | None => {}
             }
         }
+        let at_workers = Vec::from_iter(at_workers);
+        self.timer.note_wanted(&at_workers);
+        add_recalls(leases, at_workers, &mut passed_on);
         send_recalls(&links.children, journal, passed_on, out);
     }
 
@@ -126,6 +131,15 @@ impl PendingRecalls {
     /// Returns the time of the next recall from a child.
     pub fn deadline(&self) -> Option<Deadline> {
         self.timer.deadline()
+    }
+}
+
+fn add_recalls(leases: &SiteLeases, held: Vec<Placement>, recalls: &mut Recalls) {
+    for Placement { key, child } in held {
+        if let Some(lease) = leases.by_task.get(&key) {
+            let attempts = recalls.entry((child, key.master)).or_default();
+            attempts.push((key.task, lease.attempt_no));
+        }
     }
 }
 

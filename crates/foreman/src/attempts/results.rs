@@ -13,9 +13,10 @@ use muster_proto::{AttemptId, Digest, LinkId, Role, Span, TaskKey, Time};
 use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
+use crate::attempts::host_faults::LeasedRun;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
 use crate::attempts::leases_ahead::PredecessorResult;
-use crate::attempts::{arrivals, leases_ahead, losses, placement, stragglers};
+use crate::attempts::{arrivals, host_faults, leases_ahead, losses, placement, stragglers};
 use crate::durable::event::SpooledResult;
 use crate::files::full_disk;
 use crate::links::offers::ChildOffers;
@@ -55,8 +56,10 @@ impl Foreman {
                     .get_or_insert_with(|| site.as_str().into());
             }
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
-            if let AttemptEnd::Ran(_) = report.end {
-                stragglers::end_other_run(&mut self.leases, &mut self.links, attempt, child);
+            if let AttemptEnd::Ran(ran) = &mut report.end
+                && self.is_moved(now, child, LeasedRun { link, attempt, ran })
+            {
+                continue;
             }
             match report.end {
                 AttemptEnd::TooLarge(bytes) if self.leases.is_leased(attempt, child) => {
@@ -89,6 +92,21 @@ impl Foreman {
             }
         }
         self.spool_results(results, out);
+    }
+
+    /// Ends the other run of an attempt that has a result. Returns whether the result is dropped,
+    /// because its task moves to another host.
+    fn is_moved(&mut self, now: Time, child: ChildId, run: LeasedRun<'_>) -> bool {
+        let Self {
+            leases,
+            cache,
+            links,
+            policy,
+            ..
+        } = self;
+        stragglers::end_other_run(leases, links, run.attempt, child);
+        leases.is_leased(run.attempt, child)
+            && host_faults::move_if_host_fails(now, leases, cache, links, policy, run)
     }
 
     /// Handles a result that has no files to wait for. The caller spools it.

@@ -4,9 +4,10 @@ use muster_proto::machine::Output;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{CloseCode, Inventory, Offer, Pools};
 use muster_proto::{AttemptId, LinkId, Peer, Role, Span, Time};
+use muster_sched::Departure;
 
 use crate::attempts::leases::SiteLeases;
-use crate::attempts::{long_runs, losses, placement};
+use crate::attempts::{job_ends, long_runs, losses, placement};
 use crate::links::{masters, projects, site_rules};
 use crate::{Effect, Foreman, SiteState, Spool, SpoolEvent};
 
@@ -32,6 +33,7 @@ impl Foreman {
 
     /// Removes a child's link. Its leases stay until its grace is over.
     pub(crate) fn disconnect_child(&mut self, now: Time, link: LinkId) {
+        self.note_departure(now, link, Departure::LinkLost);
         let at_stake = |key| {
             let lease = self.leases.by_task.get(&key);
             lease.map_or(Span::ZERO, |lease| lease.unsaved_time(now))
@@ -46,6 +48,11 @@ impl Foreman {
         self.leases.arrivals.disconnect(link);
     }
 
+    fn note_departure(&mut self, now: Time, link: LinkId, departure: Departure) {
+        let Self { leases, links, .. } = self;
+        job_ends::note_departure(now, &mut self.job_ends, leases, links, link, departure);
+    }
+
     /// Notes the time after which a worker ends by itself.
     pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
         self.links
@@ -57,6 +64,9 @@ impl Foreman {
     /// Notes what a peer reports about its pools.
     pub(crate) fn accept_pools(&mut self, link: LinkId, frame: Pools) {
         self.note_activity(|table| table.set_paused(link, &frame));
+        if self.links.children.child_at(link).is_none() {
+            self.job_ends.accept(&frame);
+        }
         self.pools.set_reported(link, frame, &self.links.children);
     }
 
@@ -177,11 +187,16 @@ impl Foreman {
     }
 
     /// Takes over what a child offers, as far as the site allows.
-    pub(crate) fn accept_offer(&mut self, link: LinkId, offer: Offer) {
+    pub(crate) fn accept_offer(&mut self, now: Time, link: LinkId, offer: Offer) {
         let Some(child) = self.links.children.child_at(link) else {
             return;
         };
         self.note_activity(|table| table.set_offer(link, &offer));
+        self.job_ends
+            .note_offer(now, link, &offer, &self.links.children);
+        if offer.shapes.is_empty() {
+            self.note_departure(now, link, Departure::Announced);
+        }
         if self.policy.rules.cores_milli_max.is_none() {
             site_rules::set_offer(
                 &mut self.offers,

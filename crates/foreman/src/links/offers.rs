@@ -216,6 +216,7 @@ impl ChildOffers {
             sites: links.sites_below(),
             protection: links.children.protection(),
             is_disk_full,
+            search_paths: 0,
         };
         links.parents.send_offer(&offer, out);
     }

@@ -195,6 +195,8 @@ impl Foreman {
         if !policy.is_open() {
             return links.report(key, attempt_no, refusal(Loss::Evicted));
         }
+        let moves = body.progress.as_ref().map_or(0, |it| it.moves);
+        leases.sched.note_moves(key, moves);
         let task = AssignedTask {
             template_id,
             template,

@@ -43,7 +43,9 @@ pub(crate) fn send_demand(
     waiting.extend(links.parents.demand().cloned());
     let cores_left = policy.cores_milli_left(offers);
     waiting.retain(|tasks| {
-        policy.serves_waiting(tasks) && u64::from(tasks.resources.cores_milli) <= cores_left
+        !links.site.iter().any(|site| tasks.excluded.contains(site))
+            && policy.serves_waiting(tasks)
+            && u64::from(tasks.resources.cores_milli) <= cores_left
     });
     let demand = pools.demand(link, &waiting, &links.children, sched);
     out.push(send_now(link, demand));
@@ -108,7 +110,7 @@ pub(crate) fn send_pools(
         let frame = Pools {
             pools: pools.summaries(),
             notes: pool_notes(pools, parents, policy, foreman_name),
-            paused: Vec::new(),
+            ..Pools::default()
         };
         out.extend(parents.links().map(|link| send_now(link, frame.clone())));
     }

@@ -1,13 +1,14 @@
 //! Reports the site's status, and passes on requests for the live output of tasks.
 
-use muster_proto::outcome::Loss;
 use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::wire::{
     Answer, Frame, Inspect, InspectReply, OutputUnavailable, Question, ReadOutput, StatusReply,
     TaskCounts,
 };
 use muster_proto::{LinkId, TaskKey, Time};
-use muster_sched::{ChildRegistry, SiteReplies, UserAnswer, parent_link_status, send_now};
+use muster_sched::{
+    ChildRegistry, SiteReplies, UserAnswer, host_notes, parent_link_status, send_now,
+};
 
 use crate::attempts::leases::{LeaseMap, LeaseStage};
 use crate::links::site_rules;
@@ -54,14 +55,14 @@ impl Foreman {
     }
 
     /// Turns an answer into a frame: adds this site's status to that of the sites below.
-    pub(crate) fn complete_answer(&self, now: Time, answer: UserAnswer) -> Frame {
+    pub(crate) fn complete_answer(&self, now: Time, link: LinkId, answer: UserAnswer) -> Frame {
         match answer {
-            UserAnswer::Status(below) => self.status(now, below).into(),
+            UserAnswer::Status(below) => self.status(now, link, below).into(),
             UserAnswer::Complete(frame) => frame,
         }
     }
 
-    fn status(&self, now: Time, below: SiteReplies) -> StatusReply {
+    fn status(&self, now: Time, link: LinkId, below: SiteReplies) -> StatusReply {
         let held = self.journal.spool().results.len() as u64;
         let leased = self.leases.sched.counts().leased + self.leases.arrivals.len() as u64;
         let open = self.leases.by_task.len() as u64;
@@ -74,7 +75,10 @@ impl Foreman {
             undelivered: held,
             attempts: self.leases.counts.leased(),
         };
-        let losses = Loss::count_by_name(self.leases.counts.losses());
+        let losses = self.leases.counts.losses();
+        // A master learns of no program of another (F6).
+        let is_visible =
+            |master| !self.links.parents.contains(link) || self.links.parents.brings(link, master);
         let parents = self
             .links
             .parents
@@ -90,6 +94,7 @@ impl Foreman {
                 self.journal.spool(),
             ))
             .chain(self.links.children.notes(now, &self.leases.sched))
+            .chain(host_notes(now, &self.leases.sched, is_visible))
             .map(Sentence::from)
             .chain(below.notes);
         StatusReply {

@@ -111,6 +111,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             sites: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            search_paths: 0,
         },
     );
     assert_eq!(summarize(&harness.take_frames(large)).assigned, [first(3)]);

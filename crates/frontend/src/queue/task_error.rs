@@ -5,6 +5,7 @@ use std::fmt;
 use muster_proto::outcome::{ArchiveFault, Failure, Resource};
 use muster_proto::task::EXIT_CODE_RESTART;
 use muster_proto::text::failure_text::describe_cause;
+use muster_proto::wire::JobEndCause;
 
 /// Why a task has not succeeded. It prints as words that follow "the task".
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +46,8 @@ impl TaskError {
                 Failure::Dependency(_) => "dependency",
                 Failure::TooMuchOutput => "too_much_output",
                 Failure::LostTooOften => "lost_too_often",
+                Failure::OutlastsJobs(job) if job.cause == JobEndCause::Memory => "exhausted",
+                Failure::OutlastsJobs(_) => "time_limit",
                 Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull => {
                     "exhausted"
                 }
@@ -129,6 +132,10 @@ fn detail_of(failure: &Failure) -> String {
         Failure::NoCheckpoint(name) => format!("its checkpoint {name} does not change"),
         Failure::NoInterpreter(line) => format!("no interpreter {line}"),
         Failure::Dependency(task) => task.to_string(),
+        Failure::OutlastsJobs(job) if job.cause == JobEndCause::Memory => {
+            format!("the {} memory bytes of a whole job", job.memory_bytes)
+        }
+        Failure::OutlastsJobs(job) => format!("the {} of a whole job", job.time),
         Failure::NoRoom(bytes) => {
             format!("at least {bytes} disk bytes, for which no worker has room")
         }

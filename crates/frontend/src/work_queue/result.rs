@@ -4,6 +4,7 @@ use std::ffi::CStr;
 use std::io;
 
 use muster_proto::outcome::{Failure, Resource};
+use muster_proto::wire::JobEndCause;
 
 use super::Amounts;
 use super::task_spec::{MIB, UNMADE_MARK};
@@ -169,7 +170,12 @@ fn numbers(error: Option<&TaskError>, is_output_missing: bool) -> (i32, i32) {
             )
             | TaskError::InputUnreadable(_),
         ) => (INPUT_MISSING, NOT_RUN),
-        Some(TaskError::Failed(Failure::TimeLimit)) => (MAX_RUN_TIME, KILLED),
+        Some(TaskError::Failed(Failure::OutlastsJobs(job))) if job.cause == JobEndCause::Memory => {
+            (RESOURCE_EXHAUSTION, KILLED)
+        }
+        Some(TaskError::Failed(Failure::TimeLimit | Failure::OutlastsJobs(_))) => {
+            (MAX_RUN_TIME, KILLED)
+        }
         Some(TaskError::Failed(
             Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull,
         )) => (RESOURCE_EXHAUSTION, KILLED),

@@ -150,13 +150,17 @@ impl Leases {
         } else {
             self.sched.template_of(attempt.key)
         };
+        let mut body = open.body.clone();
+        if let moves @ 1.. = self.sched.moves_of(attempt.key) {
+            body.progress.get_or_insert_default().moves = moves;
+        }
         Assigned {
             task: attempt.key.task,
             attempt_no: attempt.attempt_no,
             template: variant
                 .filter(|it| variants.origin(*it) == open.template)
                 .unwrap_or(open.template),
-            body: open.body.clone(),
+            body,
         }
     }
 

@@ -6,6 +6,7 @@ use muster_proto::{TaskId, TemplateId, Time};
 use muster_sched::{ChildId, ChildRegistry, ClassId, QueueEnd, Scheduler};
 
 use crate::attempts::checkpoints::BackOffs;
+use crate::attempts::job_ends::CutTasks;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::recovery::RecoveryWait;
@@ -26,6 +27,7 @@ use crate::{DurableState, Effect, MasterEvent};
 pub(crate) struct Queues {
     pub variants: Variants,
     pub classes: TemplateClasses,
+    pub cut_tasks: CutTasks,
     pub(super) second_tries: SecondTries,
     pub(super) recovery: Option<RecoveryWait>,
     pub(super) suspects: Suspects,
@@ -38,6 +40,7 @@ impl Queues {
         Queues {
             variants: Variants::new(numbers),
             classes: TemplateClasses::default(),
+            cut_tasks: CutTasks::default(),
             second_tries: SecondTries::default(),
             recovery: None,
             suspects: Suspects::default(),
@@ -84,6 +87,7 @@ impl Queues {
         let deadlines = [
             recovery,
             self.too_large.deadline(),
+            self.cut_tasks.deadline(),
             self.back_offs.deadline(),
         ];
         deadlines.into_iter().flatten().min()

@@ -368,6 +368,8 @@ impl Attempts {
     pub fn end_task(&mut self, now: Time, state: &DurableState, outcome: &Outcome) {
         // The task's own site outputs may have ended its wait for an input, and queued it again.
         self.leases.sched.remove(state.key(outcome.task));
+        self.leases.sched.forget_moves(state.key(outcome.task));
+        self.queues.cut_tasks.remove(outcome.task);
         self.leases.tasks.remove(outcome.task);
         self.leases.refused.remove(outcome.task);
         self.queues.second_tries.remove(outcome.task);

@@ -140,7 +140,6 @@ impl Attempts {
         leases.ahead.add_leader(task);
         leases.children.release_without_slot(child, key);
         leases.sched.adopt(key, class, child);
-        leases.sched.note_start_ahead(child);
         // Attempts of earlier epochs are not counted.
         if attempt_no.epoch == state.epoch {
             leases.counts.add_lease();

@@ -1,4 +1,4 @@
-//! Variants of templates: the same tasks with other resources, or for processors of a higher level.
+//! Variants of templates: the same tasks with other resources or time, or for processors of a higher level.
 //!
 //! A second try has a variant with more (see `second_tries`). Tasks whose allocation follows their category begin with one that fits what others have used.
 
@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use muster_proto::allocation::AllocationMode;
 use muster_proto::features::{PROCESSOR, suffice};
+use muster_proto::fit::TimeNeed;
 use muster_proto::outcome::RunResult;
 use muster_proto::task::Template;
 use muster_proto::{Capabilities, Resources, TaskId, TemplateId};
@@ -43,6 +44,8 @@ pub(crate) struct Difference {
     pub resources: Resources,
     /// The level that its processor needs at least; 0 for any.
     pub processor_level: u8,
+    /// The time that a worker must have left.
+    pub time_need: Option<TimeNeed>,
     /// Whether its tasks have inputs within archives of other tasks' outputs.
     has_pack: bool,
     /// Whether it is for first attempts.
@@ -139,6 +142,7 @@ impl Variants {
         Difference {
             resources: contents.resources,
             processor_level: needed_level(contents),
+            time_need: contents.time_need,
             ..Difference::LEAST
         }
     }
@@ -264,13 +268,14 @@ impl<'a> KnownWorkers<'a> {
         };
         let unknown = self
             .sched
-            .shapes()
+            .shapes(&template.excluded)
             .filter(move |(_, has)| !is_known(*has))
             .map(|(shape, _)| shape);
         let (_, counted) = template.counted.split_by(self.sched.project_resources());
         let needed = counted.clone();
-        let featured = self.children.featured_workers().filter(move |it| {
+        let featured = self.children.featured_workers().filter(move |(child, it)| {
             !template.features.is_empty()
+                && !self.sched.is_excluded(*child, &template.excluded)
                 && suffice(&it.features, template)
                 && needed.times_in(&it.counted) > 0
         });
@@ -283,7 +288,7 @@ impl<'a> KnownWorkers<'a> {
         };
         unknown
             .filter(has_counted)
-            .chain(featured.map(|it| &it.shape))
+            .chain(featured.map(|(_, it)| &it.shape))
             .filter(|shape| template.resources.times_in(shape) > 0)
     }
 }
@@ -300,6 +305,7 @@ impl Difference {
     pub fn apply_to(self, template: &Template) -> Template {
         let mut template = template.clone();
         template.resources = self.resources;
+        template.time_need = self.time_need;
         if self.has_pack {
             template.body_needs = template.body_needs | Capabilities::PACKED_INPUTS;
         }
@@ -315,6 +321,7 @@ impl Difference {
     const LEAST: Difference = Difference {
         resources: Resources::cores(0),
         processor_level: 0,
+        time_need: None,
         has_pack: false,
         is_first: false,
     };

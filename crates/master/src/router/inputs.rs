@@ -121,6 +121,16 @@ impl Master {
             Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
             Frame::Started(started) => leases.mark_started(now, state, link, &started),
             Frame::Speculate(frame) => leases.permit_speculation(state, link, &frame),
+            Frame::Backlog(frame) => {
+                if let Some(child) = leases.children.child_at(link) {
+                    leases.sched.set_backlog(now, child, &frame);
+                }
+            }
+            Frame::JobEnded(frame) => {
+                if frame.master == state.master && leases.children.child_at(link).is_some() {
+                    self.attempts.queues.cut_tasks.add(frame);
+                }
+            }
             Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
             Frame::PoolCapacity(room) => {
                 let Leases {
@@ -171,6 +181,9 @@ impl Master {
             }
             Frame::Pools(frame) => {
                 views.note_activity(now, |table| table.set_paused(link, &frame));
+                if leases.children.child_at(link).is_none() {
+                    self.attempts.queues.cut_tasks.workers.accept(&frame);
+                }
                 views.pools.set_reported(link, frame, &leases.children);
             }
             Frame::Status(_) => views.queries.ask_status(now, link, &leases.children, out),

@@ -3,6 +3,7 @@
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Inventory, Offer};
 use muster_proto::{LinkId, Peer, Role, Span, Time};
+use muster_sched::Departure;
 
 use crate::attempts::children::{clear_lessee, disconnect_child};
 use crate::attempts::leases::Leases;
@@ -43,6 +44,8 @@ impl Master {
         for digest in files.data_requests.disconnect(link, out) {
             awaited_outputs.start_timeout(now + READ_AGAIN_AFTER, digest);
         }
+        let cut_tasks = &mut self.attempts.queues.cut_tasks;
+        cut_tasks.note_departure(now, state, leases, link, Departure::LinkLost);
         let child = disconnect_child(now, state, leases, link);
         if let Some(peer) = child.and_then(|child| foreman_peer(&leases.children, child)) {
             awaited_outputs.absent_since(peer.clone(), now);
@@ -65,6 +68,12 @@ impl Master {
 
     /// Takes over what a child offers.
     pub(super) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
+        let (leases, cut_tasks) = (&self.attempts.leases, &mut self.attempts.queues.cut_tasks);
+        (cut_tasks.workers).note_offer(now, link, offer, &leases.children);
+        if offer.shapes.is_empty() {
+            let state = self.journal.state();
+            cut_tasks.note_departure(now, state, leases, link, Departure::Announced);
+        }
         let Master { files, views, .. } = self;
         let Leases {
             sched, children, ..

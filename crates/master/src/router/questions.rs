@@ -178,6 +178,7 @@ impl Master {
         StatusView {
             phases: self.phase_view(),
             recovery: self.attempts.queues.recovery(),
+            cut_tasks: &self.attempts.queues.cut_tasks,
             pools: &self.views.pools,
             owner: self.owner(),
             wall: self.config.wall,

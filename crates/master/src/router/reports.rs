@@ -77,11 +77,16 @@ impl Master {
         run: ReportedRun,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
-        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let (state, attempts) = (self.journal.state(), &mut self.attempts);
         let (attempt, task) = (run.attempt, run.task());
-        match leases.judge_run(now, state, &run) {
+        let verdict = attempts.leases.judge_run(now, state, &run);
+        let is_moved = verdict == Verdict::Accept
+            && attempts.move_if_host_fails(now, &self.journal, &run, out);
+        let leases = &mut attempts.leases;
+        match verdict {
+            Verdict::Accept if is_moved => {}
             // It is acknowledged only when its files are here.
-            verdict @ (Verdict::Accept | Verdict::AcceptLate) => {
+            Verdict::Accept | Verdict::AcceptLate => {
                 let run = leases.take_run(now, state, run, verdict, out)?;
                 return self.accept_result(now, run, out);
             }

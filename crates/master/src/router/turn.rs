@@ -27,6 +27,11 @@ impl Master {
         self.cancel_some(now, out);
         self.finish_stopping(now, out);
         self.fail_too_large(now, out);
+        let pools = &self.views.pools;
+        let hopeless = self
+            .attempts
+            .follow_job_ends(now, &self.journal, pools, out);
+        self.account(now, hopeless, out);
         self.needs_tick |= self.attempts.leases.resume_deferred(out);
 
         // 3. The ends so far release or fail successors. These may need lost outputs again.

@@ -74,8 +74,13 @@ impl Explainer<'_> {
         let submitted = self.state.open.get(&task)?.template;
         let own = self.leases.tasks().variant_of(task);
         let variant = own.unwrap_or_else(|| self.queues.variants.first(submitted));
+        let variant = self.queues.variants.get(variant)?;
+        let (submitted, _) = self.state.described(task)?;
+        if variant.time_need.is_some() && variant.resources == submitted.resources {
+            return None;
+        }
         Some(Explanation::Allocation {
-            resources: self.queues.variants.get(variant)?.resources,
+            resources: variant.resources,
             is_raised: own.is_some(),
         })
     }
@@ -184,49 +189,60 @@ impl Explainer<'_> {
         let is_call = matches!(template.command, Command::Call(_));
         let total = self.leases.sched.project_resources();
         let (of_project, of_worker) = template.counted.split_by(total);
-        Some(
-            match self.leases.sched.explain_wait(self.state.key(task))? {
-                WaitReason::NoChild if self.leases.children.connected().next().is_some() => {
-                    WaitCause::NoSlots
-                }
-                WaitReason::NoChild => WaitCause::NoChild,
-                WaitReason::NothingFits { nearest } => WaitCause::NothingFits {
-                    request: template.resources,
-                    nearest,
-                },
-                WaitReason::NoCountedResources => {
-                    WaitCause::NoCountedResources { needed: of_worker }
-                }
-                WaitReason::ProjectHasTooFew => WaitCause::ProjectHasTooFew {
-                    needed: of_project,
-                    total: total.clone(),
-                },
-                WaitReason::ProjectResourcesInUse => WaitCause::ProjectResourcesInUse {
-                    needed: of_project,
-                    used: self.leases.sched.used_project_resources().clone(),
-                    total: total.clone(),
-                },
-                WaitReason::EarlierRelease { missing } => WaitCause::EarlierRelease { missing },
-                WaitReason::NoDirectory => WaitCause::NoDirectory,
-                WaitReason::NoFeatures => WaitCause::NoFeatures {
-                    features: template.features.to_vec(),
-                    is_call,
-                },
-                WaitReason::NotServed => WaitCause::NotServed { is_call },
-                WaitReason::Paced => WaitCause::Paced,
-                WaitReason::Behind { tasks } => WaitCause::Behind { tasks },
-                WaitReason::Quarantined { until } => WaitCause::Quarantined {
-                    wait: until.since(now),
-                },
-                WaitReason::Drained => WaitCause::Drained,
-                WaitReason::NoTime => WaitCause::NoTime,
-                WaitReason::AtLimit { most } => WaitCause::AtLimit { most },
-                WaitReason::NoRoom => match self.queues.too_large().needed_bytes(task) {
-                    Some(bytes) => WaitCause::NoDiskSpace { bytes },
-                    None => WaitCause::Next,
-                },
+        let reason = self.leases.sched.explain_wait(self.state.key(task))?;
+        if let Some(job) = self
+            .queues
+            .cut_tasks
+            .outgrown_job(task)
+            .filter(|_| reason.is_blocking())
+        {
+            return Some(WaitCause::NoLargerJob { job });
+        }
+        Some(match reason {
+            WaitReason::Excluded => WaitCause::Excluded {
+                names: template.excluded.clone(),
             },
-        )
+            WaitReason::HostsFail { until } => WaitCause::HostsFail {
+                wait: until.since(now),
+            },
+            WaitReason::NoChild if self.leases.children.connected().next().is_some() => {
+                WaitCause::NoSlots
+            }
+            WaitReason::NoChild => WaitCause::NoChild,
+            WaitReason::NothingFits { nearest } => WaitCause::NothingFits {
+                request: template.resources,
+                nearest,
+            },
+            WaitReason::NoCountedResources => WaitCause::NoCountedResources { needed: of_worker },
+            WaitReason::ProjectHasTooFew => WaitCause::ProjectHasTooFew {
+                needed: of_project,
+                total: total.clone(),
+            },
+            WaitReason::ProjectResourcesInUse => WaitCause::ProjectResourcesInUse {
+                needed: of_project,
+                used: self.leases.sched.used_project_resources().clone(),
+                total: total.clone(),
+            },
+            WaitReason::EarlierRelease { missing } => WaitCause::EarlierRelease { missing },
+            WaitReason::NoDirectory => WaitCause::NoDirectory,
+            WaitReason::NoFeatures => WaitCause::NoFeatures {
+                features: template.features.to_vec(),
+                is_call,
+            },
+            WaitReason::NotServed => WaitCause::NotServed { is_call },
+            WaitReason::Paced => WaitCause::Paced,
+            WaitReason::Behind { tasks } => WaitCause::Behind { tasks },
+            WaitReason::Quarantined { until } => WaitCause::Quarantined {
+                wait: until.since(now),
+            },
+            WaitReason::Drained => WaitCause::Drained,
+            WaitReason::NoTime => WaitCause::NoTime,
+            WaitReason::AtLimit { most } => WaitCause::AtLimit { most },
+            WaitReason::NoRoom => match self.queues.too_large().needed_bytes(task) {
+                Some(bytes) => WaitCause::NoDiskSpace { bytes },
+                None => WaitCause::Next,
+            },
+        })
     }
 }
 

@@ -1,13 +1,13 @@
 //! Reports the master's status, and finds the child that has the live output of a task.
 
-use muster_proto::outcome::Loss;
 use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::wire::{Frame, OutputUnavailable, StatusReply, TaskCounts};
 use muster_proto::{LinkId, Role, TaskId, Time, WallStart};
-use muster_sched::{PoolTracker, SiteReplies, UserAnswer};
+use muster_sched::{PoolTracker, SiteReplies, UserAnswer, host_notes};
 
 use crate::DurableState;
 use crate::attempts::arrivals::Arrivals;
+use crate::attempts::job_ends::CutTasks;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::project_resources::project_resources_note;
@@ -21,6 +21,7 @@ use crate::views::phases::PhaseView;
 pub(crate) struct StatusView<'a> {
     pub phases: PhaseView<'a>,
     pub recovery: Option<&'a RecoveryWait>,
+    pub cut_tasks: &'a CutTasks,
     pub pools: &'a PoolTracker,
     pub owner: Option<&'a str>,
     pub wall: WallStart,
@@ -43,7 +44,7 @@ impl StatusView<'_> {
         is_listed: fn(Role) -> bool,
     ) -> StatusReply {
         let PhaseView { state, leases, .. } = self.phases;
-        let losses = Loss::count_by_name(leases.counts().losses());
+        let losses = leases.counts().losses();
         let pool_notes = pool_notes(self.pools, &leases.sched);
         // Commands know an obstacle by its type. A pool of another release may have sent none.
         let untyped = pool_notes.iter().filter(|note| note.typed().is_none());
@@ -53,6 +54,8 @@ impl StatusView<'_> {
             .iter()
             .map(|recovery| NoteKind::Restarted(recovery.to_restart(now)))
             .chain(leases.children.notes(now, &leases.sched))
+            .chain(host_notes(now, &leases.sched, |_| true))
+            .chain(self.cut_tasks.notes(state))
             .chain(recompute_note(state))
             .chain(mixture_notes(state))
             .chain(drain_notes(now, state, self.wall))

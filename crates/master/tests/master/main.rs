@@ -14,6 +14,8 @@ mod drains;
 mod earlier_releases;
 mod golden;
 mod harness;
+mod host_faults;
+mod job_ends;
 mod keys;
 mod leases_ahead;
 mod long_runs;

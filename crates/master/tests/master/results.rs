@@ -342,6 +342,7 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
             host,
             shapes,
             processor_level,
+            search_paths: 0,
             capabilities: muster_proto::Capabilities::ALL,
             featured: Vec::new(),
             counted: Vec::new(),

@@ -24,6 +24,7 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             host,
             shapes,
             processor_level,
+            search_paths: 0,
             capabilities: muster_proto::Capabilities::ALL,
             featured: vec![FeaturedWorker {
                 features,

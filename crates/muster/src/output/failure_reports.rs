@@ -43,6 +43,8 @@ struct FailureGroup {
 /// A failure without what differs from task to task: file names, predecessors and measurements.
 #[derive(Debug, PartialEq, Eq)]
 enum Cause {
+    /// The limit of a job that tasks have used up.
+    Job(muster_proto::wire::JobEndCause),
     Exact(Failure),
     Limit(Resource, u64),
     /// An output with this extension is missing.
@@ -179,6 +181,7 @@ impl Cause {
             | Failure::NoCheckpoint(_)
             | Failure::Dependency(_)
             | Failure::NoRoom(_) => Cause::Kind(discriminant(failure)),
+            Failure::OutlastsJobs(job) => Cause::Job(job.cause),
             Failure::Exit(_)
             | Failure::Signal(_)
             | Failure::TimeLimit

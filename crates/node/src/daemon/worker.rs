@@ -294,19 +294,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
         super::store_dir::open_store(&common.state_dir, muster_store::Durability::Unsynced)?;
     super::store_dir::warn_of_network(&store, Some(options.cache_bytes_max));
     let host_share = common.host_share(&store, &credentials);
-    let config = WorkerConfig {
-        name: credentials.peer().name.clone(),
-        host: state::host_name(),
-        shape: options.shape,
-        cache_bytes_max: options.cache_bytes_max,
-        ends: options.ends,
-        people: options.people.clone(),
-        features: options.features.clone(),
-    };
-    let worker = Worker::new(config, files)
-        .with_resources(options.counted.clone())
-        .with_activity(crate::host::job_number().as_deref())
-        .with_protection(options.protection.as_ref().map(|it| it.access.protection));
+    let worker = new_worker(options, &credentials, files);
     let base_env = BaseEnv::new(&options.site, options.env_source);
     let fork_server = start_fork_server(options)?;
     runtime()?.block_on(async {
@@ -361,6 +349,37 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
     })
 }
 
+fn new_worker(
+    options: &WorkerOptions,
+    credentials: &Credentials,
+    files: Vec<muster_proto::task::FileRef>,
+) -> Worker {
+    let config = WorkerConfig {
+        name: credentials.peer().name.clone(),
+        host: state::host_name(),
+        shape: options.shape,
+        cache_bytes_max: options.cache_bytes_max,
+        ends: options.ends,
+        people: options.people.clone(),
+        features: options.features.clone(),
+    };
+    Worker::new(config, files)
+        .with_resources(options.counted.clone())
+        .with_search_paths(hash_search_paths())
+        .with_activity(crate::host::job_number().as_deref())
+        .with_protection(options.protection.as_ref().map(|it| it.access.protection))
+}
+
 fn drain_timeout(worker: &Worker) -> std::time::Duration {
     DRAIN_TIMEOUT + std::time::Duration::from_micros(worker.saving_time().0)
+}
+
+/// Returns a hash of the user of this process, and of the variables by which programs and their
+/// libraries are found, such as `PATH` and `PYTHONPATH`.
+fn hash_search_paths() -> u64 {
+    use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+    let paths = std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().ends_with(b"PATH"));
+    let paths = std::collections::BTreeMap::from_iter(paths);
+    let user = rustix::process::geteuid().as_raw();
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((user, paths))
 }

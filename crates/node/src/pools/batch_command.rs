@@ -101,6 +101,7 @@ fn try_run(
     for name in ESCAPES {
         command.env_remove(name);
     }
+    super::job_variables::remove_job_variables(&mut command, line, environment);
     let mut child = command
         .stdin(input)
         .stdout(stdout.try_clone()?)

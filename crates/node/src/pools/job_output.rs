@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use muster_pool::{Definition, Job, JobChange, JobEvent, Pool, prolog_failure};
 
@@ -68,7 +68,10 @@ pub(super) fn explain_starts(
             let output = job_output(dir, definition, event.job, job);
             let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
             let silent = "the job ended before its worker connected, and printed nothing";
-            let failure = prolog_failure(&output).or(last).unwrap_or(silent);
+            let unreached = connect_error(&output);
+            let failure = (prolog_failure(&output).or(unreached.as_deref()))
+                .or(last)
+                .unwrap_or(silent);
             pool.explain_failure(
                 event.job,
                 &String::from_iter(failure.chars().take(FAILURE_CHARS_MAX)),
@@ -90,18 +93,65 @@ pub(super) fn explain_starts(
     }
 }
 
-/// Returns the end of the output in a job's directory; nothing before the job has started.
-fn local_output(dir: &PoolDir, definition: &Definition, number: u64) -> String {
-    let path = dir
-        .job(definition, &definition.job_name(number))
-        .join("output");
-    read_end(&path).unwrap_or_default()
+/// Returns why a worker does not reach its foreman, as its log says: each address with the step
+/// that fails.
+pub(super) fn connect_error(output: &str) -> Option<String> {
+    let mut reasons: Vec<&str> = Vec::new();
+    for line in output.lines() {
+        let dialled = (line.split_once(UNREACHED)).and_then(|(_, rest)| rest.split_once("why="));
+        let unresolved = || line.find("cannot resolve host").map(|at| &line[at..]);
+        if let Some(reason) = dialled.map(|(_, why)| why.trim()).or_else(unresolved) {
+            reasons.retain(|known| *known != reason);
+            reasons.push(reason);
+        } else if line.contains("link established") {
+            reasons.clear();
+        }
+    }
+    let advice = if reasons.last()?.starts_with("no answer") {
+        " by UDP or TCP; check the firewall, or add the pool with another --address"
+    } else {
+        ""
+    };
+    let reasons = reasons[reasons.len().saturating_sub(REASONS_MAX)..].join("; ");
+    let reasons = String::from_iter(reasons.chars().take(FAILURE_CHARS_MAX));
+    Some(format!(
+        "a worker cannot reach the foreman: {reasons}{advice}"
+    ))
 }
 
-fn read_end(path: &Path) -> io::Result<String> {
+/// Returns the end of the output in a job's directory; nothing before the job has started.
+pub(super) fn local_output(dir: &PoolDir, definition: &Definition, number: u64) -> String {
+    read_end(&output_path(dir, definition, number), 0).unwrap_or_default()
+}
+
+/// Returns the same without the first `start` bytes, and with what PBS has added to its own file.
+pub(super) fn local_output_after(
+    dir: &PoolDir,
+    definition: &Definition,
+    number: u64,
+    start: u64,
+) -> String {
+    let path = output_path(dir, definition, number);
+    let of_pbs = read_end(&path.with_file_name("pbs-output"), 0);
+    read_end(&path, start).unwrap_or_default() + &of_pbs.unwrap_or_default()
+}
+
+/// Returns the size of the output in a job's directory.
+pub(super) fn output_bytes(dir: &PoolDir, definition: &Definition, number: u64) -> u64 {
+    (output_path(dir, definition, number).metadata()).map_or(0, |it| it.len())
+}
+
+fn output_path(dir: &PoolDir, definition: &Definition, number: u64) -> PathBuf {
+    (dir.job(definition, &definition.job_name(number))).join("output")
+}
+
+fn read_end(path: &Path, start: u64) -> io::Result<String> {
     let mut file = File::open(path)?;
+    let size = file.metadata()?.len();
+    // A batch system that runs a job again may have emptied the file.
+    let start = if start <= size { start } else { 0 };
     file.seek(SeekFrom::Start(
-        file.metadata()?.len().saturating_sub(OUTPUT_BYTES_MAX),
+        size.saturating_sub(OUTPUT_BYTES_MAX).max(start),
     ))?;
     let mut bytes = Vec::new();
     file.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
@@ -110,3 +160,7 @@ fn read_end(path: &Path) -> io::Result<String> {
 
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 const FAILURE_CHARS_MAX: usize = 300;
+/// The reasons that are shown, of the many addresses that a host may have.
+const REASONS_MAX: usize = 3;
+/// What a worker logs when it fails to connect.
+const UNREACHED: &str = "cannot reach a parent";

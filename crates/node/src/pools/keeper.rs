@@ -1,6 +1,6 @@
 //! Keeps the pools of a foreman or master.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -18,6 +18,7 @@ use muster_store::{DirLock, FileError, create_private};
 use muster_transport::clock::{Clock, wall_ms};
 
 use super::job_output::explain_starts;
+use super::job_watch::JobWatch;
 use super::site_state::{SiteAnswer, SiteLoad};
 use super::{PoolDir, Ran, Submitter, excluded_nodes, run_command, trial};
 use crate::catalog::addresses::{addresses_for_nodes, near_address};
@@ -146,7 +147,7 @@ async fn update(
     let room = lock(site_state).room(wall_ms());
     let pools = lock(site_state).summaries(wall_ms(), &parent.site);
     let answer = link.ask(parent, room, pools).await?;
-    lock(site_state).update(wall_ms(), answer);
+    lock(site_state).update(&parent.site, answer);
     Ok(())
 }
 
@@ -212,6 +213,7 @@ fn try_keep(
 ) -> Result<(), FileError> {
     let mut pool = dir.state()?;
     pool.restart();
+    let mut watch = JobWatch::default();
     while dir.exists() {
         let definition = dir.definition()?;
         definition.name.clone_into(name);
@@ -221,6 +223,7 @@ fn try_keep(
         carry_out(parent, dir, &definition, &mut pool, &plan)?;
         let events = pool.take_events();
         explain_starts(dir, &definition, &mut pool, &events);
+        watch.look(dir, &definition, &mut pool, &events);
         dir.log(&definition, &events)?;
         if !pool.is_like(&before) {
             dir.store(&definition, &pool)?;
@@ -255,17 +258,26 @@ fn carry_out(
         // From here on the jobs may exist.
         dir.store(definition, pool)?;
     }
-    let submitter = Submitter {
-        parent,
-        dir,
-        definition,
-        excluded: if plan.submit.is_empty() {
-            Vec::new()
-        } else {
-            excluded_nodes(definition, &pool.drained_hosts)
-        },
-    };
+    // The jobs of one kind of tasks exclude the same hosts.
+    let mut known: Option<(BTreeSet<String>, Vec<String>)> = None;
     for number in &plan.submit {
+        let of_tasks = pool
+            .jobs
+            .get(number)
+            .into_iter()
+            .flat_map(|job| &job.excluded);
+        let names = BTreeSet::from_iter(of_tasks.chain(&pool.drained_hosts).cloned());
+        known.take_if(|(earlier, _)| *earlier != names);
+        let (_, nodes) = known.get_or_insert_with(|| {
+            let nodes = excluded_nodes(definition, &names);
+            (names, nodes)
+        });
+        let submitter = Submitter {
+            parent,
+            dir,
+            definition,
+            excluded: nodes.clone(),
+        };
         submit(&submitter, pool, *number);
         dir.store(definition, pool)?;
     }
@@ -291,8 +303,12 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     let Some(job) = pool.jobs.get(&number).cloned() else {
         return;
     };
-    let is_larger = job.request() != JobRequest::smallest(submitter.definition)
-        && submitter.definition.system == BatchSystem::Slurm;
+    let is_usual =
+        job.request() == JobRequest::smallest(submitter.definition) && job.excluded.is_empty();
+    let system = &submitter.definition.system;
+    // Grid Engine accepts a job that is too long for every queue, and never starts it.
+    let is_larger = !is_usual && *system == BatchSystem::Slurm
+        || job.time_limit_ms.is_some() && *system == BatchSystem::GridEngine;
     if !submitter.dir.is_tried() || is_larger {
         match trial(submitter, &job).map(|ran| ran.map(|ran| ran.result().map(drop))) {
             Ok(Some(Err(refusal))) => {
@@ -311,7 +327,7 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
 }
 
 /// Asks the batch system for the jobs of a pool.
-fn list(definition: &Definition, pool: &Pool) -> Result<JobListing, String> {
+fn list(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> {
     let system = &definition.system;
     let mut listing = JobListing::default();
     for ListCommand {
@@ -321,6 +337,7 @@ fn list(definition: &Definition, pool: &Pool) -> Result<JobListing, String> {
     } in system.list(definition, &pool.jobs, rustix::process::geteuid().as_raw())
     {
         let ran = run_command(&line, &definition.environment);
+        pool.compare_nodes(definition, &ran.stdout);
         let jobs = ran
             .result()
             .and_then(|printed| system.listed(definition, &pool.jobs, printed));

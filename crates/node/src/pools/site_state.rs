@@ -2,17 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_pool::{Definition, Desired, Job, Pool, PoolPlan, WallMs, WorkerUse};
+use muster_pool::{Definition, Desired, Pool, PoolPlan, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
-use muster_proto::limits::{POOL_NOTES_MAX, POOLS_MAX};
+use muster_proto::limits::{BATCH_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use muster_proto::reason::{IdlePool, NoteKind};
 use muster_proto::wire::{PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks};
+use muster_proto::{Span, Time};
+use muster_transport::clock::Clock;
+
+use crate::daemon::host_name;
 
 /// The tasks and workers of a site, and its pools.
 #[derive(Debug, Default)]
 pub struct SiteLoad {
-    /// The time at which the foreman last answered.
-    seen_ms: WallMs,
+    /// The time since the foreman last answered. A step of the wall clock does not age the answer.
+    since_answer: Option<Clock>,
     workers: BTreeMap<String, WorkerUse>,
     waiting: Vec<WaitingTasks>,
     drained: BTreeSet<String>,
@@ -26,7 +30,8 @@ impl SiteLoad {
     /// Lets a pool decide, with the tasks that no other pool has workers for. Without a recent answer of the foreman, a pool only
     /// cancels jobs, if it is paused or being removed.
     pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> PoolPlan {
-        let is_fresh = now.saturating_sub(self.seen_ms) < FRESH_MS;
+        let is_fresh =
+            (self.since_answer.as_ref()).is_some_and(|it| it.now().since(Time(0)) < FRESH);
         if !is_fresh {
             pool.jobs
                 .values_mut()
@@ -40,6 +45,7 @@ impl SiteLoad {
             pool.learn(now, definition, &self.samples);
             pool.drained_hosts.clone_from(&self.drained);
         }
+        pool.own_host = host_name();
         let mut waiting = self.waiting.clone();
         let others = self.pools.iter();
         for (_, (other, jobs)) in others.filter(|(name, _)| **name != definition.name) {
@@ -71,9 +77,8 @@ impl SiteLoad {
     /// The number of workers that all pools can still start, those on their way included.
     pub fn room(&self, now: WallMs) -> u32 {
         let room = |(definition, pool): &(Definition, Pool)| {
-            let connected = pool.jobs.values().map(Job::connected_workers).sum();
             if definition.desired == Desired::Running && !pool.hold.is_on(now) {
-                definition.max_workers.saturating_sub(connected)
+                pool.room(now, definition)
             } else {
                 0
             }
@@ -105,6 +110,14 @@ impl SiteLoad {
             notes: self.notes(now, site),
             paused: paused
                 .map(|(name, _)| name.clone())
+                .take(POOLS_MAX)
+                .collect(),
+            ended: (self.pools.values())
+                .flat_map(|(definition, pool)| pool.explained_ends(definition))
+                .take(BATCH_MAX)
+                .collect(),
+            growable: (self.pools.values())
+                .filter_map(|(definition, _)| definition.growable())
                 .take(POOLS_MAX)
                 .collect(),
         }
@@ -153,10 +166,11 @@ impl SiteLoad {
     }
 
     /// Notes what the foreman has answered.
-    pub fn update(&mut self, now: WallMs, answer: SiteAnswer) {
-        self.seen_ms = now;
+    pub fn update(&mut self, site: &str, answer: SiteAnswer) {
+        self.since_answer = Some(Clock::start());
         self.workers = answer.workers;
         self.waiting = answer.waiting;
+        (self.waiting).retain(|tasks| tasks.excluded.iter().all(|name| name != site));
         self.drained = answer.drained;
         self.samples = answer.samples;
     }
@@ -176,4 +190,4 @@ pub struct SiteAnswer {
 }
 
 /// The time for which an answer of the foreman counts.
-const FRESH_MS: u64 = 10_000;
+const FRESH: Span = Span::secs(10);

@@ -163,7 +163,11 @@ impl Submitter<'_> {
         {
             write(IDENTITY, &prepared.identity, 0o600)?;
         }
-        let submission = self.submission(job, prepared);
+        let definition = super::signed_url::with_signed_url(self.definition)?;
+        let submission = JobSubmission {
+            definition: &definition,
+            ..self.submission(job, prepared)
+        };
         for (name, text) in self.definition.system.more_files(&submission) {
             write(name, &text, 0o600)?;
         }

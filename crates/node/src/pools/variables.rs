@@ -75,7 +75,11 @@ pub fn service_variables() -> BTreeMap<String, String> {
 }
 
 fn select(is_extra: impl Fn(&str) -> bool) -> BTreeMap<String, String> {
+    let is_in_job = crate::host::is_in_batch_job();
     let is_needed = |name: &str| {
+        if is_in_job && super::is_job_variable(name) {
+            return false;
+        }
         let begins_with =
             |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
         GENERAL.contains(&name)

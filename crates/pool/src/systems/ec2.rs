@@ -6,13 +6,15 @@ use serde_json::{Value, json};
 
 use super::{CommandLine, JobSubmission};
 use crate::plan::INSTANCE_START_MS;
-use crate::{Definition, Ec2Settings, JobNumber, ListedJob, ListedState};
+use crate::{BatchSystem, Definition, Ec2Settings, Job, JobNumber, ListedJob, ListedState, WallMs};
 
 /// The file with the user data, in the job's directory.
 pub(super) const USER_DATA: &str = "user-data";
 /// The tags by which a pool finds its instances, and tells them apart.
 const POOL_TAG: &str = "muster-pool";
 const JOB_TAG: &str = "muster-job";
+/// The time after which all lists have a new instance.
+const CONSISTENCY_DELAY_MS: u64 = 5 * 60_000;
 /// The options of `aws` that say where and as whom it calls. They apply to every call.
 const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "--ca-bundle"];
 
@@ -22,7 +24,7 @@ pub(super) fn user_data(settings: &Ec2Settings, submission: &JobSubmission<'_>) 
     let (url, name) = (quote(&settings.program_url), &submission.files.name);
     format!(
         r#"#!/bin/sh
-trap 'kill "$watchdog" 2> /dev/null; shutdown -h now' EXIT
+trap 'kill $watchdog $notice_watcher 2> /dev/null; shutdown -h now' EXIT
 trap 'exit 1' HUP INT TERM
 fail() {{ echo "muster: $*" >&2; exit 1; }}
 dir=$(mktemp -d "${{TMPDIR:-/var/tmp}}/muster.XXXXXX") && cd "$dir" || fail "no directory for the worker"
@@ -47,13 +49,50 @@ chmod 755 muster
 cat > script <<'END-{name}'
 {script}
 END-{name}
-sh ./script
+{notice_watcher}sh -c 'echo $$ > worker.pid && exec sh ./script'
 "#,
+        notice_watcher = if may_be_spot(settings, submission.definition) {
+            include_str!("spot_notice.sh")
+        } else {
+            ""
+        },
         start_s = INSTANCE_START_MS / 1_000,
         hash = settings.program_sha256,
         token = quote(submission.identity),
         script = submission.script.trim_end(),
     )
+}
+
+/// Whether the instances are spot instances, or options may make them so.
+fn may_be_spot(settings: &Ec2Settings, definition: &Definition) -> bool {
+    settings.is_spot || definition.has_option(&["--instance-market-options", "--launch-template"])
+}
+
+/// Returns the command that prints a URL of the program for one instance, if the pool's program is
+/// an object in S3. It calls no service.
+pub fn sign_program_url(definition: &Definition) -> Option<CommandLine> {
+    let BatchSystem::Ec2(settings) = &definition.system else {
+        return None;
+    };
+    let url = Some(settings.program_url.as_str()).filter(|url| url.starts_with("s3://"))?;
+    let seconds = (2 * INSTANCE_START_MS / 1_000).to_string();
+    let mut line = CommandLine::new(["aws", "s3", "presign", url, "--expires-in", &seconds]);
+    // `--endpoint-url` is that of EC2.
+    for name in ["--region", "--profile"] {
+        if let Some(value) = definition.option_values(&[name]).last() {
+            line.words.extend([name.to_owned(), value.to_owned()]);
+        }
+    }
+    Some(line)
+}
+
+/// Whether a job is a new instance that lists may lack although it exists. EC2's guide to eventual
+/// consistency says to allow five minutes.
+pub(crate) fn may_be_unlisted(now: WallMs, definition: &Definition, job: &Job) -> bool {
+    matches!(definition.system, BatchSystem::Ec2(_))
+        && job.id.is_some()
+        && !job.has_connected
+        && now.saturating_sub(job.submitted_ms) < CONSISTENCY_DELAY_MS
 }
 
 pub(super) fn submit(

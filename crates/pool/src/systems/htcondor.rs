@@ -76,6 +76,25 @@ pub(super) fn cancel(definition: &Definition, ids: impl Iterator<Item = String>)
     line
 }
 
+/// Returns the command that prints why a job has left the queue.
+pub(super) fn history(definition: &Definition, id: &str) -> CommandLine {
+    let mut line = command("condor_history", definition);
+    let more = [id, "-limit", "1", "-af", "RemoveReason", "HoldReason"];
+    line.words.extend(more.map(str::to_owned));
+    line
+}
+
+/// Returns the command that prints the output of a running job, which is on its host until the end.
+pub(super) fn tail(definition: &Definition, id: &str) -> CommandLine {
+    let mut line = command("condor_tail", definition);
+    (line.words).extend([
+        "-maxbytes".to_owned(),
+        "16384".to_owned(),
+        format!("{id}.0"),
+    ]);
+    line
+}
+
 pub(super) fn list(definition: &Definition) -> CommandLine {
     let prefix = definition.job_prefix();
     let mut line = command("condor_q", definition);

@@ -63,7 +63,7 @@ impl Definition {
             }
             BatchSystem::Command { submit, .. } => FixedLimits {
                 gpus: !submit.contains("{gpus}"),
-                time: true,
+                time: !submit.contains("{minutes}") && !submit.contains("{seconds}"),
                 ..FixedLimits::default()
             },
             BatchSystem::Ssh { .. } | BatchSystem::Local | BatchSystem::Ec2(_) => FixedLimits {
@@ -125,7 +125,23 @@ impl Definition {
                 return Err(format!("a pool cannot pass on {name}: {reason}"));
             }
         }
+        if let (Some(nodes), Some(chunks)) = (self.nodes, self.given_chunks())
+            && nodes != chunks.count
+        {
+            return Err(format!(
+                "--nodes is {nodes}, but the options for qsub ask for {}: give only one of them",
+                chunks.count
+            ));
+        }
         self.check_slurm_options()
+    }
+
+    /// Whether its jobs ask for whole nodes, whatever these have.
+    pub(crate) fn has_whole_nodes(&self) -> bool {
+        let has_cores = self.cores_milli.is_some()
+            || self.has_nodes_of_options
+            || self.given_chunks().is_some_and(|it| it.cores.is_some());
+        self.nodes.is_some() && !has_cores
     }
 
     /// Whether an option of Slurm is there as an abbreviation, or behind flags in one word.

@@ -2,6 +2,7 @@
 
 use muster_proto::text::shell::quote;
 
+use super::pbs_nodes::attribute;
 use super::{CommandLine, JobSubmission, is_number};
 use crate::{Definition, JobFiles, JobId, ListedJob, ListedState};
 
@@ -18,12 +19,7 @@ pub(super) fn submit(submission: &JobSubmission<'_>) -> CommandLine {
         "-o",
         &submission.path("pbs-output"),
     ]);
-    let is_given = |word: &str| {
-        definition
-            .option_values(&["-l"])
-            .any(|list| list.contains(word))
-    };
-    let select = (!is_given("select=") && !is_given("nodes=")).then(|| select(submission));
+    let select = (definition.given_chunks().is_none()).then(|| select(submission));
     let sharing = if definition.has_whole_nodes() {
         ":excl"
     } else {
@@ -31,7 +27,7 @@ pub(super) fn submit(submission: &JobSubmission<'_>) -> CommandLine {
     };
     let place = definition
         .nodes
-        .filter(|_| !is_given("place="))
+        .filter(|_| definition.pbs_resource("place=").is_none())
         .map(|_| format!("place=scatter{sharing}"));
     let time = submission
         .seconds()
@@ -51,17 +47,15 @@ pub(super) fn submit(submission: &JobSubmission<'_>) -> CommandLine {
 
 /// Returns the request of one chunk for each node.
 fn select(submission: &JobSubmission<'_>) -> String {
-    let shape = &submission.job.shape;
-    let mut parts = vec![format!(
-        "select={}",
-        submission.definition.workers_per_job()
-    )];
-    parts.extend((shape.cores_milli > 0).then(|| format!("ncpus={}", submission.cores())));
-    parts.extend(
-        submission
-            .memory_mib()
-            .map(|memory| format!("mem={memory}mb")),
-    );
+    let (definition, shape) = (submission.definition, &submission.job.shape);
+    // A chunk without a size may get one core and 256 MB, even on an exclusive node.
+    let node = definition.node_size.unwrap_or_default();
+    let cores = shape.cores_milli.max(node.cores_milli) / 1_000;
+    let node_memory = Some(node.memory_bytes >> 20).filter(|it| *it > 0 && !definition.no_memory);
+    let memory = submission.memory_mib().or(node_memory);
+    let mut parts = vec![format!("select={}", definition.workers_per_job())];
+    parts.extend((cores > 0).then(|| format!("ncpus={cores}")));
+    parts.extend(memory.map(|memory| format!("mem={memory}mb")));
     parts.extend((shape.gpus > 0).then(|| format!("ngpus={}", shape.gpus)));
     parts.join(":")
 }
@@ -71,6 +65,15 @@ fn select(submission: &JobSubmission<'_>) -> String {
 pub(super) fn script_start(definition: &Definition, files: &JobFiles) -> String {
     let directory = quote(&files.directory);
     let mut lines = format!("cd {directory} && exec >> output 2>&1 || exit 1\n");
+    let has_own_cores = definition.cores_milli.is_some() || definition.has_whole_nodes();
+    let chunks = definition.given_chunks().filter(|_| !has_own_cores);
+    if chunks.is_some() {
+        // A line for each node, with the cores that the job has there.
+        lines += &format!(
+            "[ $# -gt 0 ] || timeout 10 qstat -f \"$PBS_JOBID\" 2> /dev/null | awk -v job=\"$PBS_JOBID\" {} > cores\n",
+            quote(include_str!("pbs_cores.awk"))
+        );
+    }
     if definition.nodes.is_some() {
         // With `mpiprocs`, pbsdsh starts the script several times on a node.
         lines += &format!(
@@ -80,6 +83,14 @@ pub(super) fn script_start(definition: &Definition, files: &JobFiles) -> String 
     if definition.has_whole_nodes() {
         // It has the one core of the chunk.
         lines += "unset NCPUS\n";
+    }
+    if let Some(chunks) = chunks {
+        // PBS sets it to `ompthreads`, and counts one chunk.
+        lines += &format!(
+            "for cores in {} $(sed -n \"$((${{PBS_NODENUM:-0}} + 1))p\" cores 2> /dev/null); do\n  \
+             [ \"$cores\" -gt \"${{NCPUS:-0}}\" ] && export NCPUS=\"$cores\"\ndone\n",
+            chunks.cores.unwrap_or(1)
+        );
     }
     lines
 }
@@ -111,10 +122,7 @@ pub(super) fn listed(printed: &str) -> Vec<ListedJob> {
     // A long value goes on in the next line, after a tab.
     let printed = format!("\n{}", printed.replace("\n\t", ""));
     let job = |text: &str| {
-        let attribute = |name: &str| {
-            text.lines()
-                .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(" = "))
-        };
+        let attribute = |name: &str| attribute(text, name);
         let (state, comment) = (
             attribute("job_state")?,
             attribute("comment").unwrap_or_default(),

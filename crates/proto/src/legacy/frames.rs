@@ -48,7 +48,9 @@ pub(crate) fn plain_schema(frame: &Frame) -> u16 {
 /// Appends the payload that a peer of `version` gets for `frame`. Returns its kind and schema.
 pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
     let is_first = version < LAST_VERSION;
-    let other = substitute(frame).or_else(|| substitute_for_first(frame).filter(|_| is_first));
+    let other = substitute(frame)
+        .or_else(|| super::ninth::substitute(frame))
+        .or_else(|| substitute_for_first(frame).filter(|_| is_first));
     let frame = other.as_ref().unwrap_or(frame);
     if let Frame::Offer(offer) = frame {
         append(&(&offer.host, &offer.shapes), bytes);
@@ -348,6 +350,7 @@ fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, Deco
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        search_paths: 0,
     }
     .into())
 }

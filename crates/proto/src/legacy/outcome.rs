@@ -190,7 +190,7 @@ fn known_failure(failure: &Failure) -> Failure {
     } else if let Failure::OutputGone(_, name) = failure {
         Failure::InputMissing(name.clone())
     } else {
-        super::full_disks::earlier_failure(failure).unwrap_or_else(|| failure.clone())
+        super::ninth::earlier_failure(failure).unwrap_or_else(|| failure.clone())
     }
 }
 
@@ -208,6 +208,7 @@ fn reduce_failure(failure: &mut Failure) {
             .map_or(Failure::LostTooOften, Failure::InputMissing),
         Failure::NoRoom(_)
         | Failure::DirectoryFull
+        | Failure::OutlastsJobs(_)
         | Failure::NoCheckpoint(_)
         | Failure::OutputGone(..) => known_failure(failure),
         Failure::Exit(_)
@@ -283,6 +284,8 @@ impl From<RunResult> for Arc<model::RunResult> {
             basis: crate::task::Basis::default(),
             ran_in_bash: false,
             killed_processes: crate::task::ThinVec::new(),
+            moves: 0,
+            kind_works_here: false,
         })
     }
 }

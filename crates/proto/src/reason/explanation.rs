@@ -6,6 +6,7 @@ use super::{Note, Sentence, Wait, WaitCause};
 use crate::legacy::sentences;
 use crate::outcome::{Failure, Loss, MixedInput, Outcome, OutcomeKind, Resource};
 use crate::text::explanation_text::describe_loss;
+use crate::wire::JobEnd;
 use crate::{AttemptNo, Peer, Resources, Span, TaskId};
 
 /// A line about a task or a file. New variants go to the end.
@@ -139,6 +140,10 @@ pub enum TaskEvent<Child> {
     Cancelled,
     /// This person wanted to cancel the task of somebody else.
     CancelRefused(Box<str>),
+    /// An attempt failed at once at a child, which may be at fault. Another runs elsewhere.
+    Moved(AttemptNo, Child, Box<Failure>),
+    /// An attempt ran at the end of this job.
+    JobEnded(AttemptNo, Box<JobEnd>),
 }
 
 /// The summary of an outcome.
@@ -319,6 +324,8 @@ impl<Child> TaskEvent<Child> {
             TaskEvent::LeasedAhead(no, child) => TaskEvent::LeasedAhead(no, rename(child)),
             TaskEvent::SpeculativeRun(no, child) => TaskEvent::SpeculativeRun(no, rename(child)),
             TaskEvent::Adopted(no, child) => TaskEvent::Adopted(no, rename(child)),
+            TaskEvent::Moved(no, child, failure) => TaskEvent::Moved(no, rename(child), failure),
+            TaskEvent::JobEnded(no, job) => TaskEvent::JobEnded(no, job),
             TaskEvent::Submitted => TaskEvent::Submitted,
             TaskEvent::SubmittedAgain(task) => TaskEvent::SubmittedAgain(task),
             TaskEvent::Discarded(no) => TaskEvent::Discarded(no),

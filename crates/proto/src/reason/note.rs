@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::Sentence;
 use crate::counted::Counted;
 use crate::legacy::sentences;
-use crate::outcome::{Loss, MixedInput};
+use crate::outcome::{Failure, Loss, MixedInput};
 use crate::peer::Peer;
-use crate::time::Span;
+use crate::wire::JobEnd;
+use crate::{Span, TaskId};
 
 /// Something that delays tasks, or that an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +101,29 @@ pub enum NoteKind {
     CertificateRefused { peer: Peer, reason: String },
     /// The count of running tasks is not exact. The user's side makes this note.
     RunningEstimated,
+    /// Tasks of one kind fail at once at a host or site, and are kept from it.
+    HostFails(HostFailure),
+    /// `task` has used up a whole `job` without a new checkpoint. One `in_place` goes on all the same.
+    OutlastsJob {
+        task: TaskId,
+        job: JobEnd,
+        is_in_place: bool,
+    },
+}
+
+/// The failures of one program at a host or site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostFailure {
+    /// The site.
+    pub site: String,
+    /// The host; none if it is the whole site.
+    pub host: Option<String>,
+    /// The program.
+    pub program: String,
+    /// The last failure.
+    pub failure: Failure,
+    /// The last line of its standard error.
+    pub message: String,
 }
 
 /// The children whose inventories a restarted process waits for.
@@ -175,6 +199,9 @@ impl Sentence<Note> {
     pub fn site(&self) -> Option<&str> {
         match self {
             Sentence::Typed(note) => {
+                if let NoteKind::HostFails(failure) = &note.kind {
+                    return Some(&failure.site);
+                }
                 let peer = note.origin.as_ref().or(note.kind.peer())?;
                 Some(&peer.site)
             }
@@ -238,6 +265,7 @@ impl NoteKind {
                 | NoteKind::SubmitterExcluded { .. }
                 | NoteKind::ProjectHasTooFew { .. }
                 | NoteKind::MasterDiskFull
+                | NoteKind::OutlastsJob { .. }
         )
     }
 
@@ -268,6 +296,7 @@ impl NoteKind {
             // A process makes several of each of these.
             (
                 NoteKind::MixedInput(_)
+                | NoteKind::HostFails(_)
                 | NoteKind::Drained { .. }
                 | NoteKind::PoolsIdle { .. }
                 | NoteKind::SubmitterExcluded { .. },

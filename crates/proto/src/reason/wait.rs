@@ -82,6 +82,12 @@ pub enum WaitCause {
     Next,
     /// It needs `bytes` of disk space, which the children that it has tried do not have.
     NoDiskSpace { bytes: u64 },
+    /// It excludes these `names`, and no other child takes it.
+    Excluded { names: Vec<String> },
+    /// Tasks of its kind fail at once at the children that it fits. One is tried again in `wait`.
+    HostsFail { wait: Span },
+    /// It has used up a whole `job`, and no worker has more.
+    NoLargerJob { job: crate::wire::JobEnd },
 }
 
 impl From<WaitCause> for Wait {

@@ -23,6 +23,8 @@ pub struct TaskProgress {
     pub lease_ahead: Option<LeaseAhead>,
     /// Whether tasks wait for it at its site, so that its report is urgent. A foreman sets it.
     pub is_awaited: bool,
+    /// The number of times that it was moved from a host that could not run it. Not recorded.
+    pub moves: u8,
 }
 
 tagged_fields!(TaskProgress {
@@ -34,7 +36,8 @@ tagged_fields!(TaskProgress {
         last_failure,
         recomputes,
         lease_ahead,
-        is_awaited
+        is_awaited,
+        moves
     ],
 });
 

@@ -4,14 +4,15 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use super::failure_text::{binary_bytes, describe_failure};
+use super::failure_text::{binary_bytes, describe_cause, describe_failure};
 use super::quantity::counted;
 use crate::features::PROCESSOR;
-use crate::outcome::{Loss, Resource};
+use crate::outcome::{Loss, MOVED, Resource};
 use crate::reason::{
     CacheState, CurrentState, Explanation, FileInCache, FileKeeper, NoteKind, TaskEnd, TaskEvent,
     Wait, WaitCause,
 };
+use crate::wire::JobEndCause;
 use crate::{Peer, TaskId};
 
 impl Display for Explanation {
@@ -177,6 +178,18 @@ impl Display for TaskEvent<Option<Peer>> {
             TaskEvent::Arriving(no) => write!(f, "attempt {no} ended; receiving its files"),
             TaskEvent::Succeeded(wall) => write!(f, "ended: done in {wall}"),
             TaskEvent::Ended(end) => write!(f, "ended: {end}"),
+            TaskEvent::Moved(no, child, failure) => write!(
+                f,
+                "attempt {no} {} at {}, which may be at fault; the next runs elsewhere",
+                describe_cause(failure),
+                name_of(child)
+            ),
+            TaskEvent::JobEnded(no, job) => write!(
+                f,
+                "attempt {no} was cut short: {} after {}",
+                describe_job_end(job.cause),
+                job.time
+            ),
             TaskEvent::Cancelled => f.write_str("cancelled"),
             TaskEvent::CancelRefused(name) => write!(
                 f,
@@ -211,15 +224,28 @@ pub fn describe_loss(loss: Loss) -> &'static str {
     }
 }
 
+fn describe_job_end(cause: JobEndCause) -> &'static str {
+    match cause {
+        JobEndCause::TimeLimit => "the worker's job reached its time limit",
+        JobEndCause::Memory => "the batch system ended the worker's job for lack of memory",
+        JobEndCause::Preempted => "the batch system preempted the worker's job",
+        JobEndCause::NodeFailure => "the node of the worker's job failed",
+    }
+}
+
 /// Says the same for the name of a cause in a status or an event log. An unknown name stays.
 pub fn describe_named_loss(name: &str) -> &str {
     match name {
         "failed" => "the task failed and was retried (--retries)",
         "too_little" => "the task needed more memory or disk, or another processor",
         "interrupted" => "the task was interrupted and resumed from its checkpoint",
+        MOVED => "the task failed at once on a host that may be at fault, and moved to another",
         _ => {
             let known = Loss::ALL.iter().find(|(_, known)| *known == name);
-            known.map_or(name, |(loss, _)| describe_loss(*loss))
+            let of_job = JobEndCause::ALL.iter().find(|(_, known)| *known == name);
+            (known.map(|(loss, _)| describe_loss(*loss)))
+                .or(of_job.map(|(cause, _)| describe_job_end(*cause)))
+                .unwrap_or(name)
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::outcome::{ArchiveFault, Failure, Resource, RunResult};
 use crate::path::RelPath;
 use crate::task::EXIT_CODE_RESTART;
 use crate::text::escape::escape_control;
+use crate::wire::{JobEnd, JobEndCause};
 
 /// Describes why a task failed, and what to do about it on the command line.
 pub fn describe_failure(failure: &Failure) -> String {
@@ -89,6 +90,10 @@ pub fn describe_cause(failure: &Failure) -> String {
         Failure::DirectoryFull => String::from(
             "ended while the disk or quota of its directory was full, so its files may be truncated",
         ),
+        Failure::OutlastsJobs(job) => format!(
+            "used up {} twice without a new checkpoint, and no worker has more",
+            describe_used_job(job)
+        ),
         Failure::LostTooOften => "was given up, because its worker was lost too often".to_owned(),
     }
 }
@@ -111,6 +116,7 @@ fn with_advice(cause: String, failure: &Failure) -> String {
         },
         Failure::NoRoom(_) => "name a larger disk with MUSTER_SCRATCH or `pool add --scratch`",
         Failure::DirectoryFull => "free some space and run the task again",
+        Failure::OutlastsJobs(job) => advice_for_job(job),
         Failure::LostTooOften => "the task may need more --memory",
         Failure::Exit(_)
         | Failure::Signal(_)
@@ -125,6 +131,27 @@ fn with_advice(cause: String, failure: &Failure) -> String {
         | Failure::BadArchive { .. } => return cause,
     };
     format!("{cause}; {advice}")
+}
+
+/// Names the limit of a job that a task has used up.
+pub(super) fn describe_used_job(job: &JobEnd) -> String {
+    if job.cause == JobEndCause::Memory {
+        format!(
+            "the memory of a whole job ({})",
+            binary_bytes(job.memory_bytes)
+        )
+    } else {
+        format!("the time limit of a whole job ({} for tasks)", job.time)
+    }
+}
+
+/// Returns the remedies for a task that has used up a job.
+pub(super) fn advice_for_job(job: &JobEnd) -> &'static str {
+    if job.cause == JobEndCause::Memory {
+        "give the task a --memory, and its pool jobs with that much (`pool add --memory`)"
+    } else {
+        "give its pool longer jobs (`pool add --time-limit`), or save the task's state with --checkpoint"
+    }
 }
 
 /// Whether a `#!` line, in which control characters are escaped, ends with a carriage return.

@@ -4,12 +4,15 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use super::escape::escape_control;
 use super::explanation_text::describe_loss;
-use super::failure_text::binary_bytes;
+use super::failure_text::{advice_for_job, binary_bytes, describe_cause, describe_used_job};
 use super::quantity::counted;
 use crate::Span;
 use crate::counted::Counted;
-use crate::reason::{IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart};
+use crate::reason::{
+    HostFailure, IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart,
+};
 
 impl Display for Note {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -145,7 +148,42 @@ impl Display for NoteKind {
             NoteKind::RunningEstimated => f.write_str(
                 "running tasks are estimated from slots for workers and sites that run an earlier release",
             ),
+            NoteKind::HostFails(failure) => failure.fmt(f),
+            NoteKind::OutlastsJob {
+                task,
+                job,
+                is_in_place,
+            } => write!(
+                f,
+                "{task} has used up {} and starts again; {}; {}",
+                describe_used_job(job),
+                if *is_in_place {
+                    "it never ends unless it keeps checkpoints of its own"
+                } else {
+                    "it fails if that happens again"
+                },
+                advice_for_job(job)
+            ),
         }
+    }
+}
+
+impl Display for HostFailure {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let [program, message] = [&self.program, &self.message].map(|it| escape_control(it));
+        match &self.host {
+            Some(host) => write!(f, "{program} fails on {host} at site {}", self.site)?,
+            None => write!(f, "{program} fails at site {}", self.site)?,
+        }
+        write!(f, ": it {}", describe_cause(&self.failure))?;
+        if !message.is_empty() {
+            write!(f, " ({message})")?;
+        }
+        let name = self.host.as_ref().unwrap_or(&self.site);
+        write!(
+            f,
+            "; its tasks run elsewhere; repair that, or submit with --exclude {name}"
+        )
     }
 }
 

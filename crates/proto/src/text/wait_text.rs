@@ -5,7 +5,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use super::failure_text::binary_bytes;
+use super::failure_text::{binary_bytes, describe_used_job};
 use super::note_text::{RAISE_RESOURCE, describe_project_resources};
 use super::quantity::counted;
 use crate::legacy::sentences::SERVER_REFUSED;
@@ -126,6 +126,20 @@ impl Display for WaitCause {
                 f,
                 "the task needs at least {} of disk space, and a worker or site that it has not tried",
                 binary_bytes(*bytes)
+            ),
+            WaitCause::Excluded { names } => write!(
+                f,
+                "the task excludes {} (--exclude), and no other worker takes it; start a worker elsewhere",
+                names.join(", ")
+            ),
+            WaitCause::HostsFail { wait } => write!(
+                f,
+                "such tasks fail at once on all large enough workers, which are tried again in {wait}; `muster status` names the hosts and the failure"
+            ),
+            WaitCause::NoLargerJob { job } => write!(
+                f,
+                "the task has used up {}, and no worker has more yet; its pool asks for a larger job",
+                describe_used_job(job)
             ),
         }
     }

@@ -3,10 +3,11 @@
 //! The length of a frame already bounds what decoding allocates; these bounds keep what state machines do per frame small.
 
 use crate::limits::{
-    BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, FILE_BYTES_MAX, FILES_PER_TASK_MAX,
-    HOST_BYTES_MAX, KILLED_PROCESSES_MAX, NAME_BYTES_MAX, OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX,
-    PREDECESSORS_AHEAD_MAX, PREFERRED_MAX, PROCESS_LIMITS_MAX, RANGES_MAX, SHAPES_MAX,
-    SUBMIT_NOTE_BYTES_MAX, TAIL_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
+    BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, EXCLUDED_BYTES_MAX, EXCLUDED_MAX,
+    FILE_BYTES_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, KILLED_PROCESSES_MAX, NAME_BYTES_MAX,
+    OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX, PREDECESSORS_AHEAD_MAX, PREFERRED_MAX,
+    PROCESS_LIMITS_MAX, RANGES_MAX, RECALLED_MAX, SHAPES_MAX, SUBMIT_NOTE_BYTES_MAX,
+    TAIL_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
 };
 use crate::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Outcome, OutcomeKind, RunResult,
@@ -41,6 +42,8 @@ impl Bounded for Frame {
             Frame::Stop(frame) => all(&frame.attempts),
             Frame::Vacate(frame) => all(&frame.attempts),
             Frame::Speculate(frame) => all(&frame.attempts),
+            Frame::Backlog(frame) => frame.tasks.len() <= RECALLED_MAX,
+            Frame::JobEnded(frame) => all(&frame.attempts),
             Frame::Recall(frame) => all(&frame.attempts),
             Frame::Inventory(frame) => all(&frame.held) && frame.retained.len() <= BATCH_MAX,
             Frame::Started(frame) => all(&frame.attempts),
@@ -225,6 +228,7 @@ impl Bounded for Template {
             && self.streams.len() <= 3
             && self.streams.iter().all(|path| path.len() <= PATH_BYTES_MAX)
             && self.features.iter().all(text)
+            && are_excluded_names(&self.excluded)
             && self.counted.is_within()
             && is_gpu_share(self.gpu_share_milli, &self.resources)
             && self.submitter.as_deref().is_none_or(is_name)
@@ -248,6 +252,13 @@ impl Bounded for Template {
                 .all(|name| is_line(name, HOST_BYTES_MAX))
             && is_line(&self.category, NAME_BYTES_MAX)
     }
+}
+
+/// Whether the names of excluded hosts and sites are within their limits.
+pub(super) fn are_excluded_names(names: &[String]) -> bool {
+    names.len() <= EXCLUDED_MAX
+        && names.iter().map(String::len).sum::<usize>() <= EXCLUDED_BYTES_MAX
+        && names.iter().all(|name| is_line(name, HOST_BYTES_MAX))
 }
 
 /// Whether there is no share, or a part of one GPU.

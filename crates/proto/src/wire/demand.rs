@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bounds::is_gpu_share;
 use crate::counted::Counted;
-use crate::fit::WorkerLimits;
+use crate::fit::{TimeNeed, WorkerLimits};
 use crate::limits::{
     DRAINS_MAX, FEATURES_BYTES_MAX, HOST_BYTES_MAX, SHAPES_MAX, WORKER_SAMPLES_MAX,
 };
@@ -58,12 +58,24 @@ pub struct WaitingTasks {
     pub submitter: Option<String>,
     /// The directory in which they run, as by [`crate::fit::place_id`].
     pub place: u64,
+    /// The hosts and sites at which they do not run: by `--exclude`, or because they fail there.
+    pub excluded: Vec<String>,
+    /// The time that a worker must have left.
+    pub time_need: Option<TimeNeed>,
 }
 
 tagged_fields!(WaitingTasks {
     fixed: [resources, span, count, features],
     required: [],
-    ignorable: [counted, gpu_share_milli, is_estimate, submitter, place],
+    ignorable: [
+        counted,
+        gpu_share_milli,
+        is_estimate,
+        submitter,
+        place,
+        excluded,
+        time_need
+    ],
 });
 
 impl WaitingTasks {
@@ -76,6 +88,8 @@ impl WaitingTasks {
             && self.gpu_share_milli == other.gpu_share_milli
             && self.submitter == other.submitter
             && self.place == other.place
+            && self.excluded == other.excluded
+            && self.time_need == other.time_need
     }
 
     /// Returns what [`WaitingTasks::is_like`] compares. It stays the same while the tasks wait.
@@ -92,6 +106,7 @@ impl WaitingTasks {
     pub(super) fn is_within(&self) -> bool {
         self.features.len() <= FEATURES_BYTES_MAX
             && self.counted.is_within()
+            && super::bounds::are_excluded_names(&self.excluded)
             && is_gpu_share(self.gpu_share_milli, &self.resources)
             && self.submitter.as_deref().is_none_or(is_name)
     }

@@ -17,6 +17,7 @@ use crate::tagged::{self, DecodeError};
 use crate::task::{Basis, InputFile, TaskBody, Template};
 use crate::time::Span;
 use crate::wire::activity::Activity;
+use crate::wire::backlog::Backlog;
 use crate::wire::catalog::{
     CatalogCancel, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };
@@ -24,6 +25,7 @@ use crate::wire::demand::{Demand, PoolCapacity};
 use crate::wire::drains::Drains;
 use crate::wire::inspect::{Inspect, InspectReply};
 use crate::wire::interruptions::{Speculate, Vacate};
+use crate::wire::job_ends::JobEnded;
 use crate::wire::keys::{KeyedTasks, KeysReleased, ReleaseKeys, WorkKey};
 use crate::wire::live_output::{Follow, ReadOutput, ReadOutputReply};
 use crate::wire::pools::Pools;
@@ -147,6 +149,10 @@ frames! {
     ProjectInfo = 23,
     /// What a child does at present. Since version 9.
     Activity = 24,
+    /// The tasks that wait for a slot at a site. Since version 10.
+    Backlog = 25,
+    /// The attempts that the end of a batch job has cut short. Since version 10.
+    JobEnded = 26,
     /// New tasks from a user.
     Submit = 32,
     /// The reply to [`Frame::Submit`]: the tasks are durable, or refused.
@@ -259,12 +265,22 @@ pub struct Offer {
     pub counted: Vec<(crate::counted::CountedWorker, u32)>,
     /// Whether a foreman has no room for files. Its masters release what they keep there as a cache.
     pub is_disk_full: bool,
+    /// A hash of a worker's user and search paths. Workers of a host that differ in these may not
+    /// find the same programs, and count as different hosts.
+    pub search_paths: u64,
 }
 
 tagged_fields!(Offer {
     fixed: [host, shapes, processor_level, capabilities],
     required: [],
-    ignorable: [featured, sites, protection, counted, is_disk_full],
+    ignorable: [
+        featured,
+        sites,
+        protection,
+        counted,
+        is_disk_full,
+        search_paths
+    ],
 });
 
 /// Tasks of one master for a child.

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::WaitingTasks;
 use super::bounds::{Bounded, is_line};
-use crate::limits::{POOL_NOTE_BYTES_MAX, POOL_NOTES_MAX, POOLS_MAX};
+use super::{EndedPoolJob, GrowablePool, WaitingTasks};
+use crate::limits::{BATCH_MAX, POOL_NOTE_BYTES_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use crate::peer::is_name;
 use crate::reason::{HasSentence, Note, NoteKind, Sentence};
 use crate::tagged_fields;
@@ -20,12 +20,16 @@ pub struct Pools {
     pub notes: Vec<PoolNote>,
     /// The names of the paused pools of a process that starts jobs.
     pub paused: Vec<String>,
+    /// The last jobs of such a process whose ends have a known reason; at most [`BATCH_MAX`].
+    pub ended: Vec<EndedPoolJob>,
+    /// Its pools that may ask for more time or memory; at most [`POOLS_MAX`].
+    pub growable: Vec<GrowablePool>,
 }
 
 tagged_fields!(Pools {
     fixed: [pools],
     required: [],
-    ignorable: [notes, paused],
+    ignorable: [notes, paused, ended, growable],
     kinds: note_kinds of notes,
 });
 
@@ -76,6 +80,8 @@ impl Pools {
         are_within(&self.pools)
             && self.paused.len() <= POOLS_MAX
             && self.paused.iter().all(|pool| is_name(pool))
+            && self.ended.len() <= BATCH_MAX
+            && self.growable.len() <= POOLS_MAX
             && self.notes.len() <= POOL_NOTES_MAX
             && self.notes.iter().all(is_within)
     }

@@ -20,6 +20,7 @@ fn senders(kind: FrameKind) -> &'static str {
         FrameKind::Speculate => "mf     ",
         FrameKind::ProjectInfo => "mf     ",
         FrameKind::Follow => "    uso",
+        FrameKind::Backlog | FrameKind::JobEnded => " f     ",
         FrameKind::Activity => " fw    ",
         FrameKind::Inspect => "mf  uso",
         FrameKind::InspectReply => "mf     ",

@@ -245,6 +245,8 @@ impl Draw {
             keep_failed: self.some(|draw| Span(draw.number())),
             side_effects: self.number().is_multiple_of(2),
             prefers_bash: self.number().is_multiple_of(2),
+            excluded: self.many(3, Self::name),
+            time_need: self.some(|draw| muster_proto::fit::TimeNeed::Required(Span(draw.number()))),
             submitter: self.some(Self::name),
             batch_job: self.some(|draw| draw.text(300)),
             output_dir: self.some(Self::output_dir),
@@ -309,6 +311,7 @@ impl Draw {
     fn progress(&mut self) -> TaskProgress {
         TaskProgress {
             is_awaited: self.number().is_multiple_of(2),
+            moves: self.of(&[0, 1, 2]),
             lease_ahead: self.some(|draw| muster_proto::task::LeaseAhead {
                 attempt_no: draw.attempt_no(),
                 awaited: vec![TaskId(draw.number() >> 33)],
@@ -391,6 +394,8 @@ impl Draw {
         let list = split(self.output_entries());
         Arc::new(RunResult {
             ran_in_bash: self.number().is_multiple_of(2),
+            moves: self.of(&[0, 1, 2]),
+            kind_works_here: self.flag(),
             killed_processes: self.some(|_| "sleep".to_owned()).into_iter().collect(),
             basis: muster_proto::task::Basis(self.number()),
             result,

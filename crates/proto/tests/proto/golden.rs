@@ -115,6 +115,7 @@ fn every_kind_of_frame_has_the_bytes_it_had() {
                     .into_iter()
                     .filter(|frame| frame.kind() == kind),
             );
+            frames = Vec::from_iter(frames.into_iter().map(crate::waste_samples::as_released));
             let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
             golden(&file_name(kind, 9), &bytes, advice);
             assert_eq!(
@@ -269,6 +270,7 @@ fn no_golden_file_is_without_its_kind() {
         ]
         .map(|kind| file_name(kind, 10)),
     );
+    known.extend(["018-Pools-jobs.10.hex", "035-Outcomes-jobs.10.hex"].map(str::to_owned));
     known.sort();
     let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();
     let mut found: Vec<String> = entries

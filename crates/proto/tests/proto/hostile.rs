@@ -231,7 +231,7 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
     );
     for (kind, schema) in [
         (0, 1),
-        (25, 1),
+        (27, 1),
         (31, 1),
         (70, 1),
         (u16::MAX, 1),
@@ -316,6 +316,7 @@ fn offers_that_make_no_sense_are_refused() {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        search_paths: 0,
     };
     let (small, large) = (Resources::cores(1), Resources::cores(2));
     assert!(received(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
@@ -340,6 +341,7 @@ fn offers_that_make_no_sense_are_refused() {
                 sites: Vec::new(),
                 protection: Vec::new(),
                 is_disk_full: false,
+                search_paths: 0,
             },
             host,
         );

@@ -12,9 +12,7 @@ use muster_proto::task::{
 use muster_proto::wire::{
     Assign, Assigned, Frame, HeldAttempt, Inventory, Offer, Outcomes, Reports, Submit,
 };
-use muster_proto::{
-    AttemptId, AttemptNo, Capabilities, Epoch, MasterId, Resources, Span, TaskId, TemplateId,
-};
+use muster_proto::{AttemptId, AttemptNo, Epoch, MasterId, Resources, Span, TaskId, TemplateId};
 
 use crate::samples::{body, path, ran};
 
@@ -36,12 +34,13 @@ pub fn samples() -> Vec<Frame> {
         host: "node07".to_owned(),
         shapes: vec![(shape, 1)],
         processor_level: 0,
-        capabilities: Capabilities::ALL,
+        capabilities: muster_proto::Capabilities::ALL,
         featured,
         sites: Vec::new(),
         protection: Vec::new(),
         counted: Vec::new(),
         is_disk_full: false,
+        search_paths: 0,
     };
     let held = HeldAttempt {
         basis: muster_proto::task::Basis(0x1234_5678_9abc),
@@ -124,6 +123,7 @@ fn assignment() -> Assign {
     };
     let progress = TaskProgress {
         is_awaited: true,
+        moves: 0,
         lease_ahead: Some(muster_proto::task::LeaseAhead {
             attempt_no: muster_proto::AttemptNo {
                 epoch: muster_proto::Epoch(2),

@@ -24,7 +24,7 @@ fn json(frame: &Frame) -> Value {
         Hello Offer Assign Reports Ack Cancel Stop Vacate Speculate Recall Pools TimeLeft PoolCapacity Demand Trust MasterProcess FindData FoundData Inventory Started RetireTemplates RetainFiles Submit Submitted Watch Outcomes
         Delivered CancelTasks StopTasks RetryTasks Retried CancelWaiting Drains Cancelled Status StatusReply Explain ExplainReply ReadOutput ReadOutputReply CatalogRequest CatalogCancel CatalogResponse
         ReplicaHello RaftMessage CopyStarted RaiseEpoch DescribeQueue QueueInfo QueryStates TaskStates QuerySubmit SubmitInfo ProjectInfo Follow Activity Inspect InspectReply
-        KeyedTasks ReleaseKeys KeysReleased RetryChanged
+        KeyedTasks ReleaseKeys KeysReleased RetryChanged Backlog JobEnded
     );
     value.expect("plain data has a form in JSON")
 }
@@ -33,8 +33,9 @@ fn json(frame: &Frame) -> Value {
 fn every_payload_has_the_names_it_had() {
     for &kind in FrameKind::ALL {
         let lines: String = samples(kind)
-            .iter()
-            .map(|frame| json(frame).to_string() + "\n")
+            .into_iter()
+            .map(crate::waste_samples::as_released)
+            .map(|frame| json(&frame).to_string() + "\n")
             .collect();
         let name = format!("{:03}.jsonl", kind as u16);
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))

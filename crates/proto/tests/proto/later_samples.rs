@@ -87,6 +87,7 @@ pub fn seventh_samples() -> Vec<Frame> {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        search_paths: 0,
     };
     vec![reports.into(), outcomes.into(), offer.into()]
 }
@@ -116,9 +117,8 @@ pub fn pools() -> Pools {
         },
     };
     Pools {
-        paused: Vec::new(),
         pools: vec![pool],
-        notes: Vec::new(),
+        ..Pools::default()
     }
 }
 

@@ -19,6 +19,7 @@ mod reasons;
 mod samples;
 mod status_samples;
 mod view_samples;
+mod waste_samples;
 mod weight;
 
 #[global_allocator]

@@ -4,10 +4,13 @@
 use muster_proto::counted::Counted;
 use muster_proto::outcome::{Failure, Loss, MixedInput, Resource};
 use muster_proto::reason::{
-    CacheState, CurrentState, Explanation, FileInCache, FileKeeper, IdlePool, Note, NoteKind,
-    OmittedItems, QuarantineCause, Restart, TaskEnd, TaskEvent, Wait, WaitCause,
+    CacheState, CurrentState, Explanation, FileInCache, FileKeeper, HostFailure, IdlePool, Note,
+    NoteKind, OmittedItems, QuarantineCause, Restart, TaskEnd, TaskEvent, Wait, WaitCause,
 };
+use muster_proto::wire::JobEndCause;
 use muster_proto::{AttemptNo, Capabilities, Epoch, Peer, RelPath, Resources, Role, Span, TaskId};
+
+use crate::waste_samples::job_end;
 
 const ATTEMPT: AttemptNo = AttemptNo {
     epoch: Epoch(2),
@@ -61,6 +64,10 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::RenewalWaits { left: Span::secs(864_000), failure: text("no answer") },
         NoteKind::CertificateRefused { peer: foreman(), reason: text("its key is revoked") },
         NoteKind::RunningEstimated,
+        NoteKind::HostFails(HostFailure {
+            site: text("campus"), host: Some(text("node7")), program: text("gmx"), failure: Failure::Exit(127), message: text("gmx: not found"),
+        }),
+        NoteKind::OutlastsJob { task: TaskId(1), job: job_end(JobEndCause::TimeLimit), is_in_place: false },
     ]
 }
 
@@ -93,6 +100,9 @@ pub fn wait_causes() -> Vec<WaitCause> {
         WaitCause::Behind { tasks: 1 },
         WaitCause::Next,
         WaitCause::NoDiskSpace { bytes: 1 << 40 },
+        WaitCause::Excluded { names: vec![text("node7")] },
+        WaitCause::HostsFail { wait: TIME },
+        WaitCause::NoLargerJob { job: job_end(JobEndCause::Memory) },
     ]
 }
 
@@ -162,6 +172,8 @@ fn events() -> Vec<TaskEvent<Option<Peer>>> {
         TaskEvent::Ended(Box::new(TaskEnd::Failed(Failure::Exit(1)))),
         TaskEvent::Cancelled,
         TaskEvent::CancelRefused("dave".into()),
+        TaskEvent::Moved(ATTEMPT, child(), Box::new(Failure::NotFound)),
+        TaskEvent::JobEnded(ATTEMPT, Box::new(job_end(JobEndCause::Preempted))),
     ]
 }
 

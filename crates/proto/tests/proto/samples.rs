@@ -128,6 +128,8 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::RetryTasks
         | FrameKind::Retried
         | FrameKind::RetryChanged => crate::key_samples::of(kind),
+        FrameKind::Backlog => vec![crate::waste_samples::backlog()],
+        FrameKind::JobEnded => crate::waste_samples::job_ends(),
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
         FrameKind::TimeLeft => time_left(),
@@ -344,6 +346,7 @@ fn empty_offer() -> Frame {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        search_paths: 0,
     })
 }
 
@@ -436,6 +439,7 @@ fn offer() -> Frame {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        search_paths: 0,
     })
 }
 
@@ -599,6 +603,7 @@ fn failures() -> Vec<Failure> {
         | Failure::OutputGone(..)
         | Failure::NoRoom(_)
         | Failure::DirectoryFull
+        | Failure::OutlastsJobs(_)
         | Failure::Dependency(_) => None,
     };
     std::iter::successors(Some(Failure::Exit(-1)), next).collect()
@@ -640,6 +645,8 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
         basis: muster_proto::task::Basis::default(),
         ran_in_bash: false,
         killed_processes: muster_proto::task::ThinVec::new(),
+        moves: 0,
+        kind_works_here: false,
         dropped_files: muster_proto::task::ThinVec::new(),
         lower_limits: muster_proto::task::ThinVec::new(),
         list_layout: muster_proto::legacy::outputs::ListLayout::default(),

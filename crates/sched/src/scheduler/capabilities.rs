@@ -1,4 +1,4 @@
-//! Keeps tasks away from children whose release cannot run them correctly.
+//! Keeps tasks away from children whose release cannot run them correctly, or that they exclude by name.
 
 use muster_proto::Capabilities;
 
@@ -33,6 +33,31 @@ impl Scheduler {
                 .iter()
                 .filter(|(_, class)| !has.contains(class.needs));
             child.excluded.extend(unsupported.map(|(number, _)| number));
+        }
+    }
+
+    /// Excludes a child from the classes that name it.
+    pub(super) fn exclude_by_name(&mut self, child: u32) {
+        let child = self.children.get_mut(child);
+        for class in &self.excluding {
+            if child.has_name_among(&self.classes.get(*class).spec.excluded) {
+                child.excluded.insert(*class);
+            }
+        }
+    }
+
+    /// Excludes the children that a new class names. O(children) if it names any.
+    pub(super) fn apply_excluded_names(&mut self, class: u32) {
+        let names = &self.classes.get(class).spec.excluded;
+        if names.is_empty() {
+            return;
+        }
+        self.excluding.insert(class);
+        for number in self.children.numbers() {
+            let child = self.children.get_mut(number);
+            if child.has_name_among(names) {
+                child.excluded.insert(class);
+            }
         }
     }
 

@@ -43,6 +43,11 @@ impl Scheduler {
                     self.service_order.contains(&rank),
                     "a class with ready tasks is served"
                 );
+                assert_eq!(
+                    self.open_order.contains(&rank),
+                    !self.parked.contains(&number),
+                    "a class is placed unless it is parked"
+                );
                 ranks += 1;
             }
             let watched = class.watched.values().flatten().count();

@@ -6,17 +6,20 @@
 //! it, one of the same class first: the child does the same before any message about it arrives.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::hash::BuildHasher as _;
 use std::num::NonZeroU32;
 
 use muster_proto::counted::{Counted, CountedWorker};
-use muster_proto::fit::Request;
+use muster_proto::fit::{Request, names_host};
 use muster_proto::limits::{LEASES_PER_CHILD_MAX, PREFETCH_MAX, PREFETCH_PER_SLOT_MAX};
 use muster_proto::task::FileRef;
 use muster_proto::{Capabilities, Resources, Role, Span, Time};
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::class::ClassTable;
+use super::host_faults::HostRecord;
 use super::quarantine::Health;
+use super::recall::SiteBacklog;
 use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
 use super::task_table::TaskList;
@@ -126,6 +129,12 @@ pub(super) struct Child {
     pub kind: ChildKind,
     pub site: String,
     pub host: String,
+    /// Equal for the workers that have the same programs, because they share a host.
+    pub host_id: u64,
+    /// What the runs of each class have shown there.
+    pub host_records: SmallMap<u32, HostRecord>,
+    /// What a foreman has reported on its present link.
+    pub backlog: Option<Box<SiteBacklog>>,
     /// The name of its process.
     pub name: String,
     /// The sites below a foreman.
@@ -163,7 +172,7 @@ pub(super) struct Child {
     pub files: AssumedFiles,
     /// The largest inputs of tasks that have ended here and were not replaced yet, if it is a foreman.
     pub files_of_ended: VecDeque<u64>,
-    /// Classes whose tasks it cannot run, whatever its shapes: it does not see their directory.
+    /// Classes whose tasks it cannot run, whatever its shapes: it has refused them, they name it, or they fail there.
     pub excluded: BTreeSet<u32>,
     /// What its release can do with tasks.
     pub capabilities: Capabilities,
@@ -180,6 +189,9 @@ impl Child {
             kind,
             site: String::new(),
             host: String::new(),
+            host_id: id.0.into(),
+            host_records: SmallMap::new(),
+            backlog: None,
             name: String::new(),
             sites_below: Vec::new(),
             joined,
@@ -212,6 +224,23 @@ impl Child {
     /// Whether work may be given to it.
     pub fn is_placeable(&self) -> bool {
         !self.is_paused && !self.health.is_quarantined() && !self.shapes.is_empty()
+    }
+
+    /// Sets the host of a worker by its site, the name of its host, and its search paths.
+    pub fn identify_host(&mut self, search_paths: u64) {
+        if self.kind == ChildKind::Worker {
+            let host = (&self.site, &self.host, search_paths);
+            // No number of a child has this bit.
+            self.host_id = FxBuildHasher.hash_one(host) | 1 << 63;
+        }
+    }
+
+    /// Whether one of the names of `--exclude` is its site or, if it is a worker, its own or its host's.
+    pub fn has_name_among(&self, names: &[String]) -> bool {
+        let is_worker = self.kind == ChildKind::Worker;
+        names.iter().any(|name| {
+            *name == self.site || is_worker && (*name == self.name || names_host(name, &self.host))
+        })
     }
 
     /// Returns the number of tasks with this request for which its shapes have room: a sum of counts, never of shapes.
@@ -366,6 +395,7 @@ impl Child {
             .collect();
         // A foreman may have other workers now.
         self.excluded.clear();
+        (self.host_records.iter_mut()).for_each(|(_, record)| record.end_exclusion());
         self.core_slots = self.slots(&Resources::cores(1).into());
         self.total = ResourceSum::default();
         for (shape, count) in &self.shapes {
@@ -395,6 +425,7 @@ impl Child {
     pub fn forget_class(&mut self, class: u32) {
         self.by_class.remove(class);
         self.excluded.remove(&class);
+        self.host_records.remove(class);
     }
 
     /// The classes of its running leases.

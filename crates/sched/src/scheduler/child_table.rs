@@ -1,6 +1,6 @@
 //! Every child, by number and by id, and the log of their changes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU32;
 
 use super::child::{Child, ChildId, ChildKind};
@@ -28,6 +28,8 @@ pub(super) struct ChildTable {
     last_change: u64,
     /// The last change that any class has read; a child that changed later need not be logged again.
     last_read: u64,
+    /// The children that may run other classes than before.
+    reshaped: BTreeSet<u32>,
 }
 
 impl ChildTable {
@@ -67,6 +69,7 @@ impl ChildTable {
         };
         self.placeable -= u64::from(child.is_placeable());
         self.by_id.remove(&child.id);
+        self.reshaped.remove(&number);
         self.free.push(number);
     }
 
@@ -77,7 +80,13 @@ impl ChildTable {
         change(child);
         let after = child.is_placeable();
         self.placeable = self.placeable + u64::from(after) - u64::from(before);
+        self.reshaped.insert(number);
         self.mark_changed(number);
+    }
+
+    /// Takes the children that [`ChildTable::change`] has changed since the last call.
+    pub fn take_reshaped(&mut self) -> BTreeSet<u32> {
+        std::mem::take(&mut self.reshaped)
     }
 
     /// Notes that a child may have more free slots than before.

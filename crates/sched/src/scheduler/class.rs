@@ -6,7 +6,7 @@ use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
 use muster_proto::counted::Counted;
-use muster_proto::fit::Request;
+use muster_proto::fit::{Request, TimeNeed};
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::Command;
 use muster_proto::task::{Policy, Template};
@@ -57,6 +57,10 @@ pub struct ClassSpec {
     pub template: Option<TemplateId>,
     /// What a child's release must be able to do.
     pub needs: Capabilities,
+    /// The hosts, workers and sites at which they do not run.
+    pub excluded: Vec<String>,
+    /// The time that a worker must have left, beside their time limit.
+    pub time_need: Option<TimeNeed>,
 }
 
 /// The tasks that share the limits of a class.
@@ -96,6 +100,8 @@ impl ClassSpec {
             start_interval: None,
             group: None,
             template: None,
+            excluded: template.excluded.clone(),
+            time_need: template.time_need,
         }
     }
 }
@@ -134,6 +140,10 @@ pub(super) struct Class {
     pub leased: u32,
     /// Whether its tasks were asked back from children and none has ended since: they take longer than was known.
     pub was_recalled: bool,
+    /// A child that could run its tasks when it was last looked at.
+    pub fitting_child: Option<ChildRef>,
+    /// The time until which no host is sought for its failed tasks, because all hosts fail them.
+    pub fails_everywhere_until: Time,
     /// The number of times that a child got another task than its first, which suited it better.
     pub passed_over: u32,
     /// Children that may have a free slot for it; verified before use.
@@ -224,6 +234,8 @@ impl ClassTable {
             queue: TaskList::EMPTY,
             leased: 0,
             was_recalled: false,
+            fitting_child: None,
+            fails_everywhere_until: Time(0),
             passed_over: 0,
             free_slots: BTreeSet::new(),
             prefetching: PrefetchCandidates::default(),

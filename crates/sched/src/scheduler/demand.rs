@@ -1,11 +1,11 @@
 //! Says which tasks wait and what workers have refused, so that pools start the right workers.
 
 use muster_proto::fit::{WorkerLimits, place_id};
-use muster_proto::limits::{FEATURES_BYTES_MAX, SHAPES_MAX};
+use muster_proto::limits::{EXCLUDED_BYTES_MAX, EXCLUDED_MAX, FEATURES_BYTES_MAX, SHAPES_MAX};
 use muster_proto::wire::WaitingTasks;
 use muster_proto::{Span, TaskKey};
 
-use super::{ChildId, Scheduler};
+use super::{ChildId, ChildKind, Scheduler};
 
 impl Scheduler {
     /// Returns the tasks that wait for a slot, by what they need, in the order of service. Of a
@@ -62,9 +62,12 @@ impl Scheduler {
         };
         // The first time counts: a worker that connects again has less.
         limits.time = limits.time.or(child.ends.map(|(_, whole)| whole));
-        for class in child.excluded.iter().map(|class| self.classes.get(*class)) {
+        for &number in &child.excluded {
+            let class = self.classes.get(number);
             let mut features = class.spec.features.split_ascii_whitespace();
             let has_other_reason = !child.capabilities.contains(class.needs)
+                || child.has_name_among(&class.spec.excluded)
+                || Self::failing_until(number, child).is_some()
                 || features.any(|feature| !limits.features.contains(feature));
             if !class.spec.place.is_empty()
                 && !has_other_reason
@@ -96,7 +99,24 @@ impl Scheduler {
             is_estimate: spec.policy.wall_max.is_none() && recent.is_some(),
             submitter: Some(spec.submitter.clone()).filter(|name| !name.is_empty()),
             place: place_id(&spec.place),
+            excluded: self.excluded_names(number),
+            time_need: spec.time_need,
         }
+    }
+
+    /// Returns the names of `--exclude`, and those of the hosts and sites at which a class fails.
+    fn excluded_names(&self, class: u32) -> Vec<String> {
+        let mut names = self.classes.get(class).spec.excluded.clone();
+        let mut bytes: usize = names.iter().map(String::len).sum();
+        for child in self.failing_children(class) {
+            let is_worker = child.kind == ChildKind::Worker;
+            let name = if is_worker { &child.host } else { &child.site };
+            bytes += name.len();
+            if bytes <= EXCLUDED_BYTES_MAX && names.len() < EXCLUDED_MAX && !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        names
     }
 }
 

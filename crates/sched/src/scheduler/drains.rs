@@ -59,7 +59,7 @@ impl Scheduler {
         names.into_iter().take(DRAINS_MAX).cloned().collect()
     }
 
-    /// Sets the time by which drains are judged. Returns whether a drain has begun or ended.
+    /// Sets the time by which drains and exclusions are judged. Returns whether one has begun or ended.
     pub fn advance_drains(&mut self, now: Time) -> bool {
         let edge = self.next_drain_edge();
         self.now = now;
@@ -71,7 +71,8 @@ impl Scheduler {
             });
             self.children.mark_all_changed();
         }
-        has_changed
+        self.end_avoidance();
+        self.end_host_exclusions() || has_changed
     }
 
     /// Returns the time at which the next drain begins or ends.
@@ -122,11 +123,14 @@ impl Scheduler {
         };
         let class = self.classes.get(class);
         let usual = self.categories.get(class.category).run_times.recent();
-        outlasts(
-            class.spec.policy.wall_max,
-            usual,
-            ends.since(self.now),
-            whole,
-        )
+        let left = ends.since(self.now);
+        outlasts(class.spec.policy.wall_max, usual, left, whole)
+            || (class.spec.time_need).is_some_and(|need| need.exceeds(left, whole))
+    }
+
+    /// Returns the time at which a child ends by itself, if it has said so.
+    pub fn end_of(&self, child: ChildId) -> Option<Time> {
+        let (ends, _) = self.children.get(self.children.find(child)?).ends?;
+        Some(ends)
     }
 }

@@ -30,6 +30,13 @@ pub enum WaitReason {
         /// What that release lacks.
         missing: Capabilities,
     },
+    /// It names the children that it fits with `--exclude`.
+    Excluded,
+    /// Tasks of its class fail at once at the children that it fits.
+    HostsFail {
+        /// The time at which the first of them is tried again.
+        until: Time,
+    },
     /// No child that it fits sees the directory in which it runs.
     NoDirectory,
     /// No child that it fits has the features that it needs.
@@ -156,17 +163,7 @@ impl Scheduler {
         let is_excluded = |child: &Child| child.excluded.contains(&number);
         if placeable().all(|child| child.slots(request) == 0 || is_excluded(child)) {
             let fitting = placeable().filter(|child| child.slots(request) > 0);
-            let missing = fitting.map(|child| class.needs.without(child.capabilities));
-            let missing: Capabilities = missing.collect();
-            return Some(if missing != Capabilities::NONE {
-                WaitReason::EarlierRelease { missing }
-            } else if !class.spec.place.is_empty() {
-                WaitReason::NoDirectory
-            } else if !class.spec.features.is_empty() {
-                WaitReason::NoFeatures
-            } else {
-                WaitReason::NotServed
-            });
+            return Some(self.explain_refusal(number, &Vec::from_iter(fitting)));
         }
         let may_run = |child: &Child| {
             child.slots(request) > 0 && !is_excluded(child) && !self.is_drained(number, child)
@@ -195,14 +192,57 @@ impl Scheduler {
         }
     }
 
+    /// Returns why none of the children that a class fits takes it.
+    fn explain_refusal(&self, number: u32, fitting: &[&Child]) -> WaitReason {
+        let class = self.classes.get(number);
+        let missing = fitting
+            .iter()
+            .map(|it| class.needs.without(it.capabilities));
+        let missing: Capabilities = missing.collect();
+        let failing = fitting
+            .iter()
+            .filter_map(|it| Self::failing_until(number, it));
+        if let Some(until) = failing.min() {
+            WaitReason::HostsFail { until }
+        } else if missing != Capabilities::NONE {
+            WaitReason::EarlierRelease { missing }
+        } else if fitting
+            .iter()
+            .all(|it| it.has_name_among(&class.spec.excluded))
+        {
+            WaitReason::Excluded
+        } else if !class.spec.place.is_empty() {
+            WaitReason::NoDirectory
+        } else if !class.spec.features.is_empty() {
+            WaitReason::NoFeatures
+        } else if !class.spec.excluded.is_empty() {
+            WaitReason::Excluded
+        } else {
+            WaitReason::NotServed
+        }
+    }
+
     /// Returns the shapes of the workers of all children, each with what its child's release can do.
-    pub fn shapes(&self) -> impl Iterator<Item = (&Resources, muster_proto::Capabilities)> {
-        self.children.iter().flat_map(|child| {
+    pub fn shapes<'a>(
+        &'a self,
+        excluded: &'a [String],
+    ) -> impl Iterator<Item = (&'a Resources, muster_proto::Capabilities)> {
+        let others = self
+            .children
+            .iter()
+            .filter(|it| !it.has_name_among(excluded));
+        others.flat_map(|child| {
             child
                 .shapes
                 .iter()
                 .map(|(shape, _)| (shape, child.capabilities))
         })
+    }
+
+    /// Whether one of the names of `--exclude` is that of a child.
+    pub fn is_excluded(&self, child: super::ChildId, excluded: &[String]) -> bool {
+        let number = self.children.find(child);
+        number.is_some_and(|it| self.children.get(it).has_name_among(excluded))
     }
 
     /// Returns the workers of all children that have counted resources.

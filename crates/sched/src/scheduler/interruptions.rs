@@ -101,8 +101,9 @@ impl Scheduler {
         };
         let number = self.children.find(*child)?;
         let joined = self.children.get(number).joined;
-        self.has_slot(class, ChildRef { joined, number }, SlotKind::Running)
-            .then_some(number)
+        (!self.shuns(task, number)
+            && self.has_slot(class, ChildRef { joined, number }, SlotKind::Running))
+        .then_some(number)
     }
 }
 

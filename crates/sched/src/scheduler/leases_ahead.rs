@@ -47,24 +47,6 @@ impl Scheduler {
         number.is_some_and(|number| self.children.get(number).prefetched_leases() > 0)
     }
 
-    /// Notes that a lease ahead has got a slot at `child`, or waits for one there.
-    pub fn note_start_ahead(&mut self, child: ChildId) {
-        if self.is_oversubscribed(child) {
-            self.oversubscribed.insert(child);
-        }
-    }
-
-    /// Whether leases ahead have left a site with more leases than it can run at once.
-    pub fn has_oversubscribed_site(&mut self) -> bool {
-        while let Some(&child) = self.oversubscribed.first() {
-            if self.is_oversubscribed(child) {
-                return true;
-            }
-            self.oversubscribed.remove(&child);
-        }
-        false
-    }
-
     /// Whether any child could start a task like this leased one at once. Costs O(children).
     pub fn has_free_slot_for(&mut self, key: TaskKey) -> bool {
         let class = self.tasks.find(key).map(|task| self.tasks.get(task).class);

@@ -8,7 +8,8 @@
 //! 3. `choose_child` collects the children with a free slot or, failing that, those that may
 //!    prefetch. The task's algorithm picks one of them.
 //! 4. A class that finds no child is blocked. No class behind it prefetches where it could run, and
-//!    `reservation` makes room for a task that needs more than one slot frees.
+//!    `reservation` makes room for a task that needs more than one slot frees. `parking` sets it
+//!    aside if no child could ever run it.
 //!
 //! A class does not search all children. It keeps those that may have a slot, adds those that have
 //! changed since its last look, and drops each that turns out to be full.
@@ -75,6 +76,7 @@ impl Scheduler {
         self.handed_over.clear();
         self.project.clear_awaited();
         self.held_until = None;
+        self.unpark_fitting();
         self.group_new_tasks(inputs);
         let full = out.len() + budget;
         let progress = match self.classes.shares.count() {
@@ -103,8 +105,8 @@ impl Scheduler {
         inputs: &impl TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
-        let mut next = self.service_order.first().copied();
-        while let Some(rank) = next {
+        let mut next = self.open_order.first().copied();
+        while let Some(rank) = next.filter(|_| !self.is_saturated()) {
             if out.len() >= full {
                 return PlacementProgress::BudgetSpent;
             }
@@ -124,10 +126,10 @@ impl Scheduler {
         // The first class of each master. Ranks are sorted by master, so one look-up skips all
         // other classes of a master.
         let mut next: Vec<Rank> = Vec::new();
-        let mut rank = self.service_order.first().copied();
+        let mut rank = self.open_order.first().copied();
         while let Some(first) = rank {
             next.push(first);
-            let others = self.service_order.range(first_rank(first.master + 1)..);
+            let others = self.open_order.range(first_rank(first.master + 1)..);
             rank = others.copied().next();
         }
         let is_waiting = |master: u32| next.iter().any(|rank| rank.master == master);
@@ -143,7 +145,7 @@ impl Scheduler {
             let shares = &self.classes.shares;
             let received = |rank: &Rank| (shares.expected(rank.master, &total), rank.arrival);
             let least = (0..next.len()).min_by_key(|at| received(&next[*at]));
-            let Some(least) = least else {
+            let Some(least) = least.filter(|_| !self.is_saturated()) else {
                 return PlacementProgress::Complete;
             };
             if out.len() >= full {
@@ -166,6 +168,12 @@ impl Scheduler {
         }
     }
 
+    /// Whether further classes need not be looked at: no core is free, and so many classes are
+    /// blocked that hardly any could prefetch.
+    fn is_saturated(&self) -> bool {
+        self.blocked_classes.len() == BLOCKED_MAX && self.free_cores_milli() == 0
+    }
+
     /// Whether slots may be kept now: for a second in each minute at most, so that a master that always replies late costs others little.
     fn may_hold(&mut self) -> bool {
         let now = self.now;
@@ -183,7 +191,7 @@ impl Scheduler {
 
     /// The class that is served after one with this rank.
     fn rank_after(&self, rank: Rank) -> Option<Rank> {
-        let mut later = self.service_order.range((Excluded(rank), Unbounded));
+        let mut later = self.open_order.range((Excluded(rank), Unbounded));
         later.next().copied()
     }
 
@@ -198,12 +206,12 @@ impl Scheduler {
         self.update_candidates(class);
         let Some(rank) = self.rank(class) else { return };
         let due = self
-            .service_order
+            .open_order
             .range((Excluded(rank), Unbounded))
             .next()
             .copied();
         let mut inputs = Vec::new();
-        let mut now = Some(rank);
+        let (mut now, mut is_blocked) = (Some(rank), false);
         while out.len() < full && now.is_some_and(|now| due.is_none_or(|due| now < due)) {
             if let Some(limit) = self.limit_of(class) {
                 // Otherwise later classes that need less would take each unit that becomes free.
@@ -217,7 +225,7 @@ impl Scheduler {
             }
             let Some((first, child, kind)) = self.match_task(class, task_inputs, &mut inputs)
             else {
-                self.mark_blocked(class);
+                is_blocked = true;
                 break;
             };
             let task = match self.better_suited(class, first, child, kind) {
@@ -261,6 +269,9 @@ impl Scheduler {
             now = self.rank(class);
         }
         self.update_rank(class, Some(rank));
+        if is_blocked {
+            self.mark_blocked(class);
+        }
     }
 
     /// Adds the children that changed since the class's last look to its candidates.
@@ -276,7 +287,11 @@ impl Scheduler {
 
     /// Notes that a class waits for a slot, so that others leave it those that become free.
     fn mark_blocked(&mut self, class: u32) {
-        if self.blocked_classes.len() < BLOCKED_MAX && !self.blocked_classes.contains(&class) {
+        self.park_if_unfit(class);
+        if self.blocked_classes.len() < BLOCKED_MAX
+            && !self.parked.contains(&class)
+            && !self.blocked_classes.contains(&class)
+        {
             self.blocked_classes.push(class);
         }
     }
@@ -314,9 +329,11 @@ impl Scheduler {
     ) -> Option<(u32, SlotKind)> {
         let avoid = match self.tasks.get(task).state {
             SchedulingState::Ready { avoid, .. } => {
-                // The avoided child may be the only one with room.
+                // The avoided child may be the only one with room, or the best for a moved task.
+                let key = self.tasks.get(task).key;
                 avoid.filter(|avoid| {
-                    !self.too_small.contains_key(&self.tasks.get(task).key)
+                    !self.too_small.contains_key(&key)
+                        && self.moves_of(key) == 0
                         && self.can_avoid(class, *avoid)
                 })
             }
@@ -332,28 +349,29 @@ impl Scheduler {
             return Some((child, SlotKind::Running));
         }
         let algorithm = self.classes.get(class).spec.policy.algorithm;
-        // `FirstCome` takes the first candidate, so it needs only one more than
-        // `drop_small_candidates` can remove. The other algorithms choose among all.
-        let wanted = if algorithm == Algorithm::FirstCome {
-            1 + self
-                .too_small
-                .get(&self.tasks.get(task).key)
-                .map_or(0, Vec::len)
-        } else {
-            usize::MAX
-        };
+        let key = self.tasks.get(task).key;
+        // `FirstCome` takes the first candidate, unless the task may refuse some. The other
+        // algorithms choose among all.
+        let is_choosy = self.too_small.contains_key(&key)
+            || self.has_moved_tasks() && self.moves_of(key) > 0
+            || avoid.is_some() && self.foremen > 1;
+        let takes_first = algorithm == Algorithm::FirstCome && !is_choosy;
+        let wanted = if takes_first { 1 } else { usize::MAX };
         let mut kind = SlotKind::Running;
         self.collect_candidates(class, kind, avoid, wanted);
-        self.drop_small_candidates(task);
+        if is_choosy {
+            self.drop_unsuitable_candidates(task);
+        }
         if self.candidates.is_empty() {
             kind = SlotKind::Prefetched;
             self.collect_candidates(class, kind, avoid, wanted);
-            self.drop_small_candidates(task);
+            if is_choosy {
+                self.drop_unsuitable_candidates(task);
+            }
         }
         let first = self.candidates.first()?.number;
         inputs.clear();
         if algorithm == Algorithm::CachedFiles {
-            let key = self.tasks.get(task).key;
             task_inputs.for_each_input(key, &mut |file| inputs.push(file));
         }
         let child = match algorithm {
@@ -383,6 +401,18 @@ impl Scheduler {
             }),
         };
         Some((child?, kind))
+    }
+
+    /// Removes the candidates that a task refuses, and busy sites if there are others.
+    fn drop_unsuitable_candidates(&mut self, task: u32) {
+        let class = self.tasks.get(task).class;
+        let mut candidates = std::mem::take(&mut self.candidates);
+        candidates.retain(|it| !self.is_too_large(task, it.number) && !self.shuns(task, it.number));
+        let is_free = |it: &ChildRef| !self.is_busy_site(class, self.children.get(it.number));
+        if candidates.iter().any(is_free) {
+            candidates.retain(is_free);
+        }
+        self.candidates = candidates;
     }
 
     /// The candidate with the least `measure`; of equals the one that joined first.
@@ -449,12 +479,15 @@ impl Scheduler {
             SlotKind::Running => {
                 known.has_free_slot(number, request) && self.leaves_room(number, child)
             }
+            SlotKind::Prefetched if Self::has_unused_cores(number, request, known) => true,
             SlotKind::Prefetched => {
                 let mean = self.categories.get(class.category).run_times.recent();
                 // A prefetched task starts whenever its child has a slot, which would defeat
-                // `--delay`. It would also hold resources of the project while it only waits.
-                let may_wait =
-                    class.spec.start_interval.is_none() && class.spec.of_project.is_empty();
+                // `--delay`. It would also hold resources of the project while it only waits, or lose
+                // the time that it needs of its worker.
+                let may_wait = class.spec.start_interval.is_none()
+                    && class.spec.of_project.is_empty()
+                    && class.spec.time_need.is_none();
                 let Some(mean) = mean.filter(|_| !class.was_recalled && may_wait) else {
                     return false;
                 };
@@ -489,6 +522,12 @@ impl Scheduler {
         self.children
             .iter()
             .any(|child| self.could_run(class, child))
+    }
+
+    /// Whether a child holds a task, or one could run it. Costs O(children) if none can.
+    pub fn can_run(&self, key: TaskKey) -> bool {
+        let task = self.tasks.find(key).map(|task| self.tasks.get(task));
+        task.is_none_or(|it| it.state.child().is_some() || self.has_child_for(it.class))
     }
 
     /// Whether a child could run a task of the class if it had no other.

@@ -207,6 +207,7 @@ impl Scheduler {
             let holder = self.children.get_mut(child);
             if queue.length == 0
                 || !holder.is_placeable()
+                || holder.excluded.contains(&class)
                 || !holder.class_leases(class, &request).has_few_prefetched()
             {
                 continue;

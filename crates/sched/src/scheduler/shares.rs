@@ -81,6 +81,12 @@ impl Shares {
         self.by_id.len()
     }
 
+    /// The cores that the running tasks of all masters occupy, in thousandths.
+    pub fn used_cores_milli(&self) -> u64 {
+        let shares = self.masters.iter().flatten();
+        shares.map(|share| share.used.cores_milli).sum()
+    }
+
     /// Sets the weight of a master, in thousandths of the usual one.
     pub fn set_weight(&mut self, id: MasterId, weight: u32) {
         match weight.max(1) {

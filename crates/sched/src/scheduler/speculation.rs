@@ -1,4 +1,4 @@
-//! Speculative runs of slow tasks: they start at other workers while the first go on, and the first result counts.
+//! Speculative runs of slow tasks: they start at other children while the first go on, and the first result counts.
 //!
 //! A speculative run is a lease of its own, under the key of its task with [`SECOND`] added. Callers use the key of the task alone.
 
@@ -8,15 +8,15 @@ use super::task_table::SchedulingState;
 use super::{ChildId, ChildKind, Placement, Scheduler};
 
 impl Scheduler {
-    /// Starts a speculative run of a task at another worker with a free slot, if there is one.
+    /// Starts a speculative run of a task at another child with a free slot, if there is one.
     pub(super) fn begin_speculative_run(&mut self, task: u32) -> Option<Placement> {
         if self.limit_of(self.tasks.get(task).class).is_some() {
             return None;
         }
         self.count_free_beside(task, CHILDREN_LOOKED_AT);
-        let mut free = self.candidates.iter().map(|child| child.number);
-        // A foreman may hold a task back, and learns late that it has ended.
-        let number = free.find(|number| self.children.get(*number).kind == ChildKind::Worker)?;
+        let free = self.candidates.iter().map(|child| child.number);
+        // A worker starts it for certain. A foreman's report may be outdated.
+        let number = free.min_by_key(|it| self.children.get(*it).kind != ChildKind::Worker)?;
         let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
         // One more would hardly be faster.
         self.unwatch(task);

@@ -27,7 +27,7 @@ impl Scheduler {
     ///
     /// The limit is the mean run time of the category, times the policy's percentage. It doubles with each abort of the task, and
     /// when no other child has a free slot for it. A task that was aborted at two children is a long one: it is left alone. The limit
-    /// applies at workers only, and from the tenth run of the category on.
+    /// applies from the tenth run of the category on. At a foreman it is longer, because the site acts first if it has a free slot.
     pub fn take_stragglers(&mut self, now: Time) -> Stragglers {
         let mut stragglers = Stragglers::default();
         for class in self.watched_classes.clone() {
@@ -79,7 +79,12 @@ impl Scheduler {
         let holder = known.state.child();
         let holder = holder.map(|child| self.children.get(child).offering_since);
         self.update_candidates(class);
-        self.collect_candidates(class, SlotKind::Running, holder, most);
+        let wanted = most + self.foremen as usize;
+        self.collect_candidates(class, SlotKind::Running, holder, wanted);
+        let mut free = std::mem::take(&mut self.candidates);
+        free.retain(|child| !self.is_busy_site(class, self.children.get(child.number)));
+        free.truncate(most);
+        self.candidates = free;
         self.candidates.len()
     }
 
@@ -127,6 +132,8 @@ impl Scheduler {
             .chain(self.pacing_deadline())
             .chain(quarantine)
             .chain(self.drain_deadline())
+            .chain(self.host_exclusion_deadline())
+            .chain(self.avoidance_deadline())
             .min()
     }
 
@@ -142,13 +149,14 @@ impl Scheduler {
         })
     }
 
-    /// Begins to watch a running attempt, if its class aborts stragglers and its child is a worker.
-    pub(super) fn watch(&mut self, task: u32, child: u32, since: Time) {
+    /// Notes that a leased task runs, and watches it if its class acts on stragglers.
+    pub(super) fn watch(&mut self, task: u32, child: u32, now: Time) {
+        let is_at_site = self.children.get(child).kind == ChildKind::Foreman;
+        let since = if is_at_site { now + SITE_MARGIN } else { now };
+        self.tasks.get_mut(task).state = SchedulingState::Running { child, since };
         let number = self.tasks.get(task).class;
         let class = self.classes.get_mut(number);
-        if class.spec.policy.fast_abort_percent.is_none()
-            || self.children.get(child).kind != ChildKind::Worker
-        {
+        if class.spec.policy.fast_abort_percent.is_none() {
             return;
         }
         let key = self.tasks.get(task).key;
@@ -158,7 +166,7 @@ impl Scheduler {
         }
         class
             .watched
-            .entry(aborts.count)
+            .entry(aborts.count + u32::from(is_at_site))
             .or_default()
             .insert(WatchedAttempt { since, key, task });
         self.watched_classes.insert(number);
@@ -233,6 +241,8 @@ pub(super) struct Aborts {
     is_long: bool,
 }
 
+/// The time by which a parent may learn late that a task has ended at a site.
+const SITE_MARGIN: Span = Span::secs(5);
 /// Doublings after which the limit is longer than any task.
 const DOUBLINGS_MAX: u32 = 40;
 

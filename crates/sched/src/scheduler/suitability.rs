@@ -137,6 +137,7 @@ impl Scheduler {
         };
         avoid != Some(known.offering_since)
             && !self.is_too_large(task, child.number)
+            && !self.shuns(task, child.number)
             && self.limit_of(class).is_none()
             && self.has_slot(class, child, kind)
     }

@@ -42,13 +42,4 @@ impl Scheduler {
             it.len() >= DISKS_TRIED_MAX || it.contains(&self.children.get(child).id)
         })
     }
-
-    /// Removes the candidates for which a task is too large.
-    pub(super) fn drop_small_candidates(&mut self, task: u32) {
-        if !self.too_small.is_empty() {
-            let mut candidates = std::mem::take(&mut self.candidates);
-            candidates.retain(|child| !self.is_too_large(task, child.number));
-            self.candidates = candidates;
-        }
-    }
 }

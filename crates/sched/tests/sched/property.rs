@@ -120,6 +120,8 @@ impl World {
                     leased_max: (n % 4 == 0).then_some(3),
                     submitter: String::new(),
                     needs_permits: false,
+                    excluded: Vec::new(),
+                    time_need: None,
                     group: (n % 4 == 0)
                         .then_some(LimitGroup::Template(muster_proto::TemplateId(n as u32))),
                     needs: muster_proto::Capabilities::NONE,

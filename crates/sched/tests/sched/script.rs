@@ -318,6 +318,8 @@ impl World {
             leased_max: value("at_most=").map(|word| word.parse().unwrap()),
             submitter: String::new(),
             needs_permits: false,
+            excluded: Vec::new(),
+            time_need: None,
             group: value("at_most=")
                 .map(|_| LimitGroup::Template(muster_proto::TemplateId(self.tasks.len() as u32))),
             needs: muster_proto::Capabilities::NONE,

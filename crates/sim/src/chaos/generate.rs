@@ -2,6 +2,7 @@
 
 mod chains;
 mod shared;
+mod sites;
 mod submits;
 mod users;
 
@@ -64,7 +65,10 @@ impl fmt::Display for GeneratedWorld {
 /// Generates the world of a seed.
 pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
     let mut rng = Rng::new(seed).fork(1);
-    let fault_plan = FaultPlan::draw(&mut rng.fork(5), &profile.allowed_faults);
+    let mut fault_plan = FaultPlan::draw(&mut rng.fork(5), &profile.allowed_faults);
+    if profile.topology == Topology::Sites {
+        fault_plan.duration = Span::ZERO;
+    }
     let mut builder = TopologyBuilder {
         doubles_offers: profile.mutant == Some(Mutant::OfferTooMuch),
         ..TopologyBuilder::default()
@@ -74,6 +78,7 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
             builder.add_random_topology(&mut rng, profile)
         }
         Topology::SharedForeman => builder.add_shared_foreman_topology(&mut rng, profile),
+        Topology::Sites => builder.add_sites_topology(&mut rng, profile),
     }
     let config = WorldConfig {
         codec: Codec::On,
@@ -89,6 +94,7 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         check_interval: 7,
         has_power_cuts: true,
         cache_disk_bytes: fault_plan.cache_disk_bytes,
+        lacking_program: builder.actors_by_role.lacking_program.clone(),
         mutant: profile.mutant,
         ..WorldConfig::default()
     };
@@ -233,7 +239,10 @@ impl TopologyBuilder {
             if self.masters.get(n as usize).is_some() || rng.permille(400) {
                 features.insert(LICENCE.to_owned());
             }
-            self.add_worker(rng, parent, shape, features);
+            let worker = self.add_worker(rng, parent, shape, features);
+            if worker.0 % 3 == 2 {
+                self.actors_by_role.lacking_program.insert(worker);
+            }
         }
     }
 
@@ -243,7 +252,7 @@ impl TopologyBuilder {
         parent: ActorId,
         shape: Resources,
         features: BTreeSet<String>,
-    ) {
+    ) -> ActorId {
         let told = if self.doubles_offers {
             shape.plus(&shape)
         } else {
@@ -270,6 +279,7 @@ impl TopologyBuilder {
         self.actors_by_role.workers.push((worker, shape));
         self.actors_by_role.features.insert(worker, features);
         self.actors_by_role.counted.insert(worker, counted);
+        worker
     }
 
     /// Tells the checkers how long each parent waits for a foreman at least.

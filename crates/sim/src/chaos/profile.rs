@@ -37,6 +37,8 @@ pub enum Topology {
     Random,
     /// All masters share one foreman and its workers, and each has more work than fits.
     SharedForeman,
+    /// Masters share several sites, tasks take long, and some hosts lack a program.
+    Sites,
     /// Replicas of the catalog with clients and an operator. The other sizes of the profile are not used.
     Catalog,
     /// A primary, its standbys and the catalog. The other sizes of the profile are not used.
@@ -58,7 +60,7 @@ impl std::error::Error for UnknownProfile {}
 
 impl Profile {
     /// Returns every profile.
-    pub fn all() -> [Profile; 8] {
+    pub fn all() -> [Profile; 9] {
         let swarm = Profile::default;
         [
             swarm(),
@@ -116,6 +118,17 @@ impl Profile {
                 foremen_min: 1,
                 foremen_max: 1,
                 workers_max: 6,
+                allowed_faults: AllowedFaults::NONE,
+                ..swarm()
+            },
+            Profile {
+                name: "sites",
+                topology: Topology::Sites,
+                foremen_min: 1,
+                foremen_max: 5,
+                workers_max: 3,
+                submits_max: 3,
+                tasks_max: 40,
                 allowed_faults: AllowedFaults::NONE,
                 ..swarm()
             },

@@ -10,7 +10,10 @@ use muster_proto::outcome::{
 use muster_proto::rng::{Rng, mix};
 use muster_proto::task::{Checkpoint, EXIT_CODE_RESTART};
 
-use super::{CORRECTION, ChaosTask, Invocation, LATE_PROCESSOR, OnSignal, Quirk, WrittenFiles};
+use super::{
+    CORRECTION, ChaosTask, EXIT_NOT_FOUND, Invocation, LATE_PROCESSOR, OnSignal, Quirk,
+    WrittenFiles,
+};
 use crate::actor::SimulatedRun;
 
 /// When and how a program ends.
@@ -106,6 +109,12 @@ fn natural_exit(
         steps: first,
         result: Err(failure),
     };
+    if task.quirk == Quirk::NeedsProgram && run.lacks_program {
+        return Exit {
+            wall: step.min(Span::millis(3)),
+            ..early(Failure::Exit(EXIT_NOT_FOUND))
+        };
+    }
     let limit = run.resources.memory_bytes;
     if task.quirk == Quirk::NeedsLateProcessor && run.processor_level < LATE_PROCESSOR {
         return early(Failure::Signal(SIGILL));

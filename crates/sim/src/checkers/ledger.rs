@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Outcome, OutcomeKind, RunResult};
-use muster_proto::wire::{Ack, Assign, Frame, Submit, Submitted};
+use muster_proto::wire::{Ack, Assign, Frame, Reports, Submit, Submitted};
 use muster_proto::{AttemptId, Digest, MasterId, TaskId, TaskKey, Time};
 
 use crate::actor::{ActorId, Observation, OperatorAction, SimulatedRun};
@@ -78,9 +78,11 @@ impl OutcomeChecker {
                 .acknowledged_to_worker
                 .extend(ended_attempts(facts, ack).map(|it| (*to, it))),
             Observation::FrameReceived {
+                to,
                 frame: Frame::Reports(frame),
                 ..
             } => {
+                self.allow_moves(facts, *to, frame);
                 // A site has dropped the result of an attempt that it returns. A foreman above may place it again.
                 for report in frame
                     .reports
@@ -128,6 +130,19 @@ impl OutcomeChecker {
                 .acknowledged
                 .retain(|_, key| facts.book.get(*key).is_some()),
             _ => {}
+        }
+    }
+
+    /// Forgets that failed runs were acknowledged below a foreman, which may move them (S2).
+    fn allow_moves(&mut self, facts: Facts<'_>, receiver: ActorId, frame: &Reports) {
+        for report in &frame.reports {
+            if matches!(&report.end, AttemptEnd::Ran(ran) if ran.result.is_err())
+                && facts.actors.foremen.contains(&receiver)
+            {
+                let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
+                self.acknowledged_runs.remove(&attempt);
+                self.acknowledged_to_worker.retain(|(_, it)| *it != attempt);
+            }
         }
     }
 

@@ -32,6 +32,7 @@ pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> Loca
             checkpoint: start.checkpoint.map(|it| Box::new(it.previous)),
             grace: start.grace,
             processor_level,
+            lacks_program: false,
             started: Time(0),
             time_limit: start.wall_max,
         })),

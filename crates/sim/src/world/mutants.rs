@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use muster_master::MasterEvent;
+use muster_proto::limits::MOVES_MAX;
 use muster_proto::machine::{FetchResult, Record};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
 use muster_proto::task::TaskBody;
@@ -14,7 +15,7 @@ use muster_proto::wire::{Frame, Reports};
 use muster_proto::{Capabilities, Digest, LinkId, Role, Span};
 
 use crate::actor::{ActorId, Observer, RoleStateMachine};
-use crate::chaos_task::{LICENCE, STATE, path};
+use crate::chaos_task::{EXIT_NOT_FOUND, LICENCE, STATE, path};
 use crate::world::World;
 
 /// A deliberate defect, to test that a checker finds it.
@@ -88,6 +89,10 @@ pub enum Mutant {
     PinInputs,
     /// A master leaves site outputs at a site whose disk is full.
     PinSiteOutputs,
+    /// A parent does not learn which tasks wait below a foreman, and recalls none of them.
+    HideBacklog,
+    /// A parent takes a missing program for a fault of the task.
+    BlameForProgram,
 }
 
 /// An occasional mutant acts once in this many cases.
@@ -189,9 +194,19 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Changes a frame about checkpoints, made inputs, second tries, limits or site data.
+    /// Changes a frame about checkpoints, made inputs, second tries, limits, site data or sites.
     fn mutate_long_tasks(&self, mutant: Mutant, to: ActorId, frame: &mut Frame) {
         match (mutant, self.role_of(to), frame) {
+            (Mutant::HideBacklog, _, Frame::Backlog(backlog)) => backlog.tasks.clear(),
+            (Mutant::BlameForProgram, _, Frame::Reports(reports)) => {
+                for report in &mut reports.reports {
+                    if let AttemptEnd::Ran(ran) = &mut report.end
+                        && ran.result == Err(Failure::Exit(EXIT_NOT_FOUND))
+                    {
+                        Arc::make_mut(ran).moves = MOVES_MAX;
+                    }
+                }
+            }
             (_, Role::Worker, Frame::Assign(assign)) => assign
                 .tasks
                 .iter_mut()

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::Args;
+use jiff::Timestamp;
 use muster_frontend::FileError;
 use muster_pool::Ec2Settings;
 use muster_proto::diagnostic::CommandError;
@@ -16,7 +17,7 @@ use super::PoolError;
 #[derive(Args, Debug)]
 #[command(next_help_heading = "EC2")]
 pub struct Ec2Args {
-    /// URL from which instances fetch the program `muster`
+    /// URL from which instances fetch the program `muster`; for s3://BUCKET/KEY the pool signs one for each instance
     #[arg(long, value_name = "URL", value_parser = parse_url)]
     program_url: Option<String>,
     /// SHA-256 hash that the program there must have [default: that of this program]
@@ -48,8 +49,18 @@ impl Ec2Args {
                     .to_owned(),
             )
         };
+        let program_url = self.program_url.clone().ok_or_else(missing)?;
+        if expires_soon(&program_url, Timestamp::now()) {
+            return Err(PoolError::BadOption(
+                "the signature of --program-url expires, and later instances could not fetch the \
+                 program: give s3://BUCKET/KEY, for which the pool signs a URL for each instance, \
+                 or a URL that lasts"
+                    .to_owned(),
+            )
+            .into());
+        }
         Ok(Ec2Settings {
-            program_url: self.program_url.clone().ok_or_else(missing)?,
+            program_url,
             program_sha256: self.program_sha256.clone().map_or_else(own_hash, Ok)?,
             is_spot: self.spot,
             tags: self.tags.iter().cloned().collect(),
@@ -70,14 +81,38 @@ fn own_hash() -> Result<String, FileError> {
 }
 
 fn parse_url(text: &str) -> Result<String, &'static str> {
-    let is_url = ["http://", "https://"]
-        .iter()
-        .any(|scheme| text.starts_with(scheme))
-        && !text.contains(char::is_control);
-    is_url.then(|| text.to_owned()).ok_or(
-        "expected a URL with https:// or http://; `aws s3 presign` makes one for an object in \
-             S3",
-    )
+    let is_object = |path: &str| {
+        path.split_once('/')
+            .is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
+    };
+    let is_url = text.starts_with("http://")
+        || text.starts_with("https://")
+        || text.strip_prefix("s3://").is_some_and(is_object);
+    (is_url && !text.contains(char::is_control))
+        .then(|| text.to_owned())
+        .ok_or("expected a URL with https:// or http://, or s3://BUCKET/KEY")
+}
+
+/// Whether a URL has a signature that ends within a year, in a form of S3, CloudFront, Google Cloud
+/// Storage or Azure.
+fn expires_soon(url: &str, now: Timestamp) -> bool {
+    let query = url.split_once('?').map_or("", |(_, query)| query);
+    let value = |name: &str| {
+        let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
+        pairs.find_map(|(key, value)| key.eq_ignore_ascii_case(name).then_some(value))
+    };
+    let is_soon = |end: Option<i64>| end.is_none_or(|end| end < now.as_second() + YEAR_S);
+    let end_of_day = |text: &str| {
+        let day: Timestamp = format!("{}T23:59:59Z", text.get(..10)?).parse().ok()?;
+        Some(day.as_second())
+    };
+    // These last a week at most.
+    value("X-Amz-Expires").or(value("X-Goog-Expires")).is_some()
+        || value("X-Amz-Security-Token").is_some()
+        || value("Expires").is_some_and(|end| is_soon(end.parse().ok()))
+        || value("sig")
+            .and(value("se"))
+            .is_some_and(|end| is_soon(end_of_day(end)))
 }
 
 fn parse_hash(text: &str) -> Result<String, &'static str> {
@@ -93,4 +128,29 @@ fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
         .filter(|(key, _)| !key.is_empty() && !key.starts_with("muster-"));
     tag.map(|(key, value)| (key.to_owned(), value.to_owned()))
         .ok_or("expected KEY=VALUE with a key that does not begin with muster-")
+}
+
+const YEAR_S: i64 = 365 * 86_400;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_signature_that_ends_within_a_year_is_recognised() {
+        let now = "2026-01-01T00:00:00Z".parse().unwrap();
+        for (query, expires) in [
+            ("", false),
+            ("?versionId=3&se=x", false),
+            ("?X-Amz-Date=20260101T000000Z&X-Amz-Expires=604800", true),
+            ("?x-goog-expires=900", true),
+            ("?Signature=a&Expires=1767229200", true),
+            ("?Signature=a&Expires=2000000000", false),
+            ("?se=2026-02-01T00%3A00%3A00Z&sig=a", true),
+            ("?se=2030-02-01&sig=a", false),
+        ] {
+            let url = format!("https://example.org/muster{query}");
+            assert_eq!(expires_soon(&url, now), expires, "{url}");
+        }
+    }
 }

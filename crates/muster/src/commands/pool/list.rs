@@ -5,6 +5,7 @@ use muster_node::pools::PoolDir;
 use muster_pool::{Definition, Desired, Job, JobState, JobTime, Pool};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
+use muster_proto::wire::JobEndCause;
 use muster_report::amounts;
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
@@ -143,11 +144,15 @@ pub fn state_of(job: &Job) -> &'static str {
 
 /// Why a job has failed, or else what the batch system says about it.
 pub fn note_of(job: &Job) -> &str {
-    if job.failure.is_empty() {
-        &job.reason
-    } else {
-        &job.failure
-    }
+    let cause = job.end_cause.filter(|_| job.connected_ms.is_none());
+    let cause = cause.map_or("", |cause| match cause {
+        JobEndCause::TimeLimit => "it has reached its time limit",
+        JobEndCause::Memory => "it has exceeded its memory",
+        JobEndCause::Preempted => "it was preempted",
+        JobEndCause::NodeFailure => "its node has failed",
+    });
+    let notes = [&job.failure, &job.connect_error, cause];
+    (notes.into_iter().find(|it| !it.is_empty())).unwrap_or(&job.reason)
 }
 
 /// The most important of what keeps a pool from working.
@@ -156,6 +161,7 @@ fn pool_note(pool: &Pool) -> String {
         .jobs
         .values()
         .find(|job| job.is_queued() && !job.reason.is_empty());
+    let ceiling = pool.ceiling_note(wall_ms()).unwrap_or_default();
     let notes = [
         (
             "",
@@ -166,8 +172,11 @@ fn pool_note(pool: &Pool) -> String {
             },
         ),
         ("cannot list the jobs: ", &pool.list_error),
+        ("", pool.connect_error().unwrap_or_default()),
         ("", &pool.last_failure),
         ("", &pool.misfit),
+        ("", &ceiling),
+        ("warning: ", &pool.unused_nodes),
         ("warning: ", &pool.warning),
         ("", queued.map_or("", |job| &job.reason)),
     ];

@@ -93,6 +93,7 @@ impl Draw {
                 )
             }),
             is_disk_full: false,
+            search_paths: 0,
         }
     }
 
@@ -415,6 +416,8 @@ impl Draw {
             | FrameKind::ProjectInfo
             | FrameKind::Follow
             | FrameKind::Activity
+            | FrameKind::Backlog
+            | FrameKind::JobEnded
             | FrameKind::Inspect
             | FrameKind::InspectReply
             | FrameKind::Pools

@@ -25,6 +25,8 @@ use crate::user::UserAction;
 pub(super) struct SubmitContext {
     /// The shape of a worker that has every feature.
     pub largest: Resources,
+    /// A site or a host that is not that worker's.
+    pub excludable: Option<String>,
     pub tasks_max: u64,
     /// A file that a site has ready.
     pub site_data: Option<RelPath>,
@@ -164,6 +166,9 @@ pub(super) fn draw_template(
         keep_failed: rng.permille(100).then_some(Span::secs(60)),
         side_effects: rng.permille(100),
         prefers_bash: number.is_multiple_of(2),
+        excluded: Vec::from_iter((context.excludable.clone()).filter(|_| number % 7 == 3)),
+        // Only the end of a batch job sets it.
+        time_need: None,
         // The master sets these two, whatever a user sends.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
         body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
@@ -254,14 +259,18 @@ pub(super) fn draw_program(
     };
     let quirk = match rng.below(16) {
         0 => Quirk::NeedsCorrection,
-        1 | 2 => Quirk::NeedsLateProcessor,
+        1 | 2 if template.excluded.is_empty() => Quirk::NeedsLateProcessor,
+        _ if template.category.ends_with(['1', '6']) => Quirk::NeedsProgram,
         _ => Quirk::None,
     };
+    // A master does not know which workers of a site an excluded host has, and sizes second tries by all.
+    let is_excluding = !template.excluded.is_empty();
     ChaosTask {
         task_uid,
         run_time_us,
         failure_permille: 0,
         memory_bytes: match rng.below(20) {
+            _ if is_excluding => 400 << 20,
             0 => 3 << 29,
             1 => 3 << 30,
             _ => 400 << 20,

@@ -80,7 +80,15 @@ impl TopologyBuilder {
         let worker = children().find(|it| it.peer.role == Role::Worker);
         let foremen = children().filter(|it| it.peer.role == Role::Foreman);
         let sites: Vec<String> = foremen.map(|it| it.peer.site.clone()).collect();
+        let others = self.actors_by_role.workers.iter().rev();
+        let other = others.map(|(it, _)| &self.actors[it.0].peer).next();
+        let excludable = other.zip(worker).and_then(|(other, worker)| {
+            let site = (other.site != worker.peer.site).then_some(&other.site);
+            let host = (other.name != worker.peer.name).then_some(&other.name);
+            site.or(host).cloned()
+        });
         let mut context = SubmitContext {
+            excludable,
             largest: worker.map(|it| it.shape).unwrap_or_default(),
             tasks_max: profile.tasks_max,
             site_data: None,

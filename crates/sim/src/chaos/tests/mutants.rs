@@ -195,6 +195,18 @@ fn x11_site_outputs_that_fill_a_site_are_caught() {
     );
 }
 
+#[test]
+fn s1_tasks_that_wait_unseen_at_a_site_are_caught() {
+    let sites = Profile::named("sites").expect("the profile");
+    caught_in(&sites, Mutant::HideBacklog, 0..100, &["idle_fit"]);
+}
+
+#[test]
+fn s2_charging_tasks_for_a_missing_program_is_caught() {
+    let sites = Profile::named("sites").expect("the profile");
+    caught_in(&sites, Mutant::BlameForProgram, 0..50, &["host_faults"]);
+}
+
 /// Runs seeds with `mutant` until the expected checker catches it; the same seed without the mutant passes.
 fn caught(mutant: Mutant, seeds_max: u64, by: &[&str]) {
     caught_in(&Profile::default(), mutant, 0..seeds_max, by);

@@ -1,11 +1,11 @@
-//! Reports and outcomes about full disks, as wire version 9 has them.
+//! Frames of children, and outcomes, as wire version 9 has them.
 
 use std::sync::Arc;
 
 use crate::outcome::{AttemptEnd, Failure, Loss, OutcomeKind, RunResult};
-use crate::wire::Frame;
+use crate::wire::{Frame, JobEndCause, Started};
 
-/// Returns a frame of reports or outcomes without the ends that version 10 has added.
+/// Returns a frame without the ends of attempts and the kinds that version 10 has added.
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     if let Frame::Reports(frame) = frame {
         let mut frame = frame.clone();
@@ -32,12 +32,34 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         }
         Some(frame.into())
     } else {
-        None
+        substitute(frame)
     }
 }
 
-/// Returns the failure that stands for one of a full disk. It shows the system's text of ENOSPC.
+/// Returns a frame that does nothing at a parent, for the kinds that only version 10 reads.
+pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
+    let master = if let Frame::Backlog(frame) = frame {
+        frame.master
+    } else if let Frame::JobEnded(frame) = frame {
+        frame.master
+    } else {
+        return None;
+    };
+    let attempts = Vec::new();
+    Some(Started { master, attempts }.into())
+}
+
+/// Returns the failure that stands for one that version 10 has added.
 pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
+    if let Failure::OutlastsJobs(job) = failure {
+        let is_time = job.cause == JobEndCause::TimeLimit;
+        return Some(if is_time {
+            Failure::TimeLimit
+        } else {
+            Failure::LostTooOften
+        });
+    }
+    // It shows the system's text of ENOSPC.
     matches!(failure, Failure::NoRoom(_) | Failure::DirectoryFull)
         .then_some(Failure::CannotStart(ENOSPC))
 }

@@ -1,0 +1,64 @@
+//! Moves a task that has failed at once to another host of the site (S2). The scheduler decides.
+
+use std::sync::Arc;
+
+use muster_proto::outcome::RunResult;
+use muster_proto::{AttemptId, LinkId, Time};
+use muster_sched::{Cache, HostRun, HostVerdict, MoveScope, QueueEnd};
+
+use crate::attempts::leases::SiteLeases;
+use crate::links::site_links::SiteLinks;
+use crate::links::site_rules::SitePolicy;
+
+/// The result of a leased attempt, and the link of the child that has reported it.
+pub(crate) struct LeasedRun<'a> {
+    pub link: LinkId,
+    pub attempt: AttemptId,
+    pub ran: &'a mut Arc<RunResult>,
+}
+
+/// Drops a result and queues its lease again, if its host may be at fault. Returns whether it has.
+/// Otherwise notes in a failure what the parent needs to decide the same about this site.
+pub(crate) fn move_if_host_fails(
+    now: Time,
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    policy: &SitePolicy,
+    run: LeasedRun<'_>,
+) -> bool {
+    let LeasedRun { link, attempt, ran } = run;
+    let key = attempt.key;
+    let Some(lease) = leases.by_task.get(&key) else {
+        return false;
+    };
+    let Some(task) = lease.assigned() else {
+        return false;
+    };
+    // With `--delay`, only the master can permit another start.
+    let may_move = ran.result.is_err() && !lease.is_paced() && leases.may_place_again(policy, key);
+    let judged = HostRun {
+        ran,
+        template: &task.template,
+        body: &task.body,
+        scope: if may_move {
+            MoveScope::Site
+        } else {
+            MoveScope::None
+        },
+    };
+    let verdict = leases.sched.judge_host(now, key, judged);
+    if verdict == HostVerdict::Move {
+        links.outbox.cancel(link, attempt);
+        leases.counts.add_move();
+        leases.sched.remove(key);
+        leases.enqueue(cache, key, QueueEnd::Front, None);
+        return true;
+    }
+    if ran.result.is_err() {
+        let ran = Arc::make_mut(ran);
+        ran.moves = ran.moves.max(leases.sched.moves_of(key));
+        ran.kind_works_here |= verdict == HostVerdict::Works;
+    }
+    false
+}

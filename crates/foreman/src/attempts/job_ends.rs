@@ -1,0 +1,44 @@
+//! Tells masters which of their attempts the end of a worker's job has cut short, and why (S2).
+
+use muster_proto::wire::{CutAttempt, JobEnded};
+use muster_proto::{LinkId, Span, Time};
+use muster_sched::{Departure, JobEnds, send_now};
+
+use crate::Effect;
+use crate::attempts::leases::SiteLeases;
+use crate::links::site_links::SiteLinks;
+
+/// Notes what runs at the child at `link`, which leaves.
+pub(crate) fn note_departure(
+    now: Time,
+    job_ends: &mut JobEnds,
+    leases: &SiteLeases,
+    links: &SiteLinks,
+    link: LinkId,
+    departure: Departure,
+) {
+    let describe = |key| {
+        let lease = leases.by_task.get(&key)?;
+        Some(CutAttempt {
+            task: key.task,
+            attempt_no: lease.attempt_no,
+            saved: (lease.assigned()).map_or(Span::ZERO, |task| task.body.saved_time()),
+            run_time: lease.unsaved_time(now),
+        })
+    };
+    job_ends.note_departure(
+        now,
+        link,
+        departure,
+        &links.children,
+        &leases.sched,
+        describe,
+    );
+}
+
+/// Sends an end to its master, if that is connected. A later end of the same kind has the same effect.
+pub(crate) fn send_job_end(links: &SiteLinks, frame: JobEnded, out: &mut Vec<Effect>) {
+    if let Some(link) = links.parents.link_to(frame.master) {
+        out.push(send_now(link, frame));
+    }
+}

@@ -1,0 +1,54 @@
+//! Moves a task that has failed at once to another worker or site (S2). The scheduler decides.
+
+use muster_proto::Time;
+use muster_proto::outcome::MOVED;
+use muster_sched::{HostRun, HostVerdict, MoveScope};
+
+use crate::attempts::Attempts;
+use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::results::ReportedRun;
+use crate::journal::MasterJournal;
+use crate::views::history::TaskEvent;
+use crate::{Effect, LogEvent};
+
+impl Attempts {
+    /// Drops the result of a current lease and queues its task again, if its host may be at fault.
+    /// Returns whether it has. The caller acknowledges the result.
+    pub fn move_if_host_fails(
+        &mut self,
+        now: Time,
+        journal: &MasterJournal,
+        run: &ReportedRun,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let (state, leases) = (journal.state(), &mut self.leases);
+        let (key, task, attempt_no) = (run.attempt.key, run.task(), run.attempt.attempt_no);
+        let Some((template, open)) = state.described(task) else {
+            return false;
+        };
+        let scope = if leases.stopping.contains(task) {
+            MoveScope::None
+        } else {
+            MoveScope::Project
+        };
+        let judged = HostRun {
+            ran: &run.ran,
+            template,
+            body: &open.body,
+            scope,
+        };
+        let verdict = leases.sched.judge_host(now, key, judged);
+        let (HostVerdict::Move, Err(failure)) = (verdict, &run.ran.result) else {
+            return false;
+        };
+        leases.sched.remove(key);
+        let live = leases.tasks.or_default(task);
+        (live.stage, live.closed) = (TaskStage::Ready, Some(attempt_no));
+        leases.counts.add_move();
+        let event = TaskEvent::Moved(attempt_no, run.child, Box::new(failure.clone()));
+        leases.history.add(now, task, event);
+        journal.log(LogEvent::Repeated { task, cause: MOVED }, out);
+        self.queues.requeue(state, leases, task, None);
+        true
+    }
+}

@@ -1,0 +1,352 @@
+//! Tasks that the ends of batch jobs cut short: gets them a larger job, or gives them up (S2).
+//!
+//! ```text
+//!         uses up a job                            uses up a job                no worker has more
+//! task ───────────────────> larger job if its ───────────────────> larger job ────────────────────> fails
+//!                           pool may ask for one
+//! ```
+//!
+//! A job is used up by a task that has had most of its time, or its memory alone, and has saved no
+//! new checkpoint. A task that had less first gets a worker with more left. A task in place may keep
+//! checkpoints that Muster does not see, so it is only warned of. The counts are not recorded: a
+//! restart of the master costs such a task two more jobs.
+
+use std::collections::BTreeMap;
+
+use muster_proto::fit::TimeNeed;
+use muster_proto::machine::Deadline;
+use muster_proto::outcome::{Failure, Loss, Outcome, OutcomeKind};
+use muster_proto::reason::NoteKind;
+use muster_proto::wire::{CutAttempt, JobEnd, JobEndCause, JobEnded};
+use muster_proto::{LinkId, Span, TaskId, TaskKey, Time};
+use muster_sched::{Departure, JobEnds, PoolTracker};
+
+use crate::attempts::Attempts;
+use crate::attempts::leases::Leases;
+use crate::attempts::losses::outcome_without_site;
+use crate::attempts::variants::Difference;
+use crate::journal::MasterJournal;
+use crate::views::history::TaskEvent;
+use crate::{DurableState, Effect};
+
+/// The attempts that jobs have cut short, and the tasks that have used up whole jobs.
+#[derive(Debug, Default)]
+pub(crate) struct CutTasks {
+    /// The ends of the jobs of the master's own workers.
+    pub workers: JobEnds,
+    /// Attempts whose reasons are known, until their ends are reported.
+    pending: Vec<PendingCut>,
+    outlasting: BTreeMap<TaskId, Outlasting>,
+    next_check: Time,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PendingCut {
+    attempt: CutAttempt,
+    end: JobEnd,
+    loss: Loss,
+    was_foreseen: bool,
+    may_grow: bool,
+    running: u32,
+}
+
+/// A task that has used up a job.
+#[derive(Clone, Copy, Debug)]
+struct Outlasting {
+    /// The last such job.
+    job: JobEnd,
+    /// The run time of its checkpoint then.
+    saved: Span,
+    next: NextJob,
+}
+
+/// The job that such a task waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NextJob {
+    /// A whole job of the same size.
+    Same,
+    /// A larger one, unless the pools refuse that.
+    Requested,
+    /// A larger one that is there. Otherwise the task fails.
+    Offered,
+    /// None: the task fails.
+    None,
+}
+
+impl CutTasks {
+    /// Notes the attempts that a job has cut short.
+    pub fn add(&mut self, frame: JobEnded) {
+        let loss = if frame.was_announced {
+            Loss::Evicted
+        } else {
+            Loss::LinkLost
+        };
+        self.pending
+            .extend(frame.attempts.into_iter().map(|attempt| PendingCut {
+                attempt,
+                end: frame.end,
+                loss,
+                was_foreseen: frame.was_foreseen,
+                may_grow: frame.may_grow,
+                running: frame.running,
+            }));
+    }
+
+    /// Notes what runs at the master's own child at `link`, which leaves.
+    pub fn note_departure(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        leases: &Leases,
+        link: LinkId,
+        departure: Departure,
+    ) {
+        let describe = |TaskKey { task, .. }| {
+            let (attempt_no, _) = leases.tasks.lease_of(task)?;
+            let saved = state.saved_time(task);
+            Some(CutAttempt {
+                task,
+                attempt_no,
+                saved,
+                run_time: leases.tasks.get(task)?.clock.read(now) - saved,
+            })
+        };
+        let (children, sched) = (&leases.children, &leases.sched);
+        (self.workers).note_departure(now, link, departure, children, sched, describe);
+    }
+
+    /// Forgets a task that has its outcome.
+    pub fn remove(&mut self, task: TaskId) {
+        self.outlasting.remove(&task);
+    }
+
+    /// Returns the job that a task has used up, if it waits for a larger one.
+    pub fn outgrown_job(&self, task: TaskId) -> Option<JobEnd> {
+        let known = self.outlasting.get(&task)?;
+        (known.next != NextJob::Same).then_some(known.job)
+    }
+
+    /// Warns of the first tasks that have used up a job and saved nothing since.
+    pub fn notes<'a>(&'a self, state: &'a DurableState) -> impl Iterator<Item = NoteKind> + 'a {
+        let stalled =
+            (self.outlasting.iter()).filter(|(it, known)| state.saved_time(**it) == known.saved);
+        stalled.take(1).map(|(task, known)| NoteKind::OutlastsJob {
+            task: *task,
+            job: known.job,
+            is_in_place: is_in_place(state, *task),
+        })
+    }
+
+    /// Returns the time at which tasks that wait for larger jobs are looked at.
+    pub fn deadline(&self) -> Option<Deadline> {
+        let is_waiting = self.outlasting.values().any(|it| it.next != NextJob::Same);
+        is_waiting.then_some(Deadline {
+            at: self.next_check,
+            why: "a task may get no larger job",
+        })
+    }
+
+    /// Counts a job that a task has used up, and returns the job that it gets next.
+    fn count(&mut self, state: &DurableState, cut: &PendingCut) -> NextJob {
+        let CutAttempt { task, saved, .. } = cut.attempt;
+        let earlier = self.outlasting.get(&task);
+        let earlier = earlier.filter(|it| it.saved == saved && it.job.cause == cut.end.cause);
+        // Workers that do not know their time limit all seem to have more.
+        let is_comparable = cut.was_foreseen || cut.end.cause == JobEndCause::Memory;
+        let next = match earlier.map(|it| it.next) {
+            _ if is_in_place(state, task) => NextJob::Same,
+            None if cut.may_grow => NextJob::Requested,
+            None => NextJob::Same,
+            Some(_) if is_comparable => NextJob::Offered,
+            Some(_) => NextJob::None,
+        };
+        let job = cut.end;
+        self.outlasting
+            .insert(task, Outlasting { job, saved, next });
+        self.next_check = Time(0);
+        next
+    }
+}
+
+impl Attempts {
+    /// Acts on the reasons of attempts that have ended. Returns the outcomes of the tasks that no
+    /// job can finish.
+    pub fn follow_job_ends(
+        &mut self,
+        now: Time,
+        journal: &MasterJournal,
+        pools: &PoolTracker,
+        out: &mut Vec<Effect>,
+    ) -> Vec<Outcome> {
+        let cut_tasks = &mut self.queues.cut_tasks;
+        for frame in cut_tasks.workers.take_explained() {
+            cut_tasks.add(frame);
+        }
+        let mut outcomes = Vec::new();
+        for cut in std::mem::take(&mut cut_tasks.pending) {
+            let CutAttempt {
+                task, attempt_no, ..
+            } = cut.attempt;
+            let current = self.leases.tasks.stage_of(task).and_then(|it| it.attempt());
+            if current.is_some_and(|(current, _)| current == attempt_no) {
+                self.queues.cut_tasks.pending.push(cut);
+            } else if journal.state().open.contains_key(&task) {
+                outcomes.extend(self.follow_cut(now, journal, &cut, out));
+            }
+        }
+        outcomes.extend(self.check_outlasting(now, journal.state(), pools));
+        outcomes
+    }
+
+    /// Gives a task what the end of a job has shown it to need.
+    fn follow_cut(
+        &mut self,
+        now: Time,
+        journal: &MasterJournal,
+        cut: &PendingCut,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let (state, task, end) = (journal.state(), cut.attempt.task, cut.end);
+        let event = TaskEvent::JobEnded(cut.attempt.attempt_no, Box::new(end));
+        self.leases.history.add(now, task, event);
+        if state.saved_time(task) > cut.attempt.saved {
+            return None;
+        }
+        self.leases.counts.explain_loss(cut.loss, end.cause);
+        let run_time = cut.attempt.run_time;
+        let next = match end.cause {
+            JobEndCause::Preempted | JobEndCause::NodeFailure => return None,
+            JobEndCause::TimeLimit if run_time < quarters(end.time, 1) => return None,
+            JobEndCause::TimeLimit if run_time < quarters(end.time, 3) => {
+                let need = TimeNeed::Preferred(rounded_down(run_time));
+                self.change_variant(state, task, |it| {
+                    it.time_need = it.time_need.max(Some(need))
+                });
+                return None;
+            }
+            // Nobody knows which of them has taken the memory, so fewer share the next job.
+            JobEndCause::Memory if cut.running > 1 => {
+                let share = (end.memory_bytes / u64::from(cut.running / 2)) >> 20 << 20;
+                self.change_variant(state, task, |it| {
+                    it.resources.memory_bytes = it.resources.memory_bytes.max(share);
+                });
+                return None;
+            }
+            JobEndCause::TimeLimit | JobEndCause::Memory => self.queues.cut_tasks.count(state, cut),
+        };
+        self.ask_for(state, task, end, next);
+        // The reason may have come after the task has started in another job of the same size.
+        let (attempt_no, child) = self.leases.tasks.lease_of(task)?;
+        if next == NextJob::Same {
+            return None;
+        }
+        self.leases.end_speculative_run(state.key(task));
+        self.leases.cancel_at(child, state.key(task));
+        let given_up = self.lose_attempt(now, journal, task, Loss::Evicted, out);
+        self.leases.tasks.or_default(task).closed = Some(attempt_no);
+        given_up
+    }
+
+    /// Lets tasks try the same job again if their pools start no larger one, and returns the
+    /// outcomes of those that have had their last.
+    fn check_outlasting(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        pools: &PoolTracker,
+    ) -> Vec<Outcome> {
+        let cut_tasks = &mut self.queues.cut_tasks;
+        if cut_tasks.outlasting.is_empty() || now < cut_tasks.next_check {
+            return Vec::new();
+        }
+        cut_tasks.next_check = now + CHECK_INTERVAL;
+        let mut outcomes = Vec::new();
+        for (task, known) in cut_tasks.outlasting.clone() {
+            let (key, sched) = (state.key(task), &mut self.leases.sched);
+            let Some(kind) = sched
+                .kind_of_waiting(key)
+                .filter(|_| known.next != NextJob::Same)
+            else {
+                continue;
+            };
+            if known.next != NextJob::None && sched.can_run(key) {
+                continue;
+            }
+            let is_refused =
+                || (pools.notes().iter()).any(|it| it.tasks.is_some() && it.concerns(&kind));
+            if known.next != NextJob::Requested {
+                sched.forget(key);
+                let attempts = self.leases.tasks.or_default(task).begun_attempts();
+                let kind = OutcomeKind::GivenUp(Failure::OutlastsJobs(known.job));
+                outcomes.push(outcome_without_site(task, kind, attempts));
+            } else if is_refused() {
+                let next = NextJob::Same;
+                (self.queues.cut_tasks.outlasting).insert(task, Outlasting { next, ..known });
+                self.ask_for(state, task, known.job, next);
+            }
+        }
+        outcomes
+    }
+
+    /// Makes the next attempt at a task need a job like `used`, or a larger one.
+    fn ask_for(&mut self, state: &DurableState, task: TaskId, used: JobEnd, next: NextJob) {
+        self.change_variant(state, task, |it| {
+            if used.cause == JobEndCause::Memory {
+                it.resources.memory_bytes = match next {
+                    NextJob::Same | NextJob::None => used.memory_bytes,
+                    NextJob::Requested => used.memory_bytes.saturating_mul(2),
+                    NextJob::Offered => used.memory_bytes.saturating_add(used.memory_bytes / 8),
+                };
+            } else if next == NextJob::Same {
+                it.time_need = Some(TimeNeed::Preferred(rounded_down(quarters(used.time, 3))));
+            } else {
+                // An equal job whose worker has started a little faster is not a longer one.
+                let span = rounded_down(quarters(used.time, 5) + START_SPREAD);
+                it.time_need = Some(TimeNeed::Required(span));
+            }
+        });
+    }
+
+    /// Gives an open task another variant, and moves it to that queue if it waits.
+    fn change_variant(
+        &mut self,
+        state: &DurableState,
+        task: TaskId,
+        change: impl FnOnce(&mut Difference),
+    ) {
+        let Some((submitted, open)) = state.described(task) else {
+            return;
+        };
+        let Attempts { leases, queues } = self;
+        let own = leases.tasks.variant_of(task);
+        let mut difference = queues.variants.difference_of(own, open.template, submitted);
+        change(&mut difference);
+        let variant = (queues.variants).variant_of(state, open.template, submitted, difference);
+        leases.tasks.or_default(task).variant = Some(variant);
+        let key = state.key(task);
+        if leases.sched.first_in_queue(key).is_some() {
+            leases.sched.remove(key);
+            queues.requeue(state, leases, task, None);
+        }
+    }
+}
+
+fn is_in_place(state: &DurableState, task: TaskId) -> bool {
+    let described = state.described(task);
+    described.is_some_and(|(template, _)| template.in_place.is_some())
+}
+
+fn quarters(span: Span, count: u64) -> Span {
+    Span((span.0 / 4).saturating_mul(count))
+}
+
+/// Returns a span with four significant bits, so that the tasks of similar jobs share a variant.
+fn rounded_down(span: Span) -> Span {
+    let dropped = span.0.checked_ilog2().unwrap_or(0).saturating_sub(3);
+    Span(span.0 >> dropped << dropped)
+}
+
+/// The time between two looks at the tasks that wait for larger jobs.
+const CHECK_INTERVAL: Span = Span::secs(1);
+/// The difference between the times that workers of equal jobs take to start.
+const START_SPREAD: Span = Span::secs(2);

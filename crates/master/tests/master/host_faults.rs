@@ -1,0 +1,115 @@
+//! Tasks that fail at once at a host which may be at fault (S2).
+
+use std::sync::Arc;
+
+use muster_proto::outcome::{AttemptEnd, Failure};
+use muster_proto::wire::Offer;
+use muster_proto::{LinkId, Span};
+use muster_testkit::samples;
+
+use crate::harness::{Harness, ran, template};
+
+#[test]
+fn a_host_without_the_program_fails_no_task_and_is_named() {
+    let mut harness = Harness::new();
+    let hosts = [("bad", Err(Failure::NotFound)), ("good", Ok(()))];
+
+    let runs = run_all(&mut harness, 200, &hosts);
+
+    assert_eq!(count_done(&harness), 200);
+    assert!(runs[0] < 10, "{runs:?}");
+    let notes = notes_of(&mut harness);
+    assert!(notes.contains("fails on bad"), "{notes}");
+}
+
+#[test]
+fn a_host_where_a_kind_only_fails_at_once_loses_its_tasks_to_one_where_it_works() {
+    let mut harness = Harness::new();
+    let hosts = [("bad", Err(Failure::Exit(1))), ("good", Ok(()))];
+
+    let runs = run_all(&mut harness, 200, &hosts);
+
+    assert_eq!(count_done(&harness), 200);
+    assert!(runs[0] < 15, "{runs:?}");
+}
+
+#[test]
+fn on_a_single_host_nothing_runs_twice() {
+    let mut harness = Harness::new();
+    let hosts = [0, 1].map(|_| ("only", Err(Failure::Exit(127))));
+
+    let runs = run_all(&mut harness, 50, &hosts);
+
+    assert_eq!(harness.outcomes().len(), 50);
+    assert_eq!(runs.iter().sum::<usize>(), 50);
+}
+
+#[test]
+fn a_submit_that_fails_everywhere_ends_with_few_extra_runs_and_blames_no_host() {
+    for failure in [Failure::NotFound, Failure::Exit(1)] {
+        let mut harness = Harness::new();
+        let hosts = ["a", "b", "c"].map(|host| (host, Err(failure.clone())));
+
+        let runs = run_all(&mut harness, 200, &hosts);
+
+        assert_eq!(harness.outcomes().len(), 200);
+        // What a host has prefetched moves too, until the others have failed.
+        assert!(runs.iter().sum::<usize>() < 280, "{failure:?}: {runs:?}");
+        assert_eq!(notes_of(&mut harness), "");
+    }
+}
+
+/// Runs tasks at workers of one core, each on a named host with one result for all tasks. A failure
+/// comes at once, and a success after five rounds. Returns the number of runs at each.
+fn run_all(
+    harness: &mut Harness,
+    tasks: usize,
+    hosts: &[(&str, Result<(), Failure>)],
+) -> Vec<usize> {
+    let links =
+        Vec::from_iter((hosts.iter().enumerate()).map(|(n, it)| add_host(harness, n, it.0)));
+    harness.submit_tasks(template(0), tasks);
+    let mut runs = vec![0; hosts.len()];
+    for round in 0..2_000 {
+        for (n, (_, result)) in hosts.iter().enumerate() {
+            if result.is_ok() && round % 5 != 4 {
+                continue;
+            }
+            for attempt in harness.take_assigned(links[n]) {
+                let mut run = ran(result.clone(), &[]);
+                Arc::make_mut(&mut run).measured.wall = ROUND;
+                harness.end(links[n], attempt, AttemptEnd::Ran(run));
+                runs[n] += 1;
+            }
+        }
+        if harness.outcomes().len() == tasks {
+            break;
+        }
+        harness.advance(ROUND);
+    }
+    runs
+}
+
+fn add_host(harness: &mut Harness, number: usize, host: &str) -> LinkId {
+    let link = harness.connect(&samples::peer(
+        muster_proto::Role::Worker,
+        &format!("w{number}"),
+    ));
+    let offer = Offer {
+        host: host.to_owned(),
+        ..samples::offer(1)
+    };
+    harness.receive(link, offer);
+    harness.list_held(link, &[]);
+    link
+}
+
+fn count_done(harness: &Harness) -> usize {
+    harness.outcomes().iter().filter(|it| it.is_done()).count()
+}
+
+fn notes_of(harness: &mut Harness) -> String {
+    String::from_iter(harness.status().notes.iter().map(ToString::to_string))
+}
+
+const ROUND: Span = Span::millis(10);

@@ -1,0 +1,105 @@
+//! Tasks that the ends of batch jobs cut short (S2).
+
+use muster_proto::outcome::{Failure, Loss, OutcomeKind};
+use muster_proto::task::{InPlace, Template};
+use muster_proto::wire::{JobEndCause, Offer, TimeLeft};
+use muster_proto::{LinkId, Role, Span};
+use muster_testkit::samples;
+
+use crate::harness::{Harness, template};
+
+#[test]
+fn a_task_that_uses_up_two_jobs_fails_and_names_their_time() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 1);
+
+    use_up_job(&mut harness, "job1");
+    assert!(harness.outcomes().is_empty());
+    use_up_job(&mut harness, "job2");
+    harness.advance(Span::secs(2));
+
+    let kind = &harness.outcomes()[0].kind;
+    let OutcomeKind::GivenUp(Failure::OutlastsJobs(job)) = kind else {
+        panic!("{kind:?}");
+    };
+    assert_eq!((job.cause, job.time), (JobEndCause::TimeLimit, JOB));
+    let losses = harness.status().losses;
+    assert_eq!(losses, [("job_time_limit".to_owned(), 2)]);
+}
+
+#[test]
+fn a_worker_with_more_time_gets_such_a_task() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 1);
+    use_up_job(&mut harness, "job1");
+    let second = add_job(&mut harness, "job2", JOB);
+    let attempt = harness.take_assigned(second)[0];
+    harness.advance(JOB);
+    let (equal, longer) = (
+        add_job(&mut harness, "equal", JOB),
+        add_job(&mut harness, "longer", JOB + JOB),
+    );
+
+    leave(&mut harness, second, attempt);
+    harness.advance(Span::secs(2));
+
+    assert_eq!(harness.take_assigned(equal), []);
+    assert_eq!(harness.take_assigned(longer).len(), 1);
+    assert!(harness.outcomes().is_empty());
+}
+
+#[test]
+fn a_task_in_place_is_only_warned_of() {
+    let mut harness = Harness::new();
+    let in_place = InPlace {
+        directory: "/data/work".to_owned(),
+        inode: 1,
+        marker: "/data/marker".to_owned(),
+        umask: 0o22,
+        limits: Vec::new(),
+    };
+    let template = Template {
+        in_place: Some(in_place),
+        inputs: Vec::new(),
+        outputs: Vec::new(),
+        ..template(0)
+    };
+    harness.submit_tasks(template, 1);
+
+    for job in ["job1", "job2", "job3", "job4"] {
+        use_up_job(&mut harness, job);
+        harness.advance(Span::secs(2));
+    }
+
+    assert!(harness.outcomes().is_empty());
+    let notes = String::from_iter(harness.status().notes.iter().map(ToString::to_string));
+    assert!(notes.contains("checkpoints of its own"), "{notes}");
+}
+
+fn use_up_job(harness: &mut Harness, name: &str) {
+    let worker = add_job(harness, name, JOB);
+    let attempt = harness.take_assigned(worker)[0];
+    harness.advance(JOB);
+    leave(harness, worker, attempt);
+}
+
+fn add_job(harness: &mut Harness, name: &str, span: Span) -> LinkId {
+    let link = harness.connect(&samples::peer(Role::Worker, name));
+    harness.offer(link, 1);
+    harness.receive(link, TimeLeft { span });
+    harness.list_held(link, &[]);
+    link
+}
+
+fn leave(harness: &mut Harness, worker: LinkId, attempt: crate::harness::TaskAttempt) {
+    let nothing = Offer {
+        shapes: Vec::new(),
+        ..samples::offer(1)
+    };
+    harness.receive(worker, nothing);
+    harness.lose(worker, attempt, Loss::Evicted);
+    harness.disconnect(worker);
+    harness.tick();
+}
+
+const JOB: Span = Span::secs(3_600);

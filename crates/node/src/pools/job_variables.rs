@@ -1,0 +1,53 @@
+//! The variables that describe the batch job of this process, and apply to no other job or node.
+//!
+//! `sbatch` passes its whole environment on. A job that inherits `SLURM_MEM_PER_CPU` or `TMPDIR` from
+//! the job of its foreman cannot start a step, or writes to a directory that its node lacks.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::process::Command;
+
+use muster_pool::systems::CommandLine;
+
+use crate::host::is_in_batch_job;
+
+/// Whether a variable of a process in a batch job describes that job or its node. Those that
+/// configure the batch system's commands do not.
+pub fn is_job_variable(name: &str) -> bool {
+    let begins_with = |prefixes: &str| prefixes.split(' ').any(|start| name.starts_with(start));
+    let is_one_of = |names: &str| names.split(' ').any(|known| name == known);
+    let is_setting =
+        is_one_of(SETTINGS) || name.starts_with("LSB_DEFAULT") || name.ends_with("_SERVICE_PORT");
+    (begins_with(JOB_PREFIXES) || is_one_of(JOB_NAMES)) && !is_setting
+}
+
+/// Removes the variables of this process's batch job from a command of a pool. `stored` are those
+/// that the pool has added. A script for this host keeps them: its worker runs within the job.
+pub(super) fn remove_job_variables(
+    command: &mut Command,
+    line: &CommandLine,
+    stored: &BTreeMap<String, String>,
+) {
+    if !is_in_batch_job() || line.words == ["sh", "-s"] {
+        return;
+    }
+    let own = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    for name in own.chain(stored.keys().cloned()) {
+        if is_job_variable(&name) {
+            command.env_remove(name);
+        }
+    }
+}
+
+/// Each release of a batch system has more of these, so the exceptions are listed instead.
+const JOB_PREFIXES: &str = "SLURM_ SLURMD_ SRUN_ PBS_O_ PBS_JOB PBS_NODE PBS_NUM_ PBS_ARRAY SGE_ \
+    LSB_ PMI_ PMIX_ _CONDOR_JOB_ _CONDOR_ANCESTOR_ _CONDOR_CHIRP_ _CONDOR_Assigned";
+const JOB_NAMES: &str = "TMPDIR TMP TEMP HOSTNAME ENVIRONMENT BATCH_SYSTEM NCPUS OMP_NUM_THREADS \
+    CUDA_VISIBLE_DEVICES ROCR_VISIBLE_DEVICES HIP_VISIBLE_DEVICES GPU_DEVICE_ORDINAL \
+    ZE_AFFINITY_MASK JOB_ID JOB_NAME JOB_SCRIPT NSLOTS NHOSTS NQUEUES PE PE_HOSTFILE QUEUE REQUEST \
+    RESTARTED PBS_ENVIRONMENT PBS_QUEUE PBS_TASKNUM PBS_VNODENUM PBS_MOMPORT PBS_NP PBS_GPUFILE \
+    PBS_WALLTIME _CONDOR_MACHINE_AD _CONDOR_SCRATCH_DIR _CONDOR_SLOT _CONDOR_WRAPPER_ERROR_FILE";
+/// Variables that a site or a user sets for all jobs.
+const SETTINGS: &str = "SLURM_CONF SLURM_CONF_SERVER SLURM_CLUSTERS SLURM_JWT SLURM_ACCOUNT \
+    SLURM_PARTITION SLURM_QOS SLURM_MPI_TYPE SLURM_TIME_FORMAT SLURM_ROOT SLURM_HOME SGE_ROOT \
+    SGE_CELL SGE_CLUSTER_NAME SGE_QMASTER_PORT SGE_EXECD_PORT SGE_ARCH SGE_CERTFILE SGE_KEYFILE";

@@ -1,0 +1,123 @@
+//! Reads the outputs and the accounting of jobs without a connected worker: why the worker does not
+//! reach its foreman, and why the batch system has ended the job.
+
+use std::collections::BTreeMap;
+
+use muster_pool::{BatchSystem, Definition, Job, JobChange, JobEvent, Pool, WallMs};
+use muster_transport::clock::wall_ms;
+
+use super::job_output::{
+    connect_error, job_output, local_output, local_output_after, output_bytes,
+};
+use super::{PoolDir, run_command};
+
+/// What the keeper of one pool remembers between its looks at jobs.
+#[derive(Debug, Default)]
+pub(super) struct JobWatch {
+    /// The size of each job's output when its worker connected. A requeued job appends to it.
+    connected_at: BTreeMap<u64, u64>,
+    unconnected: BTreeMap<u64, Unconnected>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Unconnected {
+    next_look_ms: WallMs,
+    looks: u64,
+    /// The time since which its output has an error. The next address may still answer.
+    failing_ms: Option<WallMs>,
+}
+
+impl JobWatch {
+    /// Tells a pool what there is to read about its jobs. Runs commands for at most [`TURN_MS`].
+    pub fn look(
+        &mut self,
+        dir: &PoolDir,
+        definition: &Definition,
+        pool: &mut Pool,
+        events: &[JobEvent],
+    ) {
+        for event in events.iter().filter(|it| it.change == JobChange::Connected) {
+            let bytes = output_bytes(dir, definition, event.job);
+            self.connected_at.insert(event.job, bytes);
+        }
+        let until = wall_ms() + TURN_MS;
+        self.explain_ends(dir, definition, pool, until);
+        self.explain_silence(dir, definition, pool, until);
+        (self.connected_at).retain(|number, _| {
+            pool.jobs.contains_key(number) || pool.ended.iter().any(|it| it.number == *number)
+        });
+    }
+
+    fn explain_ends(&self, dir: &PoolDir, definition: &Definition, pool: &mut Pool, until: WallMs) {
+        let system = &definition.system;
+        for question in pool.end_questions(wall_ms()) {
+            let output = self.output_since_connected(dir, definition, question.number);
+            let accounted = || {
+                let command = system.accounting(definition, &question.job);
+                let command = command.filter(|_| question.has_stopped)?;
+                let ran = run_command(&command, &definition.environment);
+                system.accounted_end_cause(ran.result().ok()?)
+            };
+            let cause = BatchSystem::output_end_cause(&output).or_else(accounted);
+            pool.answer_end(wall_ms(), definition, question.number, cause);
+            if wall_ms() >= until {
+                return;
+            }
+        }
+    }
+
+    fn explain_silence(
+        &mut self,
+        dir: &PoolDir,
+        definition: &Definition,
+        pool: &mut Pool,
+        until: WallMs,
+    ) {
+        let is_silent = |job: &Job| {
+            job.id.is_some()
+                && job.connected_ms.is_none()
+                && job.cancelled_ms.is_none()
+                && !job.has_connected
+        };
+        (self.unconnected).retain(|number, _| pool.jobs.get(number).is_some_and(is_silent));
+        for (number, job) in pool.jobs.iter_mut().filter(|(_, job)| is_silent(job)) {
+            let (now, known) = (wall_ms(), self.unconnected.entry(*number).or_default());
+            let name = definition.job_name(*number);
+            let is_remote = definition.system.output(definition, &name, job).is_some();
+            if now < known.next_look_ms || is_remote && (job.is_queued() || now >= until) {
+                continue;
+            }
+            // Most workers connect before their host is asked.
+            known.looks += u64::from(is_remote);
+            let output = match (is_remote, known.looks) {
+                (true, 1) => String::new(),
+                (true, _) => job_output(dir, definition, *number, job),
+                (false, _) => local_output(dir, definition, *number),
+            };
+            known.next_look_ms = now + LOOK_MS * known.looks.saturating_sub(4).clamp(1, 30);
+            if let Some(error) = connect_error(&output) {
+                let since = *known.failing_ms.get_or_insert(now);
+                if since + PATIENCE_MS <= now {
+                    job.connect_error = error;
+                }
+            }
+        }
+    }
+
+    fn output_since_connected(
+        &self,
+        dir: &PoolDir,
+        definition: &Definition,
+        number: u64,
+    ) -> String {
+        let start = self.connected_at.get(&number).copied().unwrap_or_default();
+        local_output_after(dir, definition, number, start)
+    }
+}
+
+/// The time after which a turn starts no more commands, so that jobs are still submitted.
+const TURN_MS: u64 = 2_000;
+/// The time between two looks at a job. It grows if each costs a command.
+const LOOK_MS: u64 = 3_000;
+/// The time for which a worker fails to connect until that is shown.
+const PATIENCE_MS: u64 = 5_000;

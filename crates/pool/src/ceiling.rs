@@ -1,0 +1,86 @@
+//! The number of jobs beyond which a batch system refuses more.
+//!
+//! Sites limit the jobs of a user. A refusal while other jobs of the pool are there does not show a
+//! broken pool, so it stops nothing: the pool replaces jobs that end, and tries one more whenever a
+//! job starts or ends, and from time to time.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{BatchSystem, Definition, Hold, Job, JobRequest, Pool, WallMs};
+
+/// The jobs that a pool had when one more was refused.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ceiling {
+    jobs: usize,
+    /// The wait until one more is tried.
+    hold: Hold,
+}
+
+impl Pool {
+    /// Returns why it has fewer jobs than it may have, if the batch system refuses more.
+    pub fn ceiling_note(&self, now: WallMs) -> Option<String> {
+        let is_reached = |it: &&Ceiling| it.hold.is_on(now) && self.jobs.len() >= it.jobs;
+        let Ceiling { jobs, hold } = self.ceiling.as_ref().filter(is_reached)?;
+        Some(format!(
+            "it has {jobs} job(s), and tries another when one ends; the last was refused: {}",
+            hold.reason
+        ))
+    }
+
+    /// Returns the number of jobs that it may have now.
+    pub(crate) fn jobs_max(&self, now: WallMs, definition: &Definition) -> usize {
+        let ceiling = self.ceiling.as_ref();
+        let allowed = ceiling.map(|it| it.jobs + usize::from(!it.hold.is_on(now)));
+        definition.max_jobs().min(allowed.unwrap_or(usize::MAX))
+    }
+
+    /// Returns the number of workers that it can still start, those on their way included.
+    pub fn room(&self, now: WallMs, definition: &Definition) -> u32 {
+        let jobs = u32::try_from(self.jobs_max(now, definition)).unwrap_or(u32::MAX);
+        let most = if self.ceiling.is_some() {
+            jobs.saturating_mul(definition.workers_per_job())
+        } else {
+            definition.max_workers
+        };
+        most.saturating_sub(self.jobs.values().map(Job::connected_workers).sum())
+    }
+
+    /// Takes a refusal for a ceiling, unless it may concern the job itself. Returns whether it has.
+    pub(crate) fn note_ceiling(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        refused: &Job,
+        reason: &str,
+    ) -> bool {
+        let accepted = || self.jobs.values().filter(|job| job.id.is_some());
+        let is_usual = refused.excluded.is_empty()
+            && (refused.request() == JobRequest::smallest(definition)
+                || accepted().any(|job| job.request() == refused.request()));
+        let is_working = self.ceiling.is_some() || accepted().any(|job| job.has_connected);
+        let jobs = accepted().count();
+        if jobs == 0 || !(BatchSystem::is_job_limit(reason) || is_usual && is_working) {
+            return false;
+        }
+        let ceiling = self.ceiling.get_or_insert_default();
+        ceiling.jobs = jobs;
+        // Jobs that were submitted together are refused together.
+        if !ceiling.hold.is_on(now) {
+            ceiling.hold.postpone(now, reason);
+        }
+        true
+    }
+
+    /// Lets the pool try one more job: one has started or ended.
+    pub(crate) fn retry_ceiling(&mut self) {
+        if let Some(ceiling) = &mut self.ceiling {
+            ceiling.hold.succeed();
+        }
+    }
+
+    /// Forgets a ceiling that the batch system has let the pool exceed.
+    pub(crate) fn check_ceiling(&mut self) {
+        let accepted = self.jobs.values().filter(|job| job.id.is_some()).count();
+        self.ceiling.take_if(|it| accepted > it.jobs);
+    }
+}

@@ -1,0 +1,149 @@
+//! Keeps jobs away from the hosts that their tasks exclude.
+//!
+//! A pool leaves out the hosts that it knows by these names, and asks its batch system to. But ssh
+//! may know a host by another name, and some systems cannot exclude any. So a pool also notes the
+//! workers that stay idle beside such tasks, and starts no more like them.
+
+use std::collections::BTreeSet;
+
+use muster_proto::fit::names_host;
+use muster_proto::wire::WaitingTasks;
+use serde::{Deserialize, Serialize};
+
+use crate::{Definition, Job, Pool, WallMs};
+
+/// Tasks with excluded hosts that jobs were of no use for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UnservedExclusion {
+    /// The names that the tasks exclude.
+    names: Vec<String>,
+    /// The host of the jobs, if the pool chooses hosts.
+    host: Option<String>,
+    /// The jobs whose workers stayed idle.
+    idle_jobs: BTreeSet<u64>,
+    /// What the batch system has said to a job without these hosts, if it has refused that.
+    refusal: Option<String>,
+    until_ms: WallMs,
+}
+
+impl Pool {
+    /// Notes the workers that stay idle although such tasks fit them.
+    pub(crate) fn note_idle_workers(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        waiting: &[WaitingTasks],
+    ) {
+        self.unserved.retain(|it| now < it.until_ms);
+        let patience_ms = (definition.idle_ms / 3).clamp(IDLE_MIN_MS, IDLE_MAX_MS);
+        for number in Vec::from_iter(self.jobs.keys().copied()) {
+            let job = &self.jobs[&number];
+            let is_idle = job.connected_ms.is_some() && job.live.idle_since_ms.is_some();
+            let is_passed_over = |tasks: &&WaitingTasks| {
+                let mut copy = [(*tasks).clone()];
+                self.take(now, definition, job, 1, &mut copy) > 0
+            };
+            let excluding = waiting
+                .iter()
+                .filter(|it| is_idle && !it.excluded.is_empty());
+            let kinds = Vec::from_iter(excluding.filter(is_passed_over));
+            let since = (!kinds.is_empty()).then(|| job.live.passed_over_ms.unwrap_or(now));
+            let host = job.host.clone();
+            if since.is_some_and(|since| since + patience_ms <= now) {
+                for tasks in kinds {
+                    let known = self.unserved_entry(&tasks.excluded, host.as_deref());
+                    known.idle_jobs.insert(number);
+                    known.until_ms = now + IDLE_LIFE_MS;
+                }
+            }
+            if let Some(job) = self.jobs.get_mut(&number) {
+                job.live.passed_over_ms = since;
+            }
+        }
+    }
+
+    /// Notes that the batch system has refused a job which excludes hosts: it may have no others.
+    pub(crate) fn note_refused_exclusion(&mut self, now: WallMs, job: &Job, reason: &str) {
+        let known = self.unserved_entry(&job.excluded, None);
+        known.refusal = Some(reason.to_owned());
+        known.until_ms = now + REFUSAL_LIFE_MS;
+    }
+
+    /// Returns why a new worker on `host`, or where the batch system puts it, would not get these
+    /// tasks.
+    pub(crate) fn exclusion(&self, host: Option<&str>, tasks: &WaitingTasks) -> Option<String> {
+        let names = || tasks.excluded.join(", ");
+        let is_named = host.is_some_and(|host| self.has_host(&tasks.excluded, host));
+        let known = || {
+            self.unserved_for(tasks)
+                .filter(|it| it.host.as_deref() == host)
+        };
+        // The batch system may choose another host for the second job.
+        let is_idle = known().any(|it| it.host.is_some() || it.idle_jobs.len() > 1);
+        if is_named || is_idle {
+            return Some(format!(
+                "tasks are kept away from {}, and its workers start on no other host",
+                names()
+            ));
+        }
+        let refusal = known().find_map(|it| it.refusal.as_ref())?;
+        Some(format!("a job without {} was refused: {refusal}", names()))
+    }
+
+    /// Whether the worker of a job is on a host that these tasks exclude, as far as is known.
+    pub(crate) fn is_excluded(&self, job: &Job, tasks: &WaitingTasks) -> bool {
+        let is_it = |number: &u64| {
+            self.jobs
+                .get(number)
+                .is_some_and(|it| std::ptr::eq(it, job))
+        };
+        job.host.is_some() && self.exclusion(job.host.as_deref(), tasks).is_some()
+            || (self.unserved_for(tasks)).any(|it| it.idle_jobs.iter().any(is_it))
+    }
+
+    fn unserved_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = &UnservedExclusion> {
+        (self.unserved.iter())
+            .filter(|it| it.names.iter().all(|name| tasks.excluded.contains(name)))
+    }
+
+    fn unserved_entry(&mut self, names: &[String], host: Option<&str>) -> &mut UnservedExclusion {
+        let is_it = |it: &UnservedExclusion| it.names == names && it.host.as_deref() == host;
+        let at = self.unserved.iter().position(is_it).unwrap_or_else(|| {
+            if self.unserved.len() == UNSERVED_MAX {
+                self.unserved.remove(0);
+            }
+            self.unserved.push(UnservedExclusion {
+                names: names.to_vec(),
+                host: host.map(str::to_owned),
+                idle_jobs: BTreeSet::new(),
+                refusal: None,
+                until_ms: 0,
+            });
+            self.unserved.len() - 1
+        });
+        &mut self.unserved[at]
+    }
+
+    /// Whether one of the names is that of a host of the pool, which may be given as `USER@HOST`.
+    pub(crate) fn has_host<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a String>,
+        host: &str,
+    ) -> bool {
+        let bare = match host.rsplit('@').next().unwrap_or(host) {
+            "localhost" => &self.own_host,
+            bare => bare,
+        };
+        (names.into_iter()).any(|name| name == host || names_host(name, bare))
+    }
+}
+
+/// Bounds of the time for which a worker is idle beside tasks until it counts as excluded. It must
+/// not have left by then.
+const IDLE_MIN_MS: u64 = 2_000;
+const IDLE_MAX_MS: u64 = 10_000;
+/// The time after which such a worker is tried again: the cluster may have changed.
+const IDLE_LIFE_MS: u64 = 6 * 3_600_000;
+/// The same for a refusal, which costs no allocation.
+const REFUSAL_LIFE_MS: u64 = 5 * 60_000;
+const UNSERVED_MAX: usize = 256;

@@ -1,0 +1,124 @@
+//! The nodes and cores of the jobs of PBS: those that the user's statements ask for, those that a
+//! node has, and those that a job has got.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::Resources;
+
+use super::CommandLine;
+use crate::{BatchSystem, Definition, Pool};
+
+/// What a statement such as `select=2:ncpus=4+1:ncpus=8` or `nodes=3:ppn=4` asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Chunks {
+    pub count: u32,
+    /// The cores of the smallest, if all state theirs.
+    pub cores: Option<u32>,
+}
+
+impl Chunks {
+    fn parse(statement: &str) -> Chunks {
+        let count = |chunk: &str| chunk.split(':').next()?.parse::<u32>().ok();
+        let cores = |chunk: &str| {
+            let mut parts = chunk.split(':').filter_map(|it| it.split_once('='));
+            let (_, cores) = parts.find(|(name, _)| ["ncpus", "ppn"].contains(name))?;
+            cores.parse::<u32>().ok()
+        };
+        let chunks = || statement.trim_matches(['"', '\'']).split('+');
+        Chunks {
+            count: (chunks().map(|it| count(it).unwrap_or(1))).fold(0, u32::saturating_add),
+            cores: chunks().map(cores).min().flatten(),
+        }
+    }
+}
+
+impl Definition {
+    /// Returns the number of nodes that the options for PBS ask for, if these are several.
+    pub fn nodes_in_options(&self) -> Option<u32> {
+        let place = self.pbs_resource("place=").unwrap_or_default();
+        let is_packed = place.split(':').any(|it| it == "pack");
+        Some(self.given_chunks()?.count).filter(|count| *count > 1 && !is_packed)
+    }
+
+    /// Returns the command that describes the nodes, if jobs of whole nodes must state their size.
+    pub fn node_size_command(&self) -> Option<CommandLine> {
+        (self.system == BatchSystem::Pbs && self.has_whole_nodes() && self.given_chunks().is_none())
+            .then(|| CommandLine::new(["pbsnodes", "-a"]))
+    }
+
+    /// Reads what that command has printed. Returns the cores and the memory that every node has.
+    pub fn smallest_node(printed: &str) -> Option<Resources> {
+        let sizes = Vec::from_iter(printed.split("\n\n").filter_map(node_size));
+        Some(Resources {
+            cores_milli: sizes.iter().map(|it| it.cores_milli).min()?,
+            memory_bytes: sizes.iter().map(|it| it.memory_bytes).min()?,
+            ..Resources::default()
+        })
+    }
+
+    /// Returns the chunks that the options ask for.
+    pub(super) fn given_chunks(&self) -> Option<Chunks> {
+        let statement = (self.pbs_resource("select=")).or_else(|| self.pbs_resource("nodes="));
+        statement.map(Chunks::parse)
+    }
+
+    /// Returns the last value of a resource of `-l`, whose name is given with its `=`.
+    pub(super) fn pbs_resource(&self, name: &str) -> Option<&str> {
+        let resources = self.option_values(&["-l"]).flat_map(|list| list.split(','));
+        let values = resources.filter_map(|it| it.trim().strip_prefix(name));
+        values.last().filter(|_| self.system == BatchSystem::Pbs)
+    }
+}
+
+impl Pool {
+    /// Warns if a list shows a job with more nodes than workers. The defaults and hooks of a site
+    /// may have changed the request.
+    pub fn compare_nodes(&mut self, definition: &Definition, printed: &str) {
+        if definition.system != BatchSystem::Pbs {
+            return;
+        }
+        let workers = definition.workers_per_job();
+        for (name, nodes) in listed_nodes(printed) {
+            if definition.job_number(&name).is_some() && nodes > workers {
+                self.unused_nodes = format!(
+                    "job {name} has {nodes} nodes and workers on {workers}; remove the pool, and add \
+                     it with --nodes {nodes}"
+                );
+            }
+        }
+    }
+}
+
+/// Returns the number of hosts of each running job in what `qstat -f` has printed, by its name.
+fn listed_nodes(printed: &str) -> BTreeMap<String, u32> {
+    let printed = printed.replace("\n\t", "");
+    let job = |text: &str| {
+        let chunks = attribute(text, "exec_host")?.split('+');
+        let hosts = BTreeSet::from_iter(chunks.filter_map(|it| it.split('/').next()));
+        let name = attribute(text, "Job_Name")?.to_owned();
+        Some((name, u32::try_from(hosts.len()).ok()?))
+    };
+    printed.split("Job Id:").filter_map(job).collect()
+}
+
+fn node_size(text: &str) -> Option<Resources> {
+    let cores: u32 = attribute(text, "resources_available.ncpus")?.parse().ok()?;
+    let memory = attribute(text, "resources_available.mem")?;
+    let unit = memory.trim_start_matches(|it: char| it.is_ascii_digit());
+    let power = ["b", "kb", "mb", "gb", "tb"]
+        .iter()
+        .position(|it| *it == unit)?;
+    let amount: u64 = memory.strip_suffix(unit)?.parse().ok()?;
+    let size = Resources {
+        cores_milli: cores.checked_mul(1_000)?,
+        memory_bytes: amount.checked_mul(1 << (10 * power))?,
+        ..Resources::default()
+    };
+    // The parent of several virtual nodes has nothing itself.
+    (cores > 0 && amount > 0).then_some(size)
+}
+
+/// Returns the value of a line `NAME = VALUE`.
+pub(super) fn attribute<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    (text.lines()).find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(" = "))
+}

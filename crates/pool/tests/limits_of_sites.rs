@@ -1,0 +1,413 @@
+//! A pool wastes no allocation: it learns why jobs end, asks for longer ones, works below a site's
+//! limit of jobs, and starts no workers that their tasks exclude (S2).
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use muster_pool::systems::JobSubmission;
+use muster_pool::{
+    BatchSystem, Definition, Job, JobFiles, JobListing, JobRequest, ListedJob, ListedState, Pool,
+    WorkerUse, job_script,
+};
+use muster_proto::fit::TimeNeed;
+use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
+use muster_proto::wire::WaitingTasks;
+use muster_proto::{Resources, Span};
+
+#[test]
+fn a_refusal_beside_working_jobs_is_a_ceiling_in_any_words() {
+    let mut site = Site::new(BatchSystem::Slurm);
+    site.jobs_max = 2;
+    site.pass(10 * 3_600);
+    assert_eq!(site.jobs.len(), 2);
+    assert!(site.refused < 20, "{} refusals", site.refused);
+    assert_eq!(site.pool.room(site.now, &site.definition), 0);
+
+    site.jobs.clear();
+    site.pass(40);
+    assert_eq!(site.jobs.len(), 2, "both are replaced");
+
+    site.jobs_max = 9;
+    site.jobs.pop_first();
+    site.pass(40);
+    assert_eq!(site.jobs.len(), 4, "the limit is gone");
+}
+
+#[test]
+fn a_pool_waits_for_the_other_jobs_of_its_user_without_stopping() {
+    let mut site = Site::new(BatchSystem::Slurm);
+    (site.jobs_max, site.refusal) = (0, "sbatch: error: QOSMaxSubmitJobPerUserLimit");
+    site.pass(5 * 3_600);
+    site.jobs_max = 9;
+    site.pass(3_700);
+    assert_eq!(site.jobs.len(), 4);
+}
+
+#[test]
+fn a_task_that_has_used_up_a_job_gets_the_longest_that_is_allowed() {
+    for (allowed, wanted) in [(999, Some(41)), (30, Some(21)), (15, Some(11)), (10, None)] {
+        let mut site = Site::new(BatchSystem::Pbs);
+        site.minutes_max = allowed;
+        site.tasks.count = 1;
+        site.tasks.time_need = Some(TimeNeed::Required(Span::secs(600)));
+        site.is_busy = false;
+        site.pass(300);
+        let limits = site.pool.jobs.values().filter_map(|job| job.time_limit_ms);
+        assert_eq!(limits.map(|ms| ms / 60_000).next(), wanted);
+        assert_eq!(site.why_not().is_some(), wanted.is_none());
+        assert!(site.refused <= 3);
+    }
+}
+
+#[test]
+fn a_pool_with_a_time_limit_starts_no_job_for_a_longer_task() {
+    let mut site = Site::new(BatchSystem::Slurm);
+    site.definition.time_limit_ms = Some(600_000);
+    site.tasks.time_need = Some(TimeNeed::Required(Span::secs(700)));
+    site.pass(60);
+    assert!(site.jobs.is_empty());
+    assert!(site.why_not().expect("a reason").contains("time limit"));
+    assert!(!site.definition.growable().expect("memory may grow").time);
+}
+
+#[test]
+fn the_listed_reason_of_an_end_is_repeated_for_some_minutes() {
+    let mut site = Site::new(BatchSystem::Slurm);
+    site.pass(20);
+    site.jobs.remove(&1);
+    site.ended.insert(1, "out_of_memory: OutOfMemory");
+    site.pass(120);
+    assert_eq!(site.causes(), [("muster-p-0a-1".to_owned(), Memory)]);
+    site.pass(300);
+    assert_eq!(site.causes(), []);
+}
+
+#[test]
+fn only_equal_lives_of_jobs_are_taken_for_a_time_limit() {
+    for (lives, is_busy, causes) in [
+        ([100, 101], true, 2),
+        ([100, 130], true, 0),
+        ([10, 10], false, 0),
+    ] {
+        let mut site = Site::new(BatchSystem::HtCondor);
+        site.is_busy = is_busy;
+        site.definition.max_workers = 1;
+        for life in lives {
+            while site.jobs.is_empty() {
+                site.pass(1);
+            }
+            site.pass(life);
+            site.jobs.clear();
+        }
+        site.pass(60);
+        assert_eq!(site.causes().len(), causes);
+        assert!(site.causes().iter().all(|(_, cause)| *cause == TimeLimit));
+    }
+}
+
+#[test]
+fn the_words_of_batch_systems_name_the_cause() {
+    let outputs = [
+        (
+            "slurmstepd: error: *** JOB 4 ON n1 CANCELLED AT 12:00 DUE TO TIME LIMIT ***",
+            Some(TimeLimit),
+        ),
+        (
+            "slurmstepd: error: *** JOB 4 ON n1 CANCELLED AT 12:00 DUE TO PREEMPTION ***",
+            Some(Preempted),
+        ),
+        (
+            "slurmstepd: error: Detected 1 oom_kill event in StepId=4.batch.",
+            Some(Memory),
+        ),
+        (
+            "slurmstepd: error: *** JOB 4 ON n1 CANCELLED AT 12:00 ***",
+            None,
+        ),
+        (
+            "=>> PBS: job killed: walltime 65 exceeded limit 60",
+            Some(TimeLimit),
+        ),
+        (
+            "TERM_MEMLIMIT: job killed after reaching LSF memory usage limit.",
+            Some(Memory),
+        ),
+    ];
+    for (output, cause) in outputs {
+        assert_eq!(BatchSystem::output_end_cause(output), cause, "{output}");
+    }
+    let killed = "failed       37  : qmaster enforced h_rt, h_cpu, or h_vmem limit\nru_wallclock 4s\n\
+                  maxvmem      99.5MB\ncategory     -u ada -l ";
+    let records = [
+        (
+            BatchSystem::Slurm,
+            "PREEMPTED\nNODE_FAIL\nPENDING\n",
+            Some(NodeFailure),
+        ),
+        (BatchSystem::Slurm, "PREEMPTED\nCANCELLED by 7\n", None),
+        (
+            BatchSystem::Pbs,
+            "Job Id: 1.h\n    Exit_status = -29\n",
+            Some(TimeLimit),
+        ),
+        (BatchSystem::Pbs, "Job Id: 1.h\n    Exit_status = 0\n", None),
+        (
+            BatchSystem::GridEngine,
+            &format!("{killed}h_rt=3"),
+            Some(TimeLimit),
+        ),
+        (
+            BatchSystem::GridEngine,
+            &format!("{killed}h_vmem=100M"),
+            Some(Memory),
+        ),
+        (
+            BatchSystem::HtCondor,
+            "undefined The job exceeded allowed execute duration",
+            Some(TimeLimit),
+        ),
+        (
+            BatchSystem::HtCondor,
+            "via condor_rm (by user ada) undefined",
+            None,
+        ),
+    ];
+    for (system, record, cause) in records {
+        assert_eq!(system.accounted_end_cause(record), cause, "{record}");
+    }
+}
+
+#[test]
+fn no_worker_starts_on_an_excluded_host() {
+    let hosts = ["ada@a.example.org", "localhost", "c"]
+        .map(str::to_owned)
+        .into();
+    let mut site = Site::new(BatchSystem::Ssh { hosts });
+    "head".clone_into(&mut site.pool.own_host);
+    site.tasks.excluded = vec!["a".to_owned(), "head".to_owned()];
+    site.pass(60);
+    let hosts = site.pool.jobs.values().map(|job| job.host.as_deref());
+    assert_eq!(Vec::from_iter(hosts), [Some("c")]);
+}
+
+#[test]
+fn a_pool_whose_workers_stay_idle_beside_excluding_tasks_starts_no_more() {
+    let alias = vec!["alias".to_owned()];
+    for (system, jobs) in [
+        (BatchSystem::Pbs, 2),
+        (BatchSystem::Ssh { hosts: alias }, 1),
+    ] {
+        let mut site = Site::new(system);
+        site.is_busy = false;
+        (site.tasks.count, site.tasks.excluded) = (1, vec!["node".to_owned()]);
+        for _ in 0..10 {
+            site.pass(300);
+            site.jobs.clear();
+        }
+        assert_eq!(site.accepted, jobs);
+        assert!(site.why_not().expect("a reason").contains("node"));
+    }
+}
+
+#[test]
+fn the_statements_of_pbs_give_the_number_of_nodes() {
+    let nodes = |options: &str| pbs(options).nodes_in_options();
+    assert_eq!(nodes("-l select=3:ncpus=1"), Some(3));
+    assert_eq!(
+        nodes("-lwalltime=1:00:00,select=2:ncpus=4+ncpus=8"),
+        Some(3)
+    );
+    assert_eq!(nodes("-l nodes=2:ppn=4"), Some(2));
+    assert_eq!(nodes("-l select=1:ncpus=128:mpiprocs=128"), None);
+    assert_eq!(nodes("-l select=4:ncpus=1 -l place=pack"), None);
+    let other = Definition {
+        nodes: Some(2),
+        ..pbs("-l select=3")
+    };
+    assert!(other.check_options().is_err());
+}
+
+#[test]
+fn a_job_of_whole_nodes_states_their_size_to_pbs() {
+    let printed = "a\n  resources_available.mem = 64gb\n  resources_available.ncpus = 32\n\n\
+                   b\n  resources_available.mem = 0kb\n  resources_available.ncpus = 0\n\n\
+                   c\n  resources_available.mem = 33554432kb\n  resources_available.ncpus = 48\n";
+    let definition = Definition {
+        nodes: Some(2),
+        node_size: Definition::smallest_node(printed),
+        ..pbs("-q long")
+    };
+    let submission = JobSubmission {
+        definition: &definition,
+        job: &Job::new(0, JobRequest::smallest(&definition), None),
+        files: &files("/d"),
+        script: "",
+        identity: "",
+        excluded: &[],
+        machine: "",
+    };
+    let words = definition.system.submit(&submission, "")[0].words.join(" ");
+    assert!(
+        words.contains("select=2:ncpus=32:mem=32768mb -l place=scatter:excl"),
+        "{words}"
+    );
+}
+
+#[test]
+fn a_worker_of_pbs_has_the_cores_of_the_listed_job() {
+    let listed = "Job Id: 6.h\n    exec_host = x/0*99\nJob Id: 7.h\n    exec_host = a/0*4+b/0*2+a/\n\t1*4\n    job_state = R\n";
+    for (listed, cores) in [(listed, "8\n"), ("", "2\n")] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().to_str().expect("a plain path");
+        for (name, text) in [
+            ("qstat", "printf %s \"$LISTED\""),
+            ("muster", "echo $NCPUS"),
+        ] {
+            let file = dir.path().join(name);
+            std::fs::write(&file, format!("#!/bin/sh\n{text}\n")).expect("a file");
+            std::fs::set_permissions(file, PermissionsExt::from_mode(0o700)).expect("a mode");
+        }
+        let definition = pbs("-l select=1:ncpus=2:ompthreads=1");
+        let job = Job::new(0, JobRequest::smallest(&definition), None);
+
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &job_script(&definition, &job, &files(path))]);
+        shell.envs([("PBS_JOBID", "7.h"), ("NCPUS", "1"), ("LISTED", listed)]);
+        shell.env("PATH", format!("{path}:/usr/bin:/bin"));
+        assert!(shell.status().expect("a shell").success());
+
+        let output = std::fs::read_to_string(dir.path().join("output"));
+        assert_eq!(output.expect("an output"), cores);
+    }
+}
+
+#[test]
+fn a_listed_job_with_more_nodes_than_workers_is_warned_of() {
+    let mut pool = Pool::default();
+    let listed = "Job Id: 7.h\n    Job_Name = muster-p-0a-1\n    exec_host = a/0+a/1+b/0\n";
+    pool.compare_nodes(&pbs("-q wide"), listed);
+    assert!(
+        pool.unused_nodes.contains("--nodes 2"),
+        "{}",
+        pool.unused_nodes
+    );
+}
+
+fn pbs(options: &str) -> Definition {
+    Definition {
+        options: options.split(' ').map(str::to_owned).collect(),
+        ..Definition::new("p", "0a", BatchSystem::Pbs)
+    }
+}
+
+fn files(directory: &str) -> JobFiles {
+    JobFiles {
+        installed_program: None,
+        name: "muster-p-0a-1".to_owned(),
+        site: "site".to_owned(),
+        parent: "head:9124".to_owned(),
+        directory: directory.to_owned(),
+        program: format!("{directory}/muster"),
+        identity: "identity".to_owned(),
+        hidden: Vec::new(),
+    }
+}
+
+/// A pool of four workers, and a batch system that starts each job at once.
+struct Site {
+    definition: Definition,
+    pool: Pool,
+    now: u64,
+    tasks: WaitingTasks,
+    is_busy: bool,
+    /// The running jobs, and those that are listed as ended, each with its state.
+    jobs: BTreeMap<u64, &'static str>,
+    ended: BTreeMap<u64, &'static str>,
+    jobs_max: usize,
+    minutes_max: u64,
+    refusal: &'static str,
+    accepted: u32,
+    refused: u32,
+}
+
+impl Site {
+    fn new(system: BatchSystem) -> Site {
+        Site {
+            definition: Definition {
+                max_workers: 4,
+                ..Definition::new("p", "0a", system)
+            },
+            pool: Pool::default(),
+            now: 1_700_000_000_000,
+            tasks: WaitingTasks {
+                resources: Resources::cores(1),
+                count: 99,
+                ..WaitingTasks::default()
+            },
+            is_busy: true,
+            jobs: BTreeMap::new(),
+            ended: BTreeMap::new(),
+            jobs_max: usize::MAX,
+            minutes_max: u64::MAX,
+            refusal: "no",
+            accepted: 0,
+            refused: 0,
+        }
+    }
+
+    /// Does what a keeper does, once a second.
+    fn pass(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.now += 1_000;
+            let (now, definition) = (self.now, &self.definition.clone());
+            let tasks = u32::from(self.is_busy);
+            let worker = |job: &u64| (definition.job_name(*job), WorkerUse { slots: 1, tasks });
+            (self.pool).observe(now, definition, &self.jobs.keys().map(worker).collect());
+            let plan = (self.pool).plan(now, definition, std::slice::from_ref(&self.tasks));
+            plan.submit.iter().for_each(|number| self.submit(*number));
+            if plan.list {
+                self.pool.listed(now, definition, Ok(self.listing()));
+            }
+            for question in self.pool.end_questions(now) {
+                self.pool.answer_end(now, definition, question.number, None);
+            }
+        }
+    }
+
+    fn submit(&mut self, number: u64) {
+        let minutes = self.pool.jobs[&number].time_limit_ms.unwrap_or(0) / 60_000;
+        if self.jobs.len() >= self.jobs_max || minutes > self.minutes_max {
+            self.refused += 1;
+            return self.pool.submitted(number, Err(self.refusal.to_owned()));
+        }
+        self.accepted += 1;
+        self.jobs.insert(number, "running");
+        self.pool.submitted(number, Ok(number.to_string().into()));
+    }
+
+    fn listing(&self) -> JobListing {
+        let running = self.jobs.iter().map(|job| (job, ListedState::Running));
+        let ended = self.ended.iter().map(|job| (job, ListedState::Ended));
+        let jobs = (running.chain(ended)).map(|((number, reason), state)| ListedJob {
+            name: self.definition.job_name(*number),
+            id: number.to_string(),
+            cluster: None,
+            state,
+            reason: (*reason).to_owned(),
+        });
+        JobListing {
+            jobs: jobs.collect(),
+            ..JobListing::default()
+        }
+    }
+
+    fn why_not(&self) -> Option<String> {
+        self.pool.refusal(self.now, &self.definition, &self.tasks)
+    }
+
+    fn causes(&self) -> Vec<(String, JobEndCause)> {
+        let ends = self.pool.explained_ends(&self.definition).into_iter();
+        ends.map(|end| (end.job, end.cause)).collect()
+    }
+}

@@ -1,0 +1,99 @@
+//! The ends of batch jobs that have cut tasks short, with the reasons of the batch system (S2).
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{AttemptNo, MasterId, TaskId};
+use crate::time::Span;
+
+/// Why a batch job has ended. New variants go to the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobEndCause {
+    /// It has reached its time limit.
+    TimeLimit,
+    /// It has exceeded its memory.
+    Memory,
+    /// Another job has taken its place.
+    Preempted,
+    /// Its node has failed.
+    NodeFailure,
+}
+
+impl JobEndCause {
+    /// Every cause with the name of its losses in status and reports.
+    pub const ALL: [(JobEndCause, &'static str); 4] = [
+        (JobEndCause::TimeLimit, "job_time_limit"),
+        (JobEndCause::Memory, "job_memory"),
+        (JobEndCause::Preempted, "preempted"),
+        (JobEndCause::NodeFailure, "node_failure"),
+    ];
+
+    /// The name of its losses.
+    pub fn as_str(self) -> &'static str {
+        JobEndCause::ALL[self as usize].1
+    }
+}
+
+/// The end of a worker's job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct JobEnd {
+    /// The reason.
+    pub cause: JobEndCause,
+    /// The time that the worker had for tasks.
+    pub time: Span,
+    /// The memory that it offered.
+    pub memory_bytes: u64,
+}
+
+/// The attempts of one master that ran in a job at its end. The parent of the worker sends it when
+/// it knows the cause, before or after the reports of their losses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobEnded {
+    /// Their master.
+    pub master: MasterId,
+    /// The end.
+    pub end: JobEnd,
+    /// Whether the worker has said that it leaves. Otherwise its link was lost.
+    pub was_announced: bool,
+    /// Whether the worker knew its time limit. Other workers then say theirs, too.
+    pub was_foreseen: bool,
+    /// Whether its pool may ask for more of what the job has used up.
+    pub may_grow: bool,
+    /// The number of attempts of all masters that ran there.
+    pub running: u32,
+    /// The attempts of this master.
+    pub attempts: Vec<CutAttempt>,
+}
+
+/// An attempt that ran at the end of a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CutAttempt {
+    /// The task.
+    pub task: TaskId,
+    /// The number of the attempt.
+    pub attempt_no: AttemptNo,
+    /// The run time of the checkpoint from which it has started.
+    pub saved: Span,
+    /// The time that it has run since.
+    pub run_time: Span,
+}
+
+/// The reason that a pool has learned for the end of one of its jobs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndedPoolJob {
+    /// The name of the job.
+    pub job: String,
+    /// The reason.
+    pub cause: JobEndCause,
+}
+
+/// The limits of a pool's jobs that the pool may raise for a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrowablePool {
+    /// The name of the pool.
+    pub name: String,
+    /// Whether it may ask for a longer job.
+    pub time: bool,
+    /// Whether it may ask for more memory.
+    pub memory: bool,
+}

@@ -1,0 +1,109 @@
+//! Samples of the frames about waiting tasks, failing hosts and the ends of jobs.
+
+use std::sync::Arc;
+
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::wire::{
+    Backlog, CutAttempt, EndedPoolJob, Frame, GrowablePool, JobEnd, JobEndCause, JobEnded,
+    Outcomes, Pools,
+};
+use muster_proto::{Capabilities, MasterId, Span, TaskId};
+
+use crate::golden::{decoded, encoded, encoded_for, golden};
+use crate::samples::{attempt_no, ran};
+
+#[test]
+fn frames_about_hosts_and_jobs_have_the_bytes_they_had() {
+    let pools = Frame::from(Pools {
+        ended: vec![EndedPoolJob {
+            job: "long-3".to_owned(),
+            cause: JobEndCause::Preempted,
+        }],
+        growable: vec![GrowablePool {
+            name: "long".to_owned(),
+            time: true,
+            memory: false,
+        }],
+        ..Pools::default()
+    });
+    let mut moved = ran(Err(Failure::Exit(127)));
+    let run = Arc::make_mut(&mut moved);
+    (run.moves, run.kind_works_here) = (2, true);
+    let outcomes = outcomes([
+        OutcomeKind::GivenUp(Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit))),
+        OutcomeKind::Ran {
+            attempt_no: attempt_no(1),
+            ran: moved,
+        },
+    ]);
+    for frame in [pools, outcomes] {
+        let name = format!("{:03}-{:?}-jobs.10.hex", frame.kind() as u16, frame.kind());
+        golden(&name, &[encoded(&frame)], "a released payload is frozen");
+        assert_eq!(decoded(&encoded(&frame)), Some(frame));
+    }
+}
+
+#[test]
+fn a_peer_of_version_9_gets_a_failure_that_it_knows() {
+    let outlasted = Failure::OutlastsJobs(job_end(JobEndCause::TimeLimit));
+    let sent = encoded_for(9, &outcomes([OutcomeKind::GivenUp(outlasted)]));
+    let known = outcomes([OutcomeKind::GivenUp(Failure::TimeLimit)]);
+    assert_eq!(decoded(&sent), Some(known));
+}
+
+/// Returns a frame with only the capabilities that the release with wire version 9 has.
+pub fn as_released(mut frame: Frame) -> Frame {
+    if let Frame::Offer(offer) = &mut frame {
+        offer.capabilities = offer.capabilities.without(Capabilities::EXCLUDE);
+    }
+    frame
+}
+
+pub fn backlog() -> Frame {
+    Frame::from(Backlog {
+        master: MasterId(9),
+        free_cores: 256,
+        tasks: vec![TaskId(3), TaskId(300)],
+    })
+}
+
+pub fn job_ends() -> Vec<Frame> {
+    let frame = |(cause, _)| JobEnded {
+        master: MasterId(9),
+        end: job_end(cause),
+        was_announced: true,
+        was_foreseen: false,
+        may_grow: true,
+        running: 4,
+        attempts: vec![CutAttempt {
+            task: TaskId(300),
+            attempt_no: attempt_no(1),
+            saved: Span::secs(60),
+            run_time: Span::secs(3_500),
+        }],
+    };
+    JobEndCause::ALL.map(frame).map(Frame::from).into()
+}
+
+pub fn job_end(cause: JobEndCause) -> JobEnd {
+    JobEnd {
+        cause,
+        time: Span::secs(3_600),
+        memory_bytes: 1 << 32,
+    }
+}
+
+fn outcomes(kinds: impl IntoIterator<Item = OutcomeKind>) -> Frame {
+    let outcome = |kind| Outcome {
+        task: TaskId(300),
+        kind,
+        attempts: 3,
+        site: "campus".into(),
+        output_dir: None,
+        mixed_input: None,
+    };
+    Frame::from(Outcomes {
+        outcomes: kinds.into_iter().map(outcome).collect(),
+        open: 0,
+    })
+}

@@ -1,0 +1,171 @@
+//! Finds out why the job of a worker has ended, for the masters of the tasks that ran there (S2).
+//!
+//! A worker that reaches the time limit which it has announced needs no further evidence. For any
+//! other, the reason comes from its pool, which asks the batch system, seconds or minutes later.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use muster_proto::batch::cut;
+use muster_proto::wire::{
+    CutAttempt, GrowablePool, JobEnd, JobEndCause, JobEnded, Offer, Pools, job_of_worker,
+    pool_of_worker,
+};
+use muster_proto::{LinkId, MasterId, Role, Span, TaskKey, Time};
+
+use crate::{ChildId, ChildRegistry, Scheduler};
+
+/// The workers of a parent, and those that have lately left with running tasks.
+#[derive(Debug, Default)]
+pub struct JobEnds {
+    /// The connected workers, with the time of their first offer and their memory.
+    present: BTreeMap<ChildId, (Time, u64)>,
+    /// The workers of pools whose reasons are not known yet, oldest first.
+    unexplained: VecDeque<LeftWorker>,
+    growable: Vec<GrowablePool>,
+    explained: Vec<JobEnded>,
+}
+
+/// The way in which a worker leaves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Departure {
+    /// It has withdrawn its offer.
+    Announced,
+    /// Its link is lost.
+    LinkLost,
+}
+
+#[derive(Debug)]
+struct LeftWorker {
+    name: String,
+    since: Time,
+    departure: Departure,
+    time: Span,
+    memory_bytes: u64,
+    attempts: Vec<(MasterId, CutAttempt)>,
+}
+
+impl JobEnds {
+    /// Notes a child's offer of at least one shape.
+    pub fn note_offer(&mut self, now: Time, link: LinkId, offer: &Offer, children: &ChildRegistry) {
+        let (Some((child, name)), Some((shape, _))) =
+            (worker_at(link, children), offer.shapes.first())
+        else {
+            return;
+        };
+        // A worker that is back has only lost its link.
+        let back = self.unexplained.iter().position(|it| it.name == name);
+        let since = back.and_then(|at| self.unexplained.remove(at));
+        let since = since.map_or(now, |left| left.since);
+        self.present
+            .entry(child)
+            .or_insert((since, shape.memory_bytes));
+    }
+
+    /// Notes that the child at `link` leaves, before its leases end. `describe` returns the attempt
+    /// at a task that runs there.
+    pub fn note_departure(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        departure: Departure,
+        children: &ChildRegistry,
+        sched: &Scheduler,
+        describe: impl Fn(TaskKey) -> Option<CutAttempt>,
+    ) {
+        let Some((child, name)) = worker_at(link, children) else {
+            return;
+        };
+        let Some((since, memory_bytes)) = self.present.remove(&child) else {
+            return;
+        };
+        let is_at_limit = (sched.end_of(child)).is_some_and(|ends| ends <= now + END_SLACK);
+        if !is_at_limit && pool_of_worker(name).is_none() {
+            return;
+        }
+        let running = sched.running_at(child).into_iter();
+        let attempts = Vec::from_iter(running.filter_map(|it| Some((it.master, describe(it)?))));
+        // After a restart of this process, an adopted attempt is older than its worker's link.
+        let Some(longest) = attempts.iter().map(|(_, it)| it.run_time).max() else {
+            return;
+        };
+        let left = LeftWorker {
+            name: name.to_owned(),
+            since,
+            departure,
+            time: now.since(since).max(longest),
+            memory_bytes,
+            attempts,
+        };
+        if is_at_limit {
+            return self.explain(&left, None);
+        }
+        if self.unexplained.len() == UNEXPLAINED_MAX {
+            self.unexplained.pop_front();
+        }
+        self.unexplained.push_back(left);
+    }
+
+    /// Takes the reasons that the process which starts the jobs of pools has learned.
+    pub fn accept(&mut self, frame: &Pools) {
+        self.growable.clone_from(&frame.growable);
+        if frame.ended.is_empty() {
+            return;
+        }
+        let causes = BTreeMap::from_iter(frame.ended.iter().map(|it| (&*it.job, it.cause)));
+        for left in std::mem::take(&mut self.unexplained) {
+            match causes.get(job_of_worker(&left.name)) {
+                Some(cause) => self.explain(&left, Some(*cause)),
+                None => self.unexplained.push_back(left),
+            }
+        }
+    }
+
+    /// Takes the ends whose reasons are known.
+    pub fn take_explained(&mut self) -> Vec<JobEnded> {
+        std::mem::take(&mut self.explained)
+    }
+
+    /// Makes a frame for each master. Without a `reported` cause, the worker has reached its limit.
+    fn explain(&mut self, left: &LeftWorker, reported: Option<JobEndCause>) {
+        let cause = reported.unwrap_or(JobEndCause::TimeLimit);
+        let pool = pool_of_worker(&left.name);
+        let pool = self.growable.iter().find(|it| Some(&*it.name) == pool);
+        let may_grow = pool.is_some_and(|pool| match cause {
+            JobEndCause::TimeLimit => pool.time,
+            JobEndCause::Memory => pool.memory,
+            JobEndCause::Preempted | JobEndCause::NodeFailure => false,
+        });
+        let mut by_master: BTreeMap<MasterId, Vec<CutAttempt>> = BTreeMap::new();
+        for (master, attempt) in &left.attempts {
+            by_master.entry(*master).or_default().push(*attempt);
+        }
+        for (master, attempts) in by_master {
+            self.explained
+                .extend(cut(attempts, |_| 0).into_iter().map(|attempts| JobEnded {
+                    master,
+                    end: JobEnd {
+                        cause,
+                        // People read it, so it has whole seconds.
+                        time: Span::secs(left.time.0.div_ceil(1_000_000)),
+                        memory_bytes: left.memory_bytes,
+                    },
+                    was_announced: left.departure == Departure::Announced,
+                    was_foreseen: reported.is_none(),
+                    may_grow,
+                    running: u32::try_from(left.attempts.len()).unwrap_or(u32::MAX),
+                    attempts,
+                }));
+        }
+    }
+}
+
+fn worker_at(link: LinkId, children: &ChildRegistry) -> Option<(ChildId, &str)> {
+    let child = children.child_at(link)?;
+    let peer = children.peer_of(child)?;
+    (peer.role == Role::Worker).then_some((child, &*peer.name))
+}
+
+/// The time before its announced end from which a worker leaves because of that. Clocks drift.
+const END_SLACK: Span = Span::secs(2);
+/// Workers whose reasons are awaited: those of a large job that ends at once.
+const UNEXPLAINED_MAX: usize = 1_024;

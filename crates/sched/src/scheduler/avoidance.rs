@@ -1,0 +1,45 @@
+//! Ends a task's avoidance of a site.
+//!
+//! A task that was lost or has failed at a child prefers another. A site has other workers, so the
+//! task avoids it only for a short time, and does not wait beside its free slots (S1).
+
+use muster_proto::machine::Deadline;
+use muster_proto::{Span, TaskKey};
+
+use super::task_table::SchedulingState;
+use super::{ChildId, Scheduler};
+
+impl Scheduler {
+    /// Limits the time for which a queued task avoids `child`, if that is a foreman.
+    pub(super) fn limit_avoidance(&mut self, key: TaskKey, child: ChildId) {
+        if self.is_foreman(child) && self.children.placeable() > 1 {
+            self.avoiding.push_back((self.now + AVOIDED_MAX, key));
+        }
+    }
+
+    /// Lets the tasks whose time is over go to any child.
+    pub(super) fn end_avoidance(&mut self) {
+        while let Some(&(until, key)) = self.avoiding.front()
+            && until <= self.now
+        {
+            self.avoiding.pop_front();
+            if let Some(task) = self.tasks.find(key)
+                && let SchedulingState::Ready { avoid, .. } = &mut self.tasks.get_mut(task).state
+            {
+                *avoid = None;
+            }
+        }
+    }
+
+    /// Returns the time at which the next task may go to the site that it avoids.
+    pub(super) fn avoidance_deadline(&self) -> Option<Deadline> {
+        let first = self.avoiding.front().filter(|_| self.counts.ready > 0);
+        first.map(|(at, _)| Deadline {
+            at: *at,
+            why: "a task may return to a site",
+        })
+    }
+}
+
+/// Long enough for a free slot elsewhere to take the task, across a slow link too.
+const AVOIDED_MAX: Span = Span::secs(10);

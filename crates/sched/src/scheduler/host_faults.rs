@@ -1,0 +1,633 @@
+//! Host faults: tells a host that cannot run a kind of tasks from tasks that fail everywhere (S2).
+//!
+//! The evidence is kept for each child and class. To a master, a whole site is one host.
+//!
+//! ```text
+//!            a row of failures, and another host may do better          back-off over
+//! open ──────────────────────────────────────────────────────> excluded ─────────────> open
+//!   ^                                                             │
+//!   └─────────────────────────────────────────────────────────────┘
+//!     the class works there; a moved task fails at a good host, too; no host is left
+//! ```
+//!
+//! A task that fails at once is moved if another host may do better. The exclusion of its host is
+//! short until a moved task succeeds, which proves the fault. Where all hosts fail, none is
+//! excluded and the failures count, so a wrong submit ends as fast as on a single host.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use muster_proto::limits::{AT_ONCE_MAX, MOVES_MAX};
+use muster_proto::machine::Deadline;
+use muster_proto::outcome::{Failure, RunResult};
+use muster_proto::reason::HostFailure;
+use muster_proto::submit::SubmitKey;
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::{MasterId, Span, TaskKey, Time};
+
+use super::child::Child;
+use super::{ChildId, ChildKind, Scheduler};
+
+/// A run that has ended at the child which holds its task.
+#[derive(Clone, Copy, Debug)]
+pub struct HostRun<'a> {
+    /// The result.
+    pub ran: &'a RunResult,
+    /// The template of its task.
+    pub template: &'a Template,
+    /// The task's own part.
+    pub body: &'a TaskBody,
+    /// The moves that the caller may make.
+    pub scope: MoveScope,
+}
+
+/// The moves that a parent may make.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MoveScope {
+    /// None: the task may not start again by this parent's decision.
+    None,
+    /// Those of a foreman. It leaves the last move to the master, unless it has a good host.
+    Site,
+    /// Those of a master.
+    Project,
+}
+
+/// What a run says about its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HostVerdict {
+    /// The host runs such tasks, and the result counts.
+    Works,
+    /// The result counts here. A parent may know a better host.
+    Undecided,
+    /// The result is dropped, and the caller queues the task again.
+    Move,
+}
+
+/// What the runs of one class have shown at one child.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct HostRecord {
+    /// The submit of the last task that has worked there. Submits of one program share a class.
+    works_for: Option<Option<SubmitKey>>,
+    /// The failures since then that the host may have caused.
+    failures: u32,
+    /// Whether they are too many for an accident.
+    is_failing: bool,
+    /// Whether a task that has failed there has succeeded elsewhere since.
+    is_proven: bool,
+    exclusions: u32,
+    excluded_until: Option<Time>,
+}
+
+impl HostRecord {
+    /// Notes that the child gets tasks of the class again. Its next failure excludes it anew.
+    pub(super) fn end_exclusion(&mut self) {
+        self.excluded_until = None;
+    }
+}
+
+/// The moved tasks, the excluded hosts, and what users are told of these.
+#[derive(Debug, Default)]
+pub(super) struct HostFaults {
+    moved: BTreeMap<TaskKey, MovedTask>,
+    /// The end of each exclusion, with its child and class. Some may be over already.
+    exclusions: BTreeSet<(Time, ChildId, u32)>,
+    /// Whether an exclusion has ended since the last look.
+    has_lifted: bool,
+    /// The latest failures, oldest first. They outlive their classes, for `muster status`.
+    reports: VecDeque<FailureReport>,
+}
+
+#[derive(Debug, Default)]
+struct MovedTask {
+    moves: u8,
+    /// The children at which it has failed, with their hosts.
+    left: Vec<(ChildId, u64)>,
+}
+
+#[derive(Debug)]
+struct FailureReport {
+    child: ChildId,
+    owner: MasterId,
+    category: u32,
+    at: Time,
+    /// Whether the host is excluded, or its fault proven.
+    is_shown: bool,
+    failure: HostFailure,
+}
+
+/// How a run has ended, as far as it concerns its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Symptom {
+    /// It has succeeded, or run for long.
+    Works,
+    /// The program, or a program that it calls, is missing or cannot be executed.
+    CannotStart,
+    /// The same, after the task has run for long.
+    LacksProgramLate,
+    /// It has failed at once in another way.
+    AtOnce,
+    /// It has exceeded a limit, lacked an input or was stopped.
+    Unrelated,
+}
+
+/// How well a child suits a moved task; the best comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Prospect {
+    Good,
+    Untested,
+    Doubtful,
+    /// The task has failed on its host.
+    Tried,
+}
+
+/// A class and the number of a child.
+#[derive(Clone, Copy)]
+struct Place {
+    class: u32,
+    child: u32,
+}
+
+impl Scheduler {
+    /// Notes what a run shows about its host, and decides whether its task moves. The lease stays.
+    pub fn judge_host(&mut self, now: Time, key: TaskKey, run: HostRun<'_>) -> HostVerdict {
+        let task = self.tasks.find(key).map(|task| self.tasks.get(task));
+        let Some((class, child)) = task.and_then(|it| Some((it.class, it.state.child()?))) else {
+            return HostVerdict::Undecided;
+        };
+        let (place, submit) = (Place { class, child }, run.template.submit);
+        let symptom = self.symptom_of(class, run);
+        if run.ran.result.is_err() && self.moves_of(key) > 0 {
+            // A retry keeps away from this host, too.
+            self.note_tried(key, child);
+        }
+        if symptom == Symptom::Works || run.ran.kind_works_here {
+            self.note_working(place, submit);
+        }
+        if run.ran.result.is_ok() {
+            self.prove_faults(now, key, class);
+            return HostVerdict::Works;
+        }
+        let works = self.record(place).works_for == Some(submit);
+        match symptom {
+            Symptom::Unrelated => return HostVerdict::Undecided,
+            Symptom::Works => return HostVerdict::Works,
+            Symptom::AtOnce if works => {
+                self.acquit_hosts(key, class);
+                return HostVerdict::Works;
+            }
+            Symptom::AtOnce | Symptom::CannotStart | Symptom::LacksProgramLate => {}
+        }
+        self.count_failure(place, symptom, works);
+        self.note_moves(key, run.ran.moves);
+        if self.try_move(now, key, place, symptom, run) {
+            return HostVerdict::Move;
+        }
+        if works {
+            self.acquit_hosts(key, class);
+        } else if self.give_last_move_to_site(key, place, symptom, run) {
+            return HostVerdict::Move;
+        }
+        HostVerdict::Undecided
+    }
+
+    /// Returns the number of times that a task was moved.
+    pub fn moves_of(&self, key: TaskKey) -> u8 {
+        self.host_faults.moved.get(&key).map_or(0, |it| it.moves)
+    }
+
+    /// Notes that other parents have moved a task so many times.
+    pub fn note_moves(&mut self, key: TaskKey, moves: u8) {
+        if moves > 0 {
+            let moved = self.moved_task(key);
+            moved.moves = moved.moves.max(moves);
+        }
+    }
+
+    /// Forgets the moves of a task that will not be queued here again.
+    pub fn forget_moves(&mut self, key: TaskKey) {
+        self.host_faults.moved.remove(&key);
+    }
+
+    /// Returns the hosts that have lately failed tasks which work elsewhere, with the tasks' masters.
+    pub fn failing_hosts(&self, now: Time) -> impl Iterator<Item = (MasterId, &HostFailure)> {
+        let reports = self.host_faults.reports.iter().rev();
+        let shown = reports.filter(move |it| it.is_shown && now < it.at + SHOWN_MAX);
+        shown.map(|it| (it.owner, &it.failure))
+    }
+
+    /// Returns the end of a child's exclusion, if a class fails there.
+    pub(super) fn failing_until(class: u32, child: &Child) -> Option<Time> {
+        child.host_records.get(class)?.excluded_until
+    }
+
+    /// Returns the children that are excluded because a class fails there.
+    pub(super) fn failing_children(&self, class: u32) -> impl Iterator<Item = &Child> {
+        let exclusions = self.host_faults.exclusions.iter();
+        let of_class = exclusions.filter(move |(.., known)| *known == class);
+        of_class.filter_map(move |(until, child, _)| {
+            let child = self.children.get(self.children.find(*child)?);
+            (Self::failing_until(class, child) == Some(*until)).then_some(child)
+        })
+    }
+
+    /// Whether a task keeps away from a child, because it was moved and there is a better one.
+    pub(super) fn shuns(&self, task: u32, child: u32) -> bool {
+        let known = self.tasks.get(task);
+        let Some(moved) = self.host_faults.moved.get(&known.key) else {
+            return false;
+        };
+        let prospect = prospect_of(known.class, self.children.get(child), moved);
+        // An untested host is worth a try while the task has another move.
+        if prospect == Prospect::Good || prospect == Prospect::Untested && moved.moves < MOVES_MAX {
+            return false;
+        }
+        self.children.iter().any(|other| {
+            prospect_of(known.class, other, moved) < prospect
+                && self.could_run(known.class, other)
+                && !self.is_too_large(task, other.number)
+        })
+    }
+
+    /// Whether any task was moved.
+    pub(super) fn has_moved_tasks(&self) -> bool {
+        !self.host_faults.moved.is_empty()
+    }
+
+    /// Ends the exclusions that are over. Returns whether any has ended since the last call.
+    pub(super) fn end_host_exclusions(&mut self) -> bool {
+        while let Some(&(until, child, class)) = self.host_faults.exclusions.first()
+            && until <= self.now
+        {
+            self.host_faults.exclusions.pop_first();
+            if let Some(child) = self.children.find(child)
+                && Self::failing_until(class, self.children.get(child)) == Some(until)
+            {
+                self.lift_exclusion(Place { class, child });
+            }
+        }
+        std::mem::take(&mut self.host_faults.has_lifted)
+    }
+
+    /// Returns the end of the first exclusion.
+    pub(super) fn host_exclusion_deadline(&self) -> Option<Deadline> {
+        let first = self.host_faults.exclusions.first();
+        first.map(|(at, ..)| Deadline {
+            at: *at,
+            why: "a host at which tasks have failed is tried again",
+        })
+    }
+
+    fn symptom_of(&self, class: u32, run: HostRun<'_>) -> Symptom {
+        let Err(failure) = &run.ran.result else {
+            return Symptom::Works;
+        };
+        let wall = run.ran.measured.wall;
+        let category = self.categories.get(self.classes.get(class).category);
+        let is_early = (category.run_times.recent()).is_none_or(|usual| wall + wall < usual);
+        let is_at_once = wall < SURELY_AT_ONCE || wall < AT_ONCE_MAX && is_early;
+        match (symptom_of_failure(failure), is_at_once) {
+            (Symptom::CannotStart, false) => Symptom::LacksProgramLate,
+            (_, false) => Symptom::Works,
+            // A batch system runs a job's script once, whatever its exit code.
+            _ if run.template.batch_job.is_some() || run.ran.is_interrupted() => Symptom::Unrelated,
+            (symptom, true) => symptom,
+        }
+    }
+
+    fn count_failure(&mut self, place: Place, symptom: Symptom, works: bool) {
+        let running = self.children.get(place.child).running_count(place.class);
+        let record = self.record(place);
+        record.failures += 1;
+        // Failures come before the first success. On a good host, the other tasks still run.
+        record.is_failing |= if symptom == Symptom::CannotStart && !works {
+            record.failures >= FAILED_STARTS_MIN
+        } else {
+            record.failures >= FAILURES_MIN && record.failures > running
+        };
+    }
+
+    /// Moves a task if another host may do better, and excludes a host that keeps failing.
+    fn try_move(
+        &mut self,
+        now: Time,
+        key: TaskKey,
+        place: Place,
+        symptom: Symptom,
+        run: HostRun<'_>,
+    ) -> bool {
+        let HostRecord {
+            is_failing,
+            is_proven,
+            ..
+        } = *self.record(place);
+        // The master waits for another worker rather than let a proven fault fail the queue.
+        let must_move = is_proven && run.scope == MoveScope::Project;
+        if !must_move && !self.has_better_host(now, place, symptom) {
+            return false;
+        }
+        self.report_failure(now, place, run);
+        if is_failing {
+            self.exclude_host(now, place);
+        }
+        let moves = self.moves_of(key);
+        let may_move = match run.scope {
+            MoveScope::None => false,
+            MoveScope::Site if moves == MOVES_MAX - 1 => {
+                self.has_better_host(now, place, Symptom::LacksProgramLate)
+            }
+            MoveScope::Site | MoveScope::Project => moves < MOVES_MAX || must_move,
+        };
+        if !may_move || !must_move && !self.has_untried_host(key, place) {
+            return false;
+        }
+        self.moved_task(key).moves = moves.saturating_add(1);
+        self.note_tried(key, place.child);
+        true
+    }
+
+    /// Lets a site try a third host, if it has left the last move to a master that has no other.
+    fn give_last_move_to_site(
+        &mut self,
+        key: TaskKey,
+        place: Place,
+        symptom: Symptom,
+        run: HostRun<'_>,
+    ) -> bool {
+        let is_given = run.scope == MoveScope::Project
+            && symptom == Symptom::CannotStart
+            && self.children.get(place.child).kind == ChildKind::Foreman
+            && run.ran.moves == MOVES_MAX - 1
+            && self.moves_of(key) < MOVES_MAX;
+        if is_given {
+            self.moved_task(key).moves = MOVES_MAX;
+        }
+        is_given
+    }
+
+    fn note_tried(&mut self, key: TaskKey, child: u32) {
+        let child = self.children.get(child);
+        let left = (child.id, child.host_id);
+        let moved = self.moved_task(key);
+        if !moved.left.contains(&left) {
+            moved.left.push(left);
+        }
+    }
+
+    /// Whether another host may run what has failed in this way. If all hosts fail, none stays
+    /// excluded without proof.
+    fn has_better_host(&mut self, now: Time, place: Place, symptom: Symptom) -> bool {
+        let class = place.class;
+        if now < self.classes.get(class).fails_everywhere_until {
+            return false;
+        }
+        let own = self.children.get(place.child).host_id;
+        let record_of = |child: &Child| child.host_records.get(class).copied().unwrap_or_default();
+        let mut others = (self.children.iter())
+            .filter(|it| it.host_id != own && !record_of(it).is_failing)
+            .filter(|it| self.could_run(class, it))
+            .peekable();
+        if others.peek().is_some() {
+            return others.any(|other| {
+                symptom == Symptom::CannotStart
+                    || record_of(other).works_for.is_some()
+                    || symptom == Symptom::AtOnce && other.running_count(class) > 0
+            });
+        }
+        drop(others);
+        if self.record(place).is_failing {
+            // The search looks at every child, so it is not repeated for each failure.
+            self.classes.get_mut(class).fails_everywhere_until = now + SEARCH_INTERVAL;
+            for child in self.children.numbers() {
+                let record = self.children.get(child).host_records.get(class);
+                if record.is_some_and(|it| !it.is_proven) {
+                    self.clear_suspicion(Place { class, child });
+                }
+            }
+        }
+        false
+    }
+
+    /// Whether a host could run a task that has not failed it.
+    fn has_untried_host(&self, key: TaskKey, place: Place) -> bool {
+        let own = self.children.get(place.child).host_id;
+        let left = self
+            .host_faults
+            .moved
+            .get(&key)
+            .map_or(&[][..], |it| &it.left);
+        let task = self.tasks.find(key);
+        self.children.iter().any(|other| {
+            other.host_id != own
+                && !task.is_some_and(|task| self.is_too_large(task, other.number))
+                && left.iter().all(|(_, host)| *host != other.host_id)
+                && self.could_run(place.class, other)
+        })
+    }
+
+    /// Keeps a class from a child, and from the other workers of its host.
+    fn exclude_host(&mut self, now: Time, place: Place) {
+        let record = self.record(place);
+        let pause = if record.is_proven {
+            EXCLUSION_MAX
+        } else if record.excluded_until.is_some() {
+            // It was leased before the exclusion began.
+            return;
+        } else {
+            Span(EXCLUSION_MIN.0 << (2 * record.exclusions.min(8))).min(EXCLUSION_MAX)
+        };
+        record.exclusions += 1;
+        let (class, host) = (place.class, self.children.get(place.child).host_id);
+        for number in self.children.numbers() {
+            let child = self.children.get_mut(number);
+            if child.host_id == host {
+                child.excluded.insert(class);
+                let record = child
+                    .host_records
+                    .or_insert_with(class, HostRecord::default);
+                record.excluded_until = Some(now + pause);
+                (self.host_faults.exclusions).insert((now + pause, child.id, class));
+            }
+        }
+        self.show_report(place);
+    }
+
+    fn lift_exclusion(&mut self, place: Place) {
+        if self.record(place).excluded_until.take().is_some() {
+            self.children.change(place.child, |child| {
+                child.excluded.remove(&place.class);
+            });
+            self.host_faults.has_lifted = true;
+        }
+    }
+
+    /// Notes that a task of this submit works at a child.
+    fn note_working(&mut self, place: Place, submit: Option<SubmitKey>) {
+        if self.record(place).failures > 0 || self.record(place).excluded_until.is_some() {
+            self.clear_suspicion(place);
+        }
+        *self.record(place) = HostRecord {
+            works_for: Some(submit),
+            ..HostRecord::default()
+        };
+        self.classes.get_mut(place.class).fails_everywhere_until = Time(0);
+    }
+
+    /// Notes that a moved task has succeeded, so that the hosts which it has left were at fault.
+    fn prove_faults(&mut self, now: Time, key: TaskKey, class: u32) {
+        for place in self.places_left(key, class) {
+            let record = self.record(place);
+            let is_new = record.is_failing && !record.is_proven;
+            record.is_proven |= is_new;
+            // One failure of a host that has run others since may be the task's own accident.
+            if record.failures > 0 {
+                self.show_report(place);
+            }
+            if is_new {
+                self.exclude_host(now, place);
+            }
+        }
+    }
+
+    /// Notes that a moved task fails at a good host too, so that it proves nothing about the others.
+    fn acquit_hosts(&mut self, key: TaskKey, class: u32) {
+        for place in self.places_left(key, class) {
+            let record = self.record(place);
+            if !record.is_proven {
+                (record.failures, record.is_failing) = (0, false);
+                self.clear_suspicion(place);
+            }
+        }
+    }
+
+    /// Ends the exclusion of a child, and withdraws what users are told of it.
+    fn clear_suspicion(&mut self, place: Place) {
+        self.lift_exclusion(place);
+        if let Some(at) = self.find_report(place) {
+            self.host_faults.reports.remove(at);
+        }
+    }
+
+    fn places_left(&self, key: TaskKey, class: u32) -> Vec<Place> {
+        let left = self.host_faults.moved.get(&key).into_iter();
+        let children = left.flat_map(|it| &it.left);
+        let known = children.filter_map(|(child, _)| self.children.find(*child));
+        known.map(|child| Place { class, child }).collect()
+    }
+
+    fn report_failure(&mut self, now: Time, place: Place, run: HostRun<'_>) {
+        let Err(failure) = &run.ran.result else {
+            return;
+        };
+        let earlier = self.find_report(place);
+        let earlier = earlier.and_then(|at| self.host_faults.reports.remove(at));
+        let (class, child) = (
+            self.classes.get(place.class),
+            self.children.get(place.child),
+        );
+        let is_missing = matches!(failure, Failure::NotFound | Failure::NotExecutable);
+        let argv = run.template.command.listed(&run.body.argv);
+        let program = argv.iter().next().filter(|_| is_missing);
+        let stderr = String::from_utf8_lossy(&run.ran.stderr.tail);
+        let shortened = |text: &str| String::from_iter(text.chars().take(TEXT_CHARS_MAX));
+        self.host_faults.reports.push_back(FailureReport {
+            child: child.id,
+            owner: class.spec.owner,
+            category: class.category,
+            at: now,
+            is_shown: earlier.is_some_and(|it| it.is_shown),
+            failure: HostFailure {
+                site: child.site.clone(),
+                host: (child.kind == ChildKind::Worker).then(|| child.host.clone()),
+                program: shortened(program.unwrap_or(&class.spec.category)),
+                failure: failure.clone(),
+                message: shortened(stderr.trim().lines().last().unwrap_or_default()),
+            },
+        });
+        if self.host_faults.reports.len() > REPORTS_MAX {
+            self.host_faults.reports.pop_front();
+        }
+    }
+
+    fn show_report(&mut self, place: Place) {
+        if let Some(at) = self.find_report(place) {
+            self.host_faults.reports[at].is_shown = true;
+        }
+    }
+
+    fn find_report(&self, place: Place) -> Option<usize> {
+        let (class, child) = (
+            self.classes.get(place.class),
+            self.children.get(place.child),
+        );
+        self.host_faults.reports.iter().position(|it| {
+            (it.child, it.owner, it.category) == (child.id, class.spec.owner, class.category)
+        })
+    }
+
+    fn record(&mut self, place: Place) -> &mut HostRecord {
+        let records = &mut self.children.get_mut(place.child).host_records;
+        records.or_insert_with(place.class, HostRecord::default)
+    }
+
+    fn moved_task(&mut self, key: TaskKey) -> &mut MovedTask {
+        self.host_faults.moved.entry(key).or_default()
+    }
+}
+
+fn symptom_of_failure(failure: &Failure) -> Symptom {
+    match failure {
+        Failure::NotFound
+        | Failure::NotExecutable
+        | Failure::CannotStart(_)
+        | Failure::NoInterpreter(_)
+        | Failure::Exit(126 | 127) => Symptom::CannotStart,
+        // The master gives a task that has met an illegal instruction a later processor.
+        Failure::Signal(4) | Failure::Exit(132) => Symptom::Unrelated,
+        Failure::Exit(_) | Failure::Signal(_) | Failure::OutputMissing(_) => Symptom::AtOnce,
+        Failure::TimeLimit
+        | Failure::InputMissing(_)
+        | Failure::TooMuchOutput
+        | Failure::LostTooOften
+        | Failure::Exhausted { .. }
+        | Failure::BadArchive { .. }
+        | Failure::OutputUnchanged(_)
+        | Failure::Cancelled
+        | Failure::Dependency(_)
+        | Failure::NoCheckpoint(_)
+        | Failure::OutputGone(..)
+        | Failure::NoRoom(_)
+        | Failure::DirectoryFull
+        | Failure::OutlastsJobs(_) => Symptom::Unrelated,
+    }
+}
+
+fn prospect_of(class: u32, child: &Child, moved: &MovedTask) -> Prospect {
+    let record = child.host_records.get(class).copied().unwrap_or_default();
+    if moved.left.iter().any(|(_, host)| *host == child.host_id) {
+        Prospect::Tried
+    } else if record.works_for.is_some() && !record.is_failing {
+        Prospect::Good
+    } else if record.failures == 0 {
+        Prospect::Untested
+    } else {
+        Prospect::Doubtful
+    }
+}
+
+/// The run time below which a failure counts as immediate, however short the class's tasks are.
+const SURELY_AT_ONCE: Span = Span::secs(2);
+/// Tasks in a row that cannot start before their host is excluded. One may have a misspelt program.
+const FAILED_STARTS_MIN: u32 = 3;
+/// The same for other failures, which are more often the tasks' own.
+const FAILURES_MIN: u32 = 5;
+/// The first exclusion without proof. Each further one is four times as long.
+const EXCLUSION_MIN: Span = Span::secs(2);
+/// The exclusion after a proof. A host that was repaired is used again within this time.
+const EXCLUSION_MAX: Span = Span::secs(600);
+/// The time for which a class that fails everywhere is not looked into again.
+const SEARCH_INTERVAL: Span = Span::secs(1);
+/// The time for which the status names a failing host.
+const SHOWN_MAX: Span = Span::secs(3_600);
+/// Failing hosts that are remembered for the status.
+const REPORTS_MAX: usize = 64;
+/// Characters of a program's name, and of its message.
+const TEXT_CHARS_MAX: usize = 120;

@@ -1,0 +1,120 @@
+//! A topology of several sites that masters share, with long tasks and hosts that lack a program.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use muster_proto::rng::Rng;
+use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
+use muster_proto::{Resources, Role, Span, Time};
+
+use crate::actor::ActorId;
+use crate::chaos::Profile;
+use crate::chaos::generate::TopologyBuilder;
+use crate::chaos_task::{ChaosTask, Quirk};
+use crate::role_machine::RoleConfig;
+use crate::user::{Script, UserAction};
+
+impl TopologyBuilder {
+    pub(super) fn add_sites_topology(&mut self, rng: &mut Rng, profile: &Profile) {
+        self.masters(rng, profile);
+        self.foremen(rng, profile);
+        for master in self.masters.clone() {
+            let has_site = self.actors_by_role.children(master).next().is_some();
+            if !has_site || rng.permille(300) {
+                self.add_site_workers(rng, profile, master);
+            }
+        }
+        for foreman in self.foremen.clone() {
+            self.add_site_workers(rng, profile, foreman);
+        }
+        for master in self.masters.clone() {
+            self.add_user_of_sites(rng, profile, master);
+        }
+    }
+
+    /// Adds workers below `parent`. All, some or none of them lack the program.
+    fn add_site_workers(&mut self, rng: &mut Rng, profile: &Profile, parent: ActorId) {
+        let lacking_permille = *rng.pick(&[0, 0, 0, 300, 1_000]);
+        for _ in 0..rng.between(1, profile.workers_max) {
+            let shape = Resources {
+                cores_milli: 1_000 * rng.between(1, 4) as u32,
+                gpus: 0,
+                memory_bytes: 8 << 30,
+                disk_bytes: 100 << 30,
+            };
+            let worker = self.add_worker(rng, parent, shape, BTreeSet::new());
+            if rng.permille(lacking_permille) {
+                self.actors_by_role.lacking_program.insert(worker);
+            }
+        }
+    }
+
+    fn add_user_of_sites(&mut self, rng: &mut Rng, profile: &Profile, master: ActorId) {
+        let mut actions = Vec::new();
+        let mut at = Time(0) + FIRST_SUBMIT;
+        for _ in 0..rng.between(1, profile.submits_max) {
+            actions.push((at, self.draw_plain_submit(rng, profile, master)));
+            at = at + Span(rng.below(200_000_000));
+        }
+        let script = Script {
+            session: rng.next(),
+            actions,
+            status_interval: Span::secs(60),
+            fetches_site_outputs: false,
+        };
+        let latency_us = rng.between(500, 50_000);
+        self.add_actor(
+            Role::User,
+            RoleConfig::User(script),
+            vec![master],
+            latency_us,
+        );
+    }
+
+    /// Draws tasks of one core. Short ones are leased in advance, and some of them take long.
+    fn draw_plain_submit(
+        &mut self,
+        rng: &mut Rng,
+        profile: &Profile,
+        master: ActorId,
+    ) -> UserAction {
+        let workers = Vec::from_iter(self.actors_by_role.workers_below(master));
+        let is_excluding = workers.len() > 1 && rng.permille(200);
+        let excluded = is_excluding.then(|| self.actors[rng.pick(&workers).0].peer.name.clone());
+        let template = Template {
+            command: Command::Exec(Argv::new(&["play"]).unwrap_or_default()),
+            resources: Resources::cores(1),
+            policy: Policy {
+                retries: *rng.pick(&[0, 0, 1]),
+                ..Policy::default()
+            },
+            category: format!("c{}", self.tasks_made),
+            excluded: Vec::from_iter(excluded),
+            ..Template::default()
+        };
+        let quirk = *rng.pick(&[Quirk::None, Quirk::NeedsProgram]);
+        let usual_us = *rng.pick(&[100_000, 3_000_000, 60_000_000, 400_000_000]);
+        let long_permille = *rng.pick(&[0, 0, 200]);
+        let tasks = (0..rng.between(1, profile.tasks_max)).map(|_| {
+            let is_long = rng.permille(long_permille);
+            let slow = if is_long { 500_000_000 } else { usual_us };
+            self.tasks_made += 1;
+            let task = ChaosTask {
+                quirk,
+                ..ChaosTask::plain(self.tasks_made, rng.between(slow / 2, slow))
+            };
+            // One run in many takes ten times as long.
+            self.total_work += Span(10 * slow);
+            TaskBody {
+                argv: task.to_argv().unwrap_or_default(),
+                ..TaskBody::default()
+            }
+        });
+        let tasks = tasks.collect();
+        self.total_work += Span::secs(200);
+        UserAction::Submit(Arc::new(template), tasks)
+    }
+}
+
+/// The time by which all processes have started and connected.
+const FIRST_SUBMIT: Span = Span::secs(30);

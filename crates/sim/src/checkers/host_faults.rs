@@ -1,0 +1,104 @@
+//! Checks that a host without a program fails no task that another host could run (S2), that a task
+//! is moved only as often as stated, and that `--exclude` holds.
+
+use std::collections::BTreeMap;
+
+use muster_proto::limits::MOVES_MAX;
+use muster_proto::outcome::{AttemptEnd, Failure, Outcome, OutcomeKind};
+use muster_proto::wire::Frame;
+use muster_proto::{TaskKey, Time};
+
+use crate::actor::{ActorId, Observation};
+use crate::chaos_task::EXIT_NOT_FOUND;
+use crate::checkers::idle_fit::needs_only_a_slot;
+use crate::checkers::{Facts, Findings};
+
+/// The runs that have not found their program.
+#[derive(Debug, Default)]
+pub(super) struct HostFaultChecker {
+    /// Their times.
+    failed: BTreeMap<TaskKey, Vec<Time>>,
+    /// The times that each task was returned. A site that returns one forgets its moves.
+    returns: BTreeMap<TaskKey, usize>,
+}
+
+impl HostFaultChecker {
+    pub fn observe(
+        &mut self,
+        now: Time,
+        facts: Facts<'_>,
+        observation: &Observation<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        match observation {
+            Observation::RunStarted { actor, run } => {
+                let peer = &facts.actors.peers[actor.0];
+                let names = &run.template.excluded;
+                if let Some(name) = names
+                    .iter()
+                    .find(|it| [&peer.name, &peer.site].contains(it))
+                {
+                    let key = run.attempt.key;
+                    let what = format!("{key} excludes {name}, and runs at {peer}");
+                    findings.add("host_faults", what, vec![key]);
+                }
+            }
+            Observation::RunEnded {
+                attempt, result, ..
+            } if result.result == Err(Failure::Exit(EXIT_NOT_FOUND)) => {
+                self.failed.entry(attempt.key).or_default().push(now);
+            }
+            Observation::FrameSent {
+                frame: Frame::Reports(frame),
+                ..
+            } => {
+                let master = frame.master;
+                let lost =
+                    (frame.reports.iter()).filter(|it| matches!(it.end, AttemptEnd::Lost(_)));
+                for task in lost.map(|it| it.task) {
+                    *self.returns.entry(TaskKey { master, task }).or_default() += 1;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks an outcome, if no fault was injected since the first failure of its task.
+    pub fn check(
+        &self,
+        calm_since: Time,
+        facts: Facts<'_>,
+        key: TaskKey,
+        outcome: &Outcome,
+        findings: &mut Findings<'_>,
+    ) {
+        let (Some(failed), Some(task)) = (self.failed.get(&key), facts.book.get(key)) else {
+            return;
+        };
+        let sent = &*task.description;
+        let has_failed = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. }
+            if ran.result == Err(Failure::Exit(EXIT_NOT_FOUND)));
+        if !has_failed
+            || failed.iter().any(|at| *at < calm_since)
+            || !needs_only_a_slot(sent)
+            // A batch system runs a job's script once.
+            || sent.template.batch_job.is_some()
+        {
+            return;
+        }
+        let (runs, tries) = (failed.len(), usize::from(sent.template.policy.retries) + 1);
+        let returns = self.returns.get(&key).copied().unwrap_or(0);
+        let is_alone = facts.actors.workers_of(key.master).count() == 1;
+        let moves_max = if is_alone { 0 } else { usize::from(MOVES_MAX) };
+        let what = match facts.actors.able_workers(key.master, sent).next() {
+            Some(ActorId(able)) if runs <= moves_max => {
+                format!("{key} fails after {runs} run(s) without its program; worker {able} has it")
+            }
+            None if runs > tries + moves_max * (returns + 1) => {
+                format!("{key} has run {runs} times, although no host has its program")
+            }
+            Some(_) | None => return,
+        };
+        findings.add("host_faults", what, vec![key]);
+    }
+}

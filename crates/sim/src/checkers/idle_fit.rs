@@ -1,0 +1,122 @@
+//! Checks that no task waits beside a free slot that fits for longer than the stated bound (S1).
+//!
+//! The check applies while no fault is injected. It leaves out tasks for which a slot may not be
+//! enough: those with predecessors, limits, GPUs, counted or learned resources, or site data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::allocation::AllocationMode;
+use muster_proto::limits::IDLE_FIT_MAX;
+use muster_proto::outcome::Failure;
+use muster_proto::{MasterId, Resources, Span, TaskKey, Time};
+
+use crate::actor::{ActorId, Observation};
+use crate::chaos_task::{ChaosTask, EXIT_NOT_FOUND, Quirk, SITE_DATA};
+use crate::checkers::task_book::{BookedTask, Origin, SentTask};
+use crate::checkers::{Facts, Findings};
+
+/// The times since which tasks wait and workers have started nothing.
+#[derive(Debug, Default)]
+pub(super) struct IdleFitChecker {
+    waiting_since: BTreeMap<TaskKey, Time>,
+    /// The last start or end of a run at each worker.
+    changed_at: BTreeMap<ActorId, Time>,
+    /// The kinds of tasks that have failed by their own fault. Hosts may be suspected of that.
+    failing_kinds: BTreeSet<(MasterId, String)>,
+}
+
+impl IdleFitChecker {
+    pub fn observe(&mut self, now: Time, facts: Facts<'_>, observation: &Observation<'_>) {
+        let (actor, key) = match observation {
+            Observation::RunStarted { actor, run } => (actor, run.attempt.key),
+            Observation::RunKilled { actor, attempt, .. } => (actor, attempt.key),
+            Observation::RunEnded {
+                actor,
+                attempt,
+                result,
+            } => {
+                let is_own = !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
+                if let Some(task) = facts.book.get(attempt.key).filter(|_| is_own) {
+                    let kind = task.description.template.category.clone();
+                    self.failing_kinds.insert((attempt.key.master, kind));
+                }
+                (actor, attempt.key)
+            }
+            _ => return,
+        };
+        self.changed_at.insert(*actor, now);
+        self.waiting_since.remove(&key);
+    }
+
+    /// Looks for a task and a slot that have both waited too long since `calm_since`.
+    pub fn check(
+        &mut self,
+        now: Time,
+        calm_since: Time,
+        facts: Facts<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        let bound = Span(IDLE_FIT_MAX.0 * facts.actors.levels_of_foremen().max(1));
+        let running = BTreeSet::from_iter(facts.runs.running().map(|(_, run)| run.attempt.key));
+        let tasks =
+            (facts.actors.masters.iter()).flat_map(|(_, queue)| facts.book.tasks_of(*queue));
+        let waiting = tasks.filter(|(key, it)| it.outcome.is_none() && !running.contains(key));
+        let waiting = Vec::from_iter(waiting);
+        // A worker may keep free cores for a larger task.
+        let is_large = |it: &BookedTask| it.description.template.resources != Resources::cores(1);
+        let may_reserve = waiting.iter().any(|(_, it)| is_large(it));
+        let mut free = BTreeMap::from_iter(facts.actors.workers.iter().copied());
+        free.retain(|worker, _| {
+            self.changed_at
+                .get(worker)
+                .is_none_or(|at| *at + bound < now)
+        });
+        for (worker, run) in facts.runs.running() {
+            if may_reserve {
+                free.remove(&worker);
+            } else if let Some(room) = free.get_mut(&worker) {
+                *room = room.minus(&run.resources);
+            }
+        }
+        for (key, task) in waiting {
+            let since = (*self.waiting_since.entry(key).or_insert(now)).max(calm_since);
+            let sent = &*task.description;
+            let kind = (key.master, sent.template.category.clone());
+            if now <= since + bound
+                || task.origin != Origin::Submit
+                // A moved task waits for a host at which its kind works.
+                || facts.runs.results(key).next().is_some()
+                || !needs_only_a_slot(sent)
+                || self.failing_kinds.contains(&kind)
+            {
+                continue;
+            }
+            let mut able = facts.actors.able_workers(key.master, sent);
+            let fits = |it: &ActorId| {
+                free.get(it)
+                    .is_some_and(|it| sent.template.resources.fits(it))
+            };
+            if let Some(worker) = able.find(fits) {
+                let (waited, worker) = (now.since(since), worker.0);
+                let what = format!("{key} has waited for {waited}, while worker {worker} had room");
+                findings.add("idle_fit", what, vec![key]);
+            }
+        }
+    }
+}
+
+/// Returns whether a task may run at any worker that is large enough and has its features.
+pub(super) fn needs_only_a_slot(task: &SentTask) -> bool {
+    let (template, ChaosTask { quirk, .. }) = (&task.template, task.program);
+    task.body.dependencies.is_empty()
+        && template.running_max.is_none()
+        && template.start_interval.is_none()
+        && template.counted.is_empty()
+        && template.resources.gpus == 0
+        && template.allocation == AllocationMode::Fixed
+        && template
+            .inputs
+            .iter()
+            .all(|it| it.name.as_str() != SITE_DATA)
+        && matches!(quirk, Quirk::None | Quirk::NeedsProgram)
+}
