@@ -73,6 +73,24 @@ fn a_confined_worker_limits_all_tasks_to_the_named_paths() {
 }
 
 #[test]
+fn the_threads_of_a_confined_task_name_themselves() {
+    let hosts = Hosts::new();
+    let (owner, _, _daemons) = start(&hosts, "--confine");
+    owner.write(
+        "name.sh",
+        "printf $1 > /proc/$$/task/$$/comm && cat /proc/$$/comm\n",
+    );
+
+    let ran = run(
+        &owner,
+        "--input name.sh",
+        "sh name.sh child; exec sh name.sh first",
+    );
+
+    assert!(ran.ended_with(0).stdout.ends_with("child\nfirst\n"));
+}
+
+#[test]
 fn a_pool_gives_its_workers_the_same_limits() {
     let hosts = Hosts::new();
     let owner = hosts.host("owner");

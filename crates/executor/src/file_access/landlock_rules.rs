@@ -9,6 +9,7 @@ use landlock::{
     ABI, Access as _, AccessFs, BitFlags, CompatLevel, Compatible as _, PathBeneath, Ruleset,
     RulesetAttr as _, RulesetCreated, RulesetCreatedAttr as _, RulesetError, RulesetStatus, Scope,
 };
+use muster_proto::protection::Protection;
 use rustix::fs::{FileType, Mode, OFlags};
 
 use super::{Access, Restriction};
@@ -25,6 +26,8 @@ pub(super) fn is_available() -> bool {
 }
 
 pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
+    let own_processes =
+        (restriction.protection == Protection::Confined).then(writable_part_of_proc);
     let restricted = || -> Result<RulesetStatus, RulesetError> {
         let mut rules = Ruleset::default()
             .handle_access(AccessFs::from_all(RIGHTS))?
@@ -36,12 +39,31 @@ pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
         for (path, access) in &restriction.own {
             allow(&mut rules, path, rights_of(*access))?;
         }
+        if let Some(path) = &own_processes {
+            let rights = AccessFs::WriteFile | AccessFs::Truncate;
+            allow_except(&mut rules, path, rights, &restriction.hidden)?;
+        }
         Ok(rules.restrict_self()?.ruleset)
     };
     match restricted() {
         Ok(RulesetStatus::FullyEnforced | RulesetStatus::PartiallyEnforced) => Ok(()),
         Ok(RulesetStatus::NotEnforced) | Err(_) => Err(io::Error::from_raw_os_error(libc::EPERM)),
     }
+}
+
+/// Returns the part of `/proc` whose files a confined task may write. Threads name themselves by
+/// `/proc/PID/task/TID/comm`, and CUDA does not start if that fails.
+///
+/// A rule cannot name the directories of future processes, so it covers all of `/proc`. Landlock
+/// still denies the memory and the open files of processes outside the task. Root could also change
+/// the kernel's settings there: these become read-only, or else only the first process may write.
+fn writable_part_of_proc() -> PathBuf {
+    let is_writable = |path: &str| rustix::fs::access(path, rustix::fs::Access::WRITE_OK).is_ok();
+    let is_privileged = rustix::process::geteuid().is_root() || is_writable("/proc/sysrq-trigger");
+    if is_privileged && super::mounts::protect_kernel_settings().is_err() {
+        return fs::canonicalize("/proc/self/task").unwrap_or_default();
+    }
+    PathBuf::from("/proc")
 }
 
 fn rights_of(access: Access) -> BitFlags<AccessFs> {

@@ -1,4 +1,5 @@
-//! Hides directories below empty file systems, in a mount namespace of the task's own.
+//! Hides directories below empty file systems, and makes the kernel's settings read-only, in a mount
+//! namespace of the task's own.
 
 use std::fs::{self, File};
 use std::io;
@@ -88,19 +89,46 @@ fn show(path: &Path, access: Access, source: &OwnedFd) -> io::Result<()> {
     }
     mount_bind_recursive(&source, path)?;
     if access == Access::Read {
-        // A user namespace may not drop these flags.
-        let had = rustix::fs::statvfs(path)?.f_flag;
-        let locked = [
-            (StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
-            (StatVfsMountFlags::NODEV, MountFlags::NODEV),
-            (StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
-        ];
-        let flags: MountFlags = locked
-            .into_iter()
-            .filter(|(flag, _)| had.contains(*flag))
-            .map(|(_, flag)| flag)
-            .collect();
-        mount_remount(path, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
+        remount_read_only(path)?;
     }
     Ok(())
+}
+
+/// Makes the entries of `/proc` that belong to no process read-only for this process.
+pub(super) fn protect_kernel_settings() -> io::Result<()> {
+    enter_namespace()?;
+    for entry in fs::read_dir("/proc")? {
+        let entry = entry?;
+        if entry.file_name().as_encoded_bytes()[0].is_ascii_digit() {
+            continue;
+        }
+        let found = entry.metadata()?;
+        if found.is_dir() || found.is_file() && !found.permissions().readonly() {
+            let path = entry.path();
+            // Not recursive, so that no writable mount stays below it.
+            mount_bind(&path, &path)?;
+            remount_read_only(&path)?;
+        }
+    }
+    Ok(())
+}
+
+fn remount_read_only(path: &Path) -> io::Result<()> {
+    // A user namespace may not drop these flags.
+    let had = rustix::fs::statvfs(path)?.f_flag;
+    let locked = [
+        (StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
+        (StatVfsMountFlags::NODEV, MountFlags::NODEV),
+        (StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
+    ];
+    let flags: MountFlags = locked
+        .into_iter()
+        .filter(|(flag, _)| had.contains(*flag))
+        .map(|(_, flag)| flag)
+        .collect();
+    Ok(mount_remount(
+        path,
+        flags | MountFlags::BIND | MountFlags::RDONLY,
+        "",
+    )?)
 }
