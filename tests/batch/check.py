@@ -15,6 +15,7 @@ import shutil
 import sys
 from typing import Callable
 
+import one_command
 from federation import ROOT, Host, Site, batch_system, until
 
 MANUAL = (ROOT / "docs" / "batch-jobs.md").read_text()
@@ -197,6 +198,10 @@ def main() -> None:
             check_pool(name)
             if name == "slurm" and not only_pools:
                 check_nodes()
+                one_command.check_all_nodes()
+                one_command.check_foreman_job()
+            if name in one_command.SYSTEMS and not only_pools:
+                one_command.check_up(name)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,8 @@
 //! Tests of single processes are beside their code.
 
 #[cfg(test)]
+mod all_nodes;
+#[cfg(test)]
 mod arguments;
 #[cfg(test)]
 mod as_typed;
@@ -35,6 +37,8 @@ mod disk_full;
 mod distant_site;
 #[cfg(test)]
 mod ensembles;
+#[cfg(test)]
+mod exclusion;
 #[cfg(test)]
 mod exec;
 #[cfg(test)]
@@ -105,9 +109,13 @@ mod retries;
 #[cfg(test)]
 mod rng;
 #[cfg(test)]
+mod row_requests;
+#[cfg(test)]
 mod same_as_here;
 #[cfg(test)]
 mod saved_files;
+#[cfg(test)]
+mod scripted_host;
 #[cfg(test)]
 mod service;
 #[cfg(test)]
@@ -130,6 +138,8 @@ mod submits;
 mod task_records;
 #[cfg(test)]
 mod topologies;
+#[cfg(test)]
+mod up;
 #[cfg(test)]
 mod up_to_date;
 #[cfg(test)]

@@ -52,6 +52,17 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     fs::create_dir_all(&bin).expect("a directory");
     let muster = fixture.muster(&[]);
     symlink(muster.get_program(), bin.join("muster")).expect("a link");
+    // `muster up` must not find the service managers and batch systems of this host.
+    for name in [
+        "systemctl",
+        "crontab",
+        "squeue",
+        "qstat",
+        "qselect",
+        "condor_q",
+    ] {
+        symlink("/bin/false", bin.join(name)).expect("a link");
+    }
 
     let text = format!("set -e -o pipefail -x\n{STAND_INS}{}", commands(page));
     let mut command = Command::new(&prefix[0]);

@@ -1,48 +1,12 @@
 //! `muster service` keeps daemons running, by systemd or by cron. Scripts stand for the two.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
-use crate::fixture::{CommandLine, Fixture, Ran, finished};
+use crate::scripted_host::{CRONTAB, Host};
 use crate::wait::{SOON, until, until_true};
 
-/// A host with programs of its own before those of the search path.
-struct Host {
-    fixture: Fixture,
-}
-
 impl Host {
-    fn new(programs: &[(&str, &str)]) -> Host {
-        let fixture = Fixture::new();
-        fs::create_dir(fixture.path("bin")).expect("a directory");
-        for (name, script) in programs {
-            let path = fixture.path("bin").join(name);
-            fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("a script");
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("ours");
-        }
-        Host { fixture }
-    }
-
-    fn run(&self, line: impl CommandLine) -> Ran {
-        self.finish(self.fixture.muster(line))
-    }
-
-    fn finish(&self, command: Command) -> Ran {
-        finished(self.prepared(command), SOON)
-    }
-
-    fn prepared(&self, mut command: Command) -> Command {
-        let own = self.fixture.path("bin").display().to_string();
-        let path = std::env::var("PATH").expect("there is one");
-        command
-            .env("PATH", format!("{own}:{path}"))
-            .env("HOME", self.fixture.path("home"))
-            .env("HOST", self.fixture.path(""))
-            .env_remove("XDG_CONFIG_HOME");
-        command
-    }
-
     /// Returns the process of the only service, if it runs.
     fn process(&self) -> Option<String> {
         let list = self.run("service list").ended_with(0).stdout;
@@ -50,12 +14,6 @@ impl Host {
         Some(rest.split_whitespace().next()?.to_owned())
     }
 }
-
-/// Takes the place of `crontab`: the table is a file.
-const CRONTAB: &str = r#"case $1 in
--l) cat "$HOST/crontab" 2>/dev/null || { echo "no crontab for me" >&2; exit 1; } ;;
--) cat > "$HOST/crontab" ;;
-esac"#;
 
 #[test]
 fn cron_starts_a_master_again_that_was_killed() {

@@ -12,7 +12,7 @@ use muster_frontend::queue::catalog_addresses;
 use muster_frontend::records::dirs;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::task::Policy;
+use muster_proto::task::{Policy, Template};
 
 use crate::Reporter;
 use crate::jobs::{JobManager, ManagerPlace, WorkflowJobEvent, write_port};
@@ -32,6 +32,8 @@ pub struct Place {
     pub listen: ListenOptions,
     /// How the master schedules the jobs.
     pub policy: Policy,
+    /// The hosts, workers and sites at which the jobs do not run.
+    pub excluded: Vec<String>,
 }
 
 /// The workers of a workflow.
@@ -129,7 +131,7 @@ impl Place {
                 name,
                 catalog: master.catalog.unwrap_or_default().join(","),
             };
-            return JobManager::open(&place, dirs::keys()?, self.policy.clone(), events.clone())
+            return JobManager::open(&place, dirs::keys()?, self.job_settings(), events.clone())
                 .map(Some);
         }
         if self.is_local() {
@@ -147,6 +149,14 @@ impl Place {
             Workers::None | Workers::Project(_) | Workers::External => {}
         }
         Ok(Some(manager))
+    }
+
+    fn job_settings(&self) -> Template {
+        Template {
+            policy: self.policy.clone(),
+            excluded: self.excluded.clone(),
+            ..Template::default()
+        }
     }
 
     /// Starts a master for workers that connect to this command.
@@ -179,7 +189,7 @@ impl Place {
                 .map(|list| catalog_addresses(Some(list)))
                 .unwrap_or_default(),
         };
-        let manager = JobManager::open(&place, keys, self.policy.clone(), events.clone())?;
+        let manager = JobManager::open(&place, keys, self.job_settings(), events.clone())?;
         let port = manager.address().port();
         if let Some(file) = &self.listen.port_file {
             write_port(file, port)?;

@@ -3,5 +3,6 @@
 pub mod embedded;
 pub(crate) mod embedded_master;
 pub mod local_sites;
+pub mod own_workers;
 pub mod program;
 pub mod scratch;

@@ -4,6 +4,7 @@
 //! `submit_ensemble` does so for the rows of a command, and a queue for the tasks of a program.
 
 pub(crate) mod input_groups;
+mod row_submitter;
 pub(crate) mod send_inputs;
 mod small_master;
 pub mod submit_ensemble;

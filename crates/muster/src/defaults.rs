@@ -1,5 +1,8 @@
 //! Defaults that several commands share.
 
+/// The port of a master, the same as Work Queue's.
+pub const MASTER_PORT: u16 = 9123;
+
 /// The port of a foreman, next to the master's.
 pub const FOREMAN_PORT: u16 = 9124;
 

@@ -252,6 +252,14 @@ catalog watch
     muster catalog watch
     muster catalog watch 'stage*' --json
     muster catalog watch --kind project --count 1
+up
+    muster up lab
+    muster up lab -- --partition long --account bio
+    muster up lab --max-workers 50 --time-limit 4h --prolog 'module load gcc'
+down
+    muster down
+    muster down lab
+    muster wait last && muster down
 service install
     muster service install master --project first
     muster service install foreman --site campus --parent a.example.org:9123

@@ -133,6 +133,11 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         "Operate a cluster",
         &[
             (
+                "up",
+                "Start a project on this cluster: master, foreman and pool",
+            ),
+            ("down", "Stop a project and its jobs; the queue is kept"),
+            (
                 "master",
                 "Run the master of a project; backup, restore, standby",
             ),

@@ -2,15 +2,17 @@
 
 use std::path::PathBuf;
 
+use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::local::embedded::FederationPlan;
 use muster_node::host;
 use muster_node::task_runner::Gpus;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_report::amounts::counted;
+use serde::{Deserialize, Serialize};
 
 /// The resources that this host has for workers.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct HostCapacity {
     cores: u32,
     gpus: u32,
@@ -27,6 +29,46 @@ impl HostCapacity {
         }
     }
 
+    /// Returns the most of each resource that a task of the ensemble needs.
+    ///
+    /// # Errors
+    /// The host is too small for the own request of a row.
+    pub fn largest_request(&self, ensemble: &Ensemble) -> Result<Resources, HostTooSmall> {
+        let mut largest = *ensemble.resources();
+        for (at, request) in (0..).map_while(|at| Some((at, ensemble.request_of(at)?))) {
+            let own = request.resources;
+            self.plan(&own, 1, None).map_err(|error| HostTooSmall {
+                task: format!("row {}", ensemble.number_of(at)),
+                ..error
+            })?;
+            largest.cores_milli = largest.cores_milli.max(own.cores_milli);
+            largest.memory_bytes = largest.memory_bytes.max(own.memory_bytes);
+            largest.gpus = largest.gpus.max(own.gpus);
+        }
+        Ok(largest)
+    }
+
+    /// Gives each site of a plan one worker with an equal part of the host, and with room for
+    /// `largest`. Tasks of different sizes then fill it.
+    pub fn share_among_sites(&self, plan: FederationPlan, largest: &Resources) -> FederationPlan {
+        let sites = plan.sites.max(1);
+        let memory_bytes = self.memory_bytes / u64::from(sites);
+        FederationPlan {
+            workers: sites,
+            cores_per_worker: (self.cores / sites).max(largest.cores_milli.div_ceil(1_000)),
+            memory_per_worker: Some(memory_bytes.max(largest.memory_bytes)),
+            ..plan
+        }
+    }
+
+    /// Returns the same with at most so many cores.
+    pub fn with_cores_max(self, cores: Option<u32>) -> HostCapacity {
+        HostCapacity {
+            cores: self.cores.min(cores.unwrap_or(u32::MAX)),
+            ..self
+        }
+    }
+
     /// Plans workers that each fit at least one task: `workers`, or as many as the host has room for.
     ///
     /// # Errors
@@ -38,7 +80,13 @@ impl HostCapacity {
         workers: Option<u32>,
     ) -> Result<FederationPlan, HostTooSmall> {
         let cores = task.cores_milli.div_ceil(1_000).max(1);
-        let impossible = |needs: String, has: String| Err(HostTooSmall { needs, has });
+        let impossible = |needs: String, has: String| {
+            Err(HostTooSmall {
+                task: "a task".to_owned(),
+                needs,
+                has,
+            })
+        };
         if cores > self.cores {
             return impossible(
                 format!("{cores} cores"),
@@ -79,9 +127,10 @@ impl HostCapacity {
 /// This host cannot run a task of the ensemble.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "a task needs {needs}, and this machine has {has}: ask for less, or use --on with larger workers"
+    "{task} needs {needs}, and this machine has {has}: ask for less, or use --on with larger workers"
 )]
 pub struct HostTooSmall {
+    task: String,
     needs: String,
     has: String,
 }

@@ -4,6 +4,7 @@
 //! share are in `args`, what they write to the terminal in `output`. Standard output is data, standard error is for
 //! people.
 
+mod allocation;
 mod args;
 mod commands;
 mod defaults;
@@ -16,9 +17,11 @@ mod logging;
 mod old_names;
 mod output;
 mod pool_link;
+mod pool_site;
 mod receive;
 mod recorder;
 mod replace_keys;
+mod services;
 mod simulation;
 mod site_probe;
 mod submission;
@@ -75,6 +78,8 @@ enum Command {
     Shell(shell::ShellArgs),
     Drain(drain::DrainArgs),
     Undrain(drain::UndrainArgs),
+    Up(Box<commands::up::UpArgs>),
+    Down(commands::down::DownArgs),
     Master(master::MasterArgs),
     Foreman(foreman::ForemanArgs),
     Worker(Box<worker::WorkerArgs>),
@@ -110,6 +115,8 @@ enum Command {
     Journal(journal::JournalArgs),
     #[command(name = "__local-cluster", alias = "__sites", hide = true)]
     LocalCluster(local_cluster::LocalClusterArgs),
+    #[command(name = "__node-worker", hide = true)]
+    NodeWorker(commands::node_worker::NodeWorkerArgs),
     #[command(name = "work_queue_worker", hide = true)]
     WorkQueueWorker(Box<work_queue::WorkQueueWorkerArgs>),
     #[command(name = "work_queue_status", hide = true)]
@@ -153,6 +160,8 @@ impl Command {
             Command::Shell(args) => shell::shell(args).map(|code| std::process::exit(code)),
             Command::Drain(args) => drain::drain(args),
             Command::Undrain(args) => drain::undrain(args),
+            Command::Up(args) => commands::up::up(args),
+            Command::Down(args) => commands::down::down(args),
             Command::Master(args) => master::master(args),
             Command::Foreman(args) => foreman::foreman(args).map(|()| ExitCode::Success),
             Command::Worker(args) => worker::worker(args).map(|()| ExitCode::Success),
@@ -179,6 +188,7 @@ impl Command {
             Command::LocalCluster(args) => {
                 local_cluster::local_cluster(args).map(|()| ExitCode::Success)
             }
+            Command::NodeWorker(args) => commands::node_worker::node_worker(args),
             Command::WorkQueueWorker(args) => work_queue::worker(args),
             Command::WorkQueueStatus(args) => work_queue::status(args),
             Command::WorkQueueFactory(args) => work_queue::factory(args),
@@ -216,6 +226,8 @@ impl Command {
             | Command::Shell(_)
             | Command::Drain(_)
             | Command::Undrain(_)
+            | Command::Up(_)
+            | Command::Down(_)
             | Command::Makeflow(_)
             | Command::AllPairs(_)
             | Command::Wavefront(_)
@@ -236,6 +248,7 @@ impl Command {
             | Command::Sim(_)
             | Command::Journal(_)
             | Command::LocalCluster(_)
+            | Command::NodeWorker(_)
             | Command::WorkQueueWorker(_)
             | Command::WorkQueueStatus(_)
             | Command::WorkQueueFactory(_)

@@ -221,7 +221,8 @@ def test_the_peptide_has_l_amino_acids_and_trans_bonds() -> None:
 
 
 #: Makes the campaigns small, and stands for the two clusters: their pools start workers on this host.
-STAND_INS = r"""trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
+STAND_INS = r"""trap 'kill $(jobs -p) 2> /dev/null || true; muster down fold' EXIT
+mkdir no-services; ln -s /bin/false no-services/systemctl; ln -s /bin/false no-services/crontab; PATH=$PWD/no-services:$PATH
 python() { if [ "$1" = fold.py ]; then set -- "$@" --runs 1 --frames 20 --frame-steps 30; fi
     if [ $BASHPID = $$ ]; then command python -B "$@"; else exec python -B "$@"; fi; }
 venv-pack() { mkdir -p packed/bin; printf '#!/bin/sh\nexec %s "$@"\n' "$(which python)" > packed/bin/python
@@ -238,6 +239,7 @@ def test_the_tutorial_runs_as_typed(home: Path) -> None:
         campus = "second" if block.startswith("# On the second campus") else "first"
         (home / campus).mkdir(exist_ok=True)
         block = re.sub(r"pool add (slurm|htcondor) --max-workers \d+", "pool add local --cores 1 --max-workers 1", block)
+        block = re.sub(r"muster up fold.*", "muster up fold --pool local --cores 1", block)
         script += [f"export HOME={home / campus}", block.replace("head.example.org", "127.0.0.1")]
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 

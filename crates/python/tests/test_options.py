@@ -217,3 +217,11 @@ def test_jobs_holds_for_tasks_with_other_tasks_between_them() -> None:
 def test_map_warns_when_braces_make_an_option_a_parameter(federation: Federation) -> None:
     with pytest.warns(UserWarning, match="jobs= is treated as a parameter"):
         federation.map("echo {}", n=[1], jobs=1).check()
+
+
+def test_a_task_stays_away_from_an_excluded_site_and_is_refused_without_another() -> None:
+    with Federation.local(sites=2, workers=2) as federation:
+        results = federation.map("true {n}", n=range(6), exclude="site-a").check()
+        assert {result.site for result in results} == {"site-b"}
+        with pytest.raises(ValueError, match="exclude site-a, site-b"):
+            federation.submit("true", exclude=["site-a", "site-b"])

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::env;
 
 use anyhow::{Result, ensure};
+use muster_frontend::describe::task_options::host_list::{ExcludedNames, check_excluded};
 use muster_proto::task::{Argv, BATCH_JOB_BYTES_MAX, Command, InPlace, Policy, Template};
 use muster_proto::{Resources, Span};
 use serde::{Deserialize, Serialize};
@@ -64,7 +65,7 @@ pub struct SbatchJob {
     /// The number of a job that was requeued after its end. Others have that of their task.
     #[serde(skip_serializing_if = "is_default")]
     pub number: Option<u64>,
-    /// The options that have no effect, by name.
+    /// The options that are kept as texts, by name. Only `exclude` has an effect.
     #[serde(skip_serializing_if = "is_default")]
     pub labels: BTreeMap<String, String>,
 }
@@ -85,7 +86,7 @@ impl SbatchJob {
             .max(self.cores_min)
     }
 
-    /// Returns the value of an option that has no effect; empty if it was not given.
+    /// Returns the value of an option that is kept as a text; empty if it was not given.
     pub fn label(&self, name: &str) -> &str {
         let default = if name == "partition" {
             crate::CLUSTER
@@ -93,6 +94,23 @@ impl SbatchJob {
             ""
         };
         self.labels.get(name).map_or(default, String::as_str)
+    }
+
+    /// Returns the nodes of `--exclude`. Slurm takes lists that a task cannot have, such as longer
+    /// ones and files. These get a warning.
+    fn excluded_names(&self) -> Vec<String> {
+        let list = self.label("exclude");
+        if list.is_empty() {
+            return Vec::new();
+        }
+        let names = ExcludedNames::parse(list).and_then(|ExcludedNames(names)| {
+            check_excluded(&names).map_err(|error| error.to_string())?;
+            Ok(names)
+        });
+        names.unwrap_or_else(|reason| {
+            eprintln!("warning: --exclude has no effect: {reason}");
+            Vec::new()
+        })
     }
 
     /// Returns the template of its tasks.
@@ -119,6 +137,7 @@ impl SbatchJob {
                 wall_max: self.limit_minutes.map(|minutes| Span::secs(60 * minutes)),
                 ..Policy::default()
             },
+            excluded: self.excluded_names(),
             category: "sbatch".to_owned(),
             ..Template::default()
         })

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use muster_frontend::Client;
 use muster_frontend::connect::status_json::worker_count;
+use muster_frontend::describe::task_options::host_list::expand_hosts;
 use muster_proto::task::{GRACE_DEFAULT, TaskBody};
 
 use crate::fields::{date, long_time, memory, or_null, resources, time_limit};
@@ -16,7 +17,7 @@ use crate::records;
 use crate::selection::{JobIds, JobSelection};
 use crate::spool::{ControlRequest, Run};
 use crate::table::{print, shown};
-use crate::values::{ARRAY_MAX, expand_hosts};
+use crate::values::ARRAY_MAX;
 use crate::{CLUSTER, SLURM_VERSION, json};
 
 /// Show jobs and settings of a master of Muster, or requeue jobs
@@ -70,7 +71,8 @@ pub async fn scontrol(args: Args) -> Result<u8> {
                 .first()
                 .map(ToString::to_string)
                 .or_else(|| env::var("SLURM_JOB_NODELIST").ok());
-            expand_hosts(&list.context("host list is empty")?)?
+            expand_hosts(&list.context("host list is empty")?)
+                .map_err(anyhow::Error::msg)?
                 .iter()
                 .map(|host| shown(host) + "\n")
                 .collect()

@@ -132,53 +132,8 @@ pub fn parse_gres(text: &str) -> Result<u32> {
     Ok(gpus)
 }
 
-/// Returns the names of a list such as `n[01-03,7],login`.
-pub fn expand_hosts(list: &str) -> Result<Vec<String>> {
-    let (mut hosts, mut begun, mut rest) = (Vec::new(), vec![String::new()], list);
-    while !rest.is_empty() {
-        let (text, after) = rest.split_at(rest.find([',', '[']).unwrap_or(rest.len()));
-        begun.iter_mut().for_each(|name| name.push_str(text));
-        rest = after.get(1..).unwrap_or_default();
-        if after.starts_with('[') {
-            let ranges;
-            (ranges, rest) = rest
-                .split_once(']')
-                .context("the host list lacks a closing ]")?;
-            let numbers = expand_numbers(ranges)?;
-            ensure!(
-                hosts.len() + begun.len() * numbers.len() <= HOSTS_MAX,
-                "a host list can have at most {HOSTS_MAX} hosts"
-            );
-            begun = begun
-                .iter()
-                .flat_map(|name| numbers.iter().map(move |number| format!("{name}{number}")))
-                .collect();
-        } else {
-            hosts.append(&mut begun);
-            begun.push(String::new());
-        }
-    }
-    Ok(hosts
-        .into_iter()
-        .chain(begun)
-        .filter(|name| !name.is_empty())
-        .collect())
-}
-
-/// Returns the numbers of ranges with their leading zeros, up to one more than a list may have.
-fn expand_numbers(ranges: &str) -> Result<Vec<String>> {
-    let mut numbers = Vec::new();
-    for range in ranges.split(',') {
-        let (first, last) = range.split_once('-').unwrap_or((range, range));
-        let all = (first.parse::<u64>()?..=last.parse()?).take(HOSTS_MAX + 1 - numbers.len());
-        numbers.extend(all.map(|number| format!("{number:0width$}", width = first.len().min(20))));
-    }
-    Ok(numbers)
-}
-
 /// Jobs of an array. They are submitted in one frame, so their numbers are consecutive.
 pub const ARRAY_MAX: usize = BATCH_MAX;
-const HOSTS_MAX: usize = 1 << 16;
 /// The signals of Linux, from 1 on.
 const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU";
 
@@ -217,16 +172,11 @@ mod tests {
                 running_max: Some(2)
             }
         );
-        assert_eq!(
-            expand_hosts("n[09-10,3]x,a,r[1-2]c[1]").unwrap().join(" "),
-            "n09x n10x n3x a r1c1 r2c1"
-        );
         assert!(
             ["0-4000000000", "3-1", "1-2:0", ""]
                 .iter()
                 .all(|text| parse_array(text).is_err())
         );
-        assert!(expand_hosts("n[1-99999999999]").is_err());
     }
 
     #[test]

@@ -346,6 +346,11 @@ impl Task {
     pub fn prefer(self, name: &str) -> Task {
         self.with("prefer", text(name))
     }
+
+    /// Adds a host or site at which the task does not run, or a list such as `node[01-04],login2`.
+    pub fn exclude(self, name: &str) -> Task {
+        self.with("exclude", text(name))
+    }
 }
 
 /// Dependencies. If one cannot be met any more, the task fails without running.
@@ -619,6 +624,7 @@ mod tests {
             (new().with_shell("zsh"), "shell zsh"),
             (new().algorithm(Algorithm::Random), "algorithm random"),
             (new().prefer("site-b"), "prefer site-b"),
+            (new().exclude("n[1-2]"), "exclude n1,n2"),
         ];
         for (task, option) in tasks {
             let mut words = option.split(' ');

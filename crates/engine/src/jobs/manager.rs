@@ -60,18 +60,20 @@ pub struct JobManager {
     batch: Option<BatchWorkers>,
     queue: Arc<QueueHandle>,
     keys: PathBuf,
-    policy: Policy,
+    /// The policy and the excluded hosts of all jobs.
+    settings: Template,
 }
 
 impl JobManager {
-    /// Opens a queue whose jobs' ends are sent to `events`.
+    /// Opens a queue whose jobs' ends are sent to `events`. The jobs get the policy and the
+    /// excluded hosts of `settings`.
     ///
     /// # Errors
     /// The master cannot start, or cannot be reached.
     pub fn open(
         place: &ManagerPlace,
         keys: PathBuf,
-        policy: Policy,
+        settings: Template,
         events: Sender<WorkflowJobEvent>,
     ) -> Result<JobManager, CommandError> {
         let queue = Arc::new(open_queue(place, keys.clone()).map_err(command_error)?);
@@ -84,7 +86,7 @@ impl JobManager {
             batch: None,
             queue,
             keys,
-            policy,
+            settings,
         })
     }
 
@@ -273,8 +275,9 @@ impl JobManager {
             policy: Policy {
                 retries: job.retries,
                 wall_max: job.wall_max,
-                ..self.policy.clone()
+                ..self.settings.policy.clone()
             },
+            excluded: self.settings.excluded.clone(),
             category: job.category.clone(),
             side_effects: job.has_side_effects,
             ..default_template()

@@ -297,7 +297,7 @@ fn resolve_registered(
 pub enum NoMaster {
     /// No master of this project runs on this host.
     #[error(
-        "no master of project {} runs under your name on this host: start one with muster master --project {name}, or give --master ADDR:PORT or --catalog ADDR:PORT",
+        "no master of project {} runs under your name on this host: start one with muster up {name} or muster master --project {name}, or give --master ADDR:PORT or --catalog ADDR:PORT",
         with_waiting_tasks(name)
     )]
     NotRunning {
@@ -391,7 +391,7 @@ fn stopped_projects() -> String {
         _ => "NAME",
     };
     format!(
-        ". Stopped: {}; `muster master --project {name}` starts the master again with its tasks",
+        ". Stopped: {}; `muster master --project {name}` starts the master again with its tasks, and `muster up {name}` also its workers",
         Vec::from_iter(names.iter().map(|name| with_waiting_tasks(name))).join(", ")
     )
 }

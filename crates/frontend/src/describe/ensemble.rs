@@ -18,6 +18,7 @@ pub(crate) mod made_inputs;
 mod options;
 mod passed_files;
 mod planned_files;
+mod row_requests;
 mod sandbox_files;
 mod saved_files;
 mod spec;
@@ -44,6 +45,7 @@ use crate::describe::command_files::{CommandFiles, DeclaredOutputs, LocalEntries
 use crate::describe::sandbox_name::{parse_name, relative_name};
 use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::describe::task_options::default_category;
+use crate::describe::task_options::host_list::check_excluded;
 use crate::receive::notes::Syntax;
 use crate::records::deliveries::Deliveries;
 use crate::records::signer::Signer;
@@ -55,6 +57,7 @@ pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use made_inputs::TaskDependency;
 pub use planned_files::{EnsembleTask, PlannedInput};
+pub use row_requests::{RowOption, RowRequest};
 pub use spec::{ArgumentOptions, EnsembleSpec};
 pub use task_identities::TaskIdentities;
 pub(crate) use task_identities::short_digest;
@@ -65,6 +68,7 @@ use argument_sources::parse_arguments;
 use command::ParsedCommand;
 use input::InputOption;
 use options::{check_placeholders, input_options, output_options, own_variables};
+use row_requests::FilledOption;
 use sandbox_files::SandboxFiles;
 
 /// Many tasks of one kind.
@@ -89,6 +93,8 @@ pub struct Ensemble {
     settings: Template,
     /// Variables whose values have placeholders. Tasks get them through `env`.
     own_environment: Vec<(String, PlaceholderText)>,
+    /// The options for resources and time that have placeholders.
+    row_options: Vec<FilledOption>,
     /// Tasks that a master has, behind the others.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
@@ -136,6 +142,7 @@ impl Ensemble {
     /// # Errors
     /// The description is invalid, or a file of arguments cannot be read.
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
+        check_excluded(&spec.settings.excluded)?;
         let (words, sources, mut warnings) = parse_arguments(spec)?;
         let entries = match spec.settings.in_place {
             Some(_) => LocalEntries::none(),
@@ -147,7 +154,11 @@ impl Ensemble {
             warnings.extend(command.warning);
         }
         let category = spec.options.category.clone();
+        let row_options = spec.row_options.iter();
+        let row_options =
+            row_options.map(|(option, text)| FilledOption::new(*option, text, &sources));
         let mut ensemble = Ensemble {
+            row_options: row_options.collect::<Result<_, _>>()?,
             command: command.words,
             command_files: command.renamed_files,
             files: CommandFiles::new(entries, Syntax::CommandLine),
@@ -174,6 +185,7 @@ impl Ensemble {
             submitted_count: 0,
             sources,
         };
+        ensemble.check_row_requests()?;
         let mut named = ensemble.find_shared_files(&command.given);
         named.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
         ensemble.command_files.extend(named);
@@ -260,7 +272,22 @@ impl Ensemble {
         self.sources.len()
     }
 
-    /// Returns the resources of each task.
+    /// Returns the hosts, workers and sites at which its tasks do not run.
+    pub fn excluded(&self) -> &[String] {
+        &self.settings.excluded
+    }
+
+    /// Lets at most so many of its tasks run at once.
+    pub fn limit_running(&mut self, count: u32) {
+        self.settings.running_max = Some(count);
+    }
+
+    /// Returns whether a master limits the number or the starts of its running tasks.
+    pub fn has_shared_limits(&self) -> bool {
+        self.settings.running_max.is_some() || self.settings.start_interval.is_some()
+    }
+
+    /// Returns the resources of each task, unless rows have their own; see [`Ensemble::request_of`].
     pub fn resources(&self) -> &Resources {
         &self.settings.resources
     }

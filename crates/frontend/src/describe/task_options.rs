@@ -6,6 +6,7 @@
 
 mod by_name;
 mod environment;
+pub mod host_list;
 pub mod values;
 
 use muster_proto::allocation::AllocationMode;
@@ -93,6 +94,8 @@ pub struct TaskOptions {
     pub algorithm: Option<Algorithm>,
     /// Preferred hosts or sites, best first.
     pub prefer: Vec<String>,
+    /// Hosts, workers and sites at which the tasks do not run.
+    pub exclude: Vec<String>,
     /// Environment variables, as `NAME=VALUE`, or as a name or pattern of those of this process.
     pub env: Vec<String>,
     /// Whether the tasks get all variables of this process.
@@ -235,6 +238,7 @@ impl TaskOptions {
             speculation: self.speculate_percent.is_some(),
             keep_failed: self.keep_failed,
             side_effects: self.side_effects,
+            excluded: self.exclude.clone(),
             ..Template::default()
         }
     }
@@ -315,10 +319,12 @@ impl TaskOptions {
 }
 
 /// Returns a template as digests and keys see it. The default shell is no part of a task's identity,
-/// so tasks that an earlier release has submitted are recognised.
+/// so tasks that an earlier release has submitted are recognised. Neither are excluded hosts.
 pub fn identity_of(template: &Template) -> Template {
     Template {
         prefers_bash: false,
+        excluded: Vec::new(),
+        time_need: None,
         ..template.clone()
     }
 }

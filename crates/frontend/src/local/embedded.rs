@@ -8,7 +8,7 @@
 
 use std::fs::DirBuilder;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -62,6 +62,9 @@ pub struct ChildProcesses {
     supervisors: Tasks,
     /// Kills each worker when notified.
     kill_signals: Vec<Arc<Notify>>,
+    /// The address at which foremen listen, and their ports.
+    foreman_ip: IpAddr,
+    foreman_ports: Vec<u16>,
 }
 
 /// The reason why an embedded federation cannot start.
@@ -124,6 +127,20 @@ impl EmbeddedFederation {
     /// # Panics
     /// Outside a tokio runtime.
     pub async fn start(plan: FederationPlan) -> Result<EmbeddedFederation, EmbeddedError> {
+        EmbeddedFederation::start_with_foremen_at(plan, Ipv4Addr::LOCALHOST.into()).await
+    }
+
+    /// Does the same with foremen that listen at `ip`, for workers of other hosts.
+    ///
+    /// # Errors
+    /// As [`EmbeddedFederation::start`].
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub async fn start_with_foremen_at(
+        plan: FederationPlan,
+        ip: IpAddr,
+    ) -> Result<EmbeddedFederation, EmbeddedError> {
         create_private_dir(&plan.dir)?;
         let keys = plan.keys();
         let authority = Authority::open_or_create(&keys)?;
@@ -133,6 +150,7 @@ impl EmbeddedFederation {
             name: "run".to_owned(),
         })?;
         let mut children = ChildProcesses::new();
+        children.foreman_ip = ip;
         let share_dir = plan.share_dir(HOME_SITE);
         if plan.sites == 1 {
             let path = PathBuf::from(&share_dir);
@@ -169,6 +187,11 @@ impl EmbeddedFederation {
         }
     }
 
+    /// Returns the ports of the foremen, in the order of their sites.
+    pub fn foreman_ports(&self) -> &[u16] {
+        &self.children.foreman_ports
+    }
+
     /// Returns the connection to the master.
     pub fn client(&self) -> &Client {
         &self.client
@@ -192,6 +215,8 @@ impl ChildProcesses {
             stop_sender: watch::Sender::new(false),
             supervisors: Tasks::new(),
             kill_signals: Vec::new(),
+            foreman_ip: Ipv4Addr::LOCALHOST.into(),
+            foreman_ports: Vec::new(),
         }
     }
 
@@ -242,14 +267,14 @@ impl ChildProcesses {
             ];
             let args = args.map(str::to_owned).into();
             let spec = ProcessSpec::new(&plan.dir, &format!("foreman-{site}"), args);
-            foremen.push((
-                site,
-                ChildProcess::start(spec.with_keys(keys).with_listener())?,
-            ));
+            let spec = spec.with_keys(keys).with_listener();
+            foremen.push((site, ChildProcess::start(spec.with_ip(self.foreman_ip))?));
         }
         let mut parents = Vec::new();
         for (site, mut foreman) in foremen {
-            parents.push((loopback_address(foreman.port().await?), site));
+            let port = foreman.port().await?;
+            self.foreman_ports.push(port);
+            parents.push((loopback_address(port), site));
             self.supervise(foreman);
         }
         if parents.is_empty() {
@@ -295,7 +320,7 @@ impl FederationPlan {
     }
 
     fn worker(&self, n: u32, parent: SocketAddr, site: &str, share_dir: &str) -> ProcessSpec {
-        let name = format!("w{n}");
+        let name = worker_name(n);
         let mut args: Vec<String> = [
             "worker",
             &parent.to_string(),
@@ -339,6 +364,11 @@ pub fn site_name(n: u32) -> String {
     }
 }
 
+/// Returns the name of worker `n`, counted from 1.
+pub(super) fn worker_name(n: u32) -> String {
+    format!("w{n}")
+}
+
 fn create_private_dir(dir: &Path) -> Result<(), EmbeddedError> {
     DirBuilder::new()
         .recursive(true)
@@ -358,7 +388,7 @@ fn loopback_address(port: u16) -> SocketAddr {
 pub const RESTART_DELAY: Duration = child_process::RESTART_DELAY_MIN;
 
 /// The site of the master, and of workers without a foreman.
-const HOME_SITE: &str = "home";
+pub(super) const HOME_SITE: &str = "home";
 
 /// The time that the master may be unreachable. A restart takes well under a second.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -21,6 +21,7 @@ use super::{
 };
 use crate::connect::find_master::RECONNECT_TIMEOUT;
 use crate::local::local_sites::{LocalSites, LocalSitesPlan, StopMode};
+use crate::local::own_workers::{OwnWorkers, check_own_workers};
 use crate::local::scratch::Scratch;
 use crate::{ClientOptions, EmbeddedMaster, MasterUse, ShareDir, issue_user_credentials};
 
@@ -44,6 +45,8 @@ pub struct QueueHandle {
 #[derive(Debug)]
 struct OpenQueue {
     sites: Vec<LocalSites>,
+    /// The workers of each of `sites`.
+    own_workers: Vec<OwnWorkers>,
     connection: QueueConnection,
     master: Option<EmbeddedMaster>,
     scratch: Scratch,
@@ -139,6 +142,7 @@ impl QueueHandle {
         };
         let open = OpenQueue {
             sites: Vec::new(),
+            own_workers: Vec::new(),
             connection: QueueConnection::start(options, Arc::clone(&state))?,
             master: parts.master,
             scratch: parts.scratch,
@@ -180,12 +184,19 @@ impl QueueHandle {
             memory_bytes_per_worker: wanted.memory_bytes,
         })?;
         open.sites.push(sites);
+        open.own_workers.push(OwnWorkers {
+            sites: wanted.sites,
+            workers: wanted.workers,
+        });
         Ok(())
     }
 
     /// Stops the foremen and workers that were started last.
     pub fn drop_sites(&self, stop_mode: StopMode) -> Result<(), CallError> {
-        let last = self.lock_open()?.as_mut().and_then(|open| open.sites.pop());
+        let last = self.lock_open()?.as_mut().and_then(|open| {
+            open.own_workers.pop();
+            open.sites.pop()
+        });
         if let Some(sites) = last {
             sites.stop(stop_mode);
         }
@@ -197,6 +208,16 @@ impl QueueHandle {
         self.check_process()?;
         check_template(&template)?;
         Ok(self.find_equal(&Arc::new(template)))
+    }
+
+    /// Refuses a task that excludes all workers of a queue to which no others can connect.
+    fn check_own_workers(&self, excluded: &[String]) -> Result<(), CallError> {
+        if !self.is_private || excluded.is_empty() {
+            return Ok(());
+        }
+        let open = self.lock_open()?;
+        let workers = open.as_ref().map_or(&[][..], |open| &open.own_workers);
+        check_own_workers(excluded, workers).map_err(|error| CallError::invalid(error.to_string()))
     }
 
     /// Returns the remembered template that equals this one, or else remembers this one.
@@ -228,6 +249,7 @@ impl QueueHandle {
                 "task {later} is not in this queue"
             )));
         }
+        self.check_own_workers(&options.template().excluded)?;
         options.add_files(&mut task)?;
         let mut template = Arc::clone(options.template());
         if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {

@@ -15,6 +15,7 @@ use muster_proto::{RelPath, Resources};
 
 use super::{CallError, OutputDestination};
 use crate::describe::sandbox_path::{is_pattern, parse_sandbox_path};
+use crate::describe::task_options::host_list::check_excluded;
 
 /// The part of a task that it does not share with others.
 #[derive(Clone, Debug, Default)]
@@ -190,6 +191,7 @@ pub fn parse_command(list: &[String]) -> Result<Argv, CallError> {
 /// # Errors
 /// The template is beyond one.
 pub fn check_template(template: &Template) -> Result<(), CallError> {
+    check_excluded(&template.excluded)?;
     let pairs = template.environment.iter();
     let is_long = |text: &String| text.len() > TEXT_BYTES_MAX;
     if template.environment.len() > ENVIRONMENT_MAX

@@ -13,12 +13,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::input_groups::InputGroups;
+use super::row_submitter::{RowSubmitter, UnsubmittedRows};
 use super::send_inputs::send_inputs;
 use super::small_master::InputBudget;
-use crate::describe::ensemble::{
-    Ensemble, EnsembleError, InputFiles, Prepared, ReadableTasks, TaskDigests,
-};
-use crate::{Client, ClientError, NewTasks, TaskRange};
+use crate::describe::ensemble::{Ensemble, EnsembleError, InputFiles, Prepared, ReadableTasks};
+use crate::{Client, ClientError, TaskRange};
 use muster_proto::diagnostic::CommandError;
 
 /// A submitted part of an ensemble.
@@ -79,7 +78,7 @@ pub async fn submit_ensemble(
 pub async fn submit_windowed(
     client: &Client,
     ensemble: &Arc<Ensemble>,
-    mut options: SubmitOptions,
+    options: SubmitOptions,
     mut stop: watch::Receiver<bool>,
     submitted: mpsc::Sender<SubmittedPart>,
     mut window_end: watch::Receiver<u64>,
@@ -94,6 +93,7 @@ pub async fn submit_windowed(
         paths: template.files.iter().cloned().collect(),
         ..InputBudget::default()
     });
+    let mut submitter = RowSubmitter::new(client, ensemble, &template.value, options);
     let mut rows = 0..ensemble
         .unsubmitted_count()
         .min(FIRST_PART_ROWS.min(part_rows_max));
@@ -139,76 +139,43 @@ pub async fn submit_windowed(
             let Some(group) = run_unless_stopped(&mut stop, group).await else {
                 return Ok(());
             };
-            for part in submit_part(client, ensemble, &mut options, &template.value, group?).await?
-            {
-                if let Some(budget) = &mut sender.budget {
-                    budget.submitted.extend(part.ranges.iter().copied());
-                }
-                // A receiver that is gone has set `stop` as well.
-                let _sent = submitted.send(part).await;
-            }
+            submit_group(&mut submitter, &mut sender, group?, &stop, &submitted).await?;
         }
         rows = next;
     }
     Ok(())
 }
 
-/// Submits the tasks of a part. Consecutive rows are returned together.
-async fn submit_part(
-    client: &Client,
-    ensemble: &Ensemble,
-    options: &mut SubmitOptions,
-    template: &Template,
-    tasks: ReadableTasks,
-) -> Result<Vec<SubmittedPart>, ClientError> {
-    let ReadableTasks { tasks, unreadable } = tasks;
-    let (rows, bodies): (Vec<u64>, Vec<_>) = tasks.into_iter().unzip();
-    let digests = options.has_digests.then(|| TaskDigests::of(template));
-    let known = rows
-        .iter()
-        .zip(&bodies)
-        .filter(|_| template.submit.is_some());
-    let known = known.map(|(at, body)| {
-        (
-            ensemble.number_of(*at) - 1,
-            digests.as_ref().map_or(0, |it| it.digest(body)),
-        )
-    });
-    let begins = options.begins.take_if(|_| !bodies.is_empty());
-    let tasks = NewTasks {
-        amends: rows
-            .iter()
-            .filter_map(|at| options.amends.get(usize::try_from(*at).ok()?).copied())
-            .collect(),
-        rows: known.collect(),
-        bodies,
-        begins,
-    };
-    let ranges = client.submit_rows(template, tasks).await?;
-    let ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
-    let mut parts: Vec<SubmittedPart> = Vec::new();
-    let mut next = None;
-    for (row, id) in rows.into_iter().zip(ids) {
-        match parts.last_mut().and_then(|part| part.ranges.last_mut()) {
-            Some((_, last)) if next == Some((row, id)) => *last = TaskId(id),
-            Some(_) | None => parts.push(SubmittedPart {
-                at: row,
-                ranges: vec![(TaskId(id), TaskId(id))],
-                unreadable: Vec::new(),
-            }),
+/// Submits tasks whose files the master has, until `stop` is true, and sends their parts to
+/// `submitted`.
+async fn submit_group(
+    submitter: &mut RowSubmitter<'_>,
+    sender: &mut FileSender<'_>,
+    group: ReadableTasks,
+    stop: &watch::Receiver<bool>,
+    submitted: &mpsc::Sender<SubmittedPart>,
+) -> Result<(), ClientError> {
+    let mut tasks = UnsubmittedRows::from(group.tasks);
+    while !tasks.is_empty() && !*stop.borrow() {
+        for part in submitter.submit_next(&mut tasks).await? {
+            if let Some(budget) = &mut sender.budget {
+                budget.submitted.extend(part.ranges.iter().copied());
+            }
+            // A receiver that is gone has set `stop` as well.
+            let _sent = submitted.send(part).await;
         }
-        next = Some((row + 1, id + 1));
     }
-    if !unreadable.is_empty() {
-        let unreadable = unreadable.into_iter();
-        parts.push(SubmittedPart {
+    if !group.unreadable.is_empty() {
+        let unreadable = group.unreadable.into_iter();
+        let part = SubmittedPart {
             unreadable: unreadable
                 .map(|(row, error)| (row, error.to_string()))
                 .collect(),
             ..SubmittedPart::default()
-        });
+        };
+        let _sent = submitted.send(part).await;
     }
-    Ok(parts)
+    Ok(())
 }
 
 /// Sends files and their source URLs to the master.

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use muster_engine::{Place, Unsupported, Workers};
+use muster_frontend::describe::task_options::host_list::ExcludedNames;
 use muster_node::host;
 
 use super::ManagerListenArgs;
@@ -27,6 +28,9 @@ pub struct PlaceArgs {
     /// Jobs that workers have at a time
     #[arg(short = 'J', long, value_name = "N")]
     max_remote: Option<usize>,
+    /// Host or site whose workers get no jobs; may be repeated, or be a list such as node[01-04],login2
+    #[arg(long, value_name = "HOST|SITE", value_parser = ExcludedNames::parse)]
+    exclude: Vec<ExcludedNames>,
     #[command(flatten)]
     manager: ManagerListenArgs,
     /// Options for sbatch, qsub or condor_submit
@@ -70,8 +74,17 @@ impl PlaceArgs {
         };
         let max_local = self.max_local.or(self.local_cores);
         let max_local = max_local.unwrap_or_else(|| host::cores() as usize);
+        let workers = self.on.clone().map_or(workers, Workers::Project);
+        let excluded = Vec::from_iter(self.exclude.iter().flat_map(|it| it.0.clone()));
+        if !excluded.is_empty() && matches!(workers, Workers::None | Workers::Local) {
+            let batch_type = &self.batch_type;
+            return Err(Unsupported(format!(
+                "--exclude with -T {batch_type}, which runs all jobs on this host,"
+            )));
+        }
         Ok(Place {
-            workers: self.on.clone().map_or(workers, Workers::Project),
+            workers,
+            excluded,
             max_local: max_local.clamp(1, LOCAL_MAX),
             max_remote: self.max_remote,
             catalog: self.manager.catalog.clone(),

@@ -2,13 +2,15 @@
 
 #[cfg(test)]
 mod parity;
+mod row_value;
 
 use clap::Args;
 use muster_frontend::describe::arguments::{
     Cells, ColumnSeparator, HeaderPlace, Shell, TableOptions,
 };
-use muster_frontend::describe::ensemble::{ArgumentOptions, EnsembleSpec};
+use muster_frontend::describe::ensemble::{ArgumentOptions, EnsembleSpec, RowOption};
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_frontend::describe::task_options::host_list::ExcludedNames;
 use muster_frontend::describe::task_options::values::{
     GpuAmount, SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace,
     parse_jobs, parse_memory, parse_multiple, parse_name, parse_named_url, parse_resource,
@@ -21,6 +23,7 @@ use muster_proto::diagnostic::Diagnostic;
 use muster_proto::task::{Algorithm, InPlace};
 
 use crate::args::values::{os_text_parser, parse_cores};
+use row_value::RowValue;
 
 /// Options that describe the tasks of an ensemble.
 #[derive(Args, Debug)]
@@ -158,18 +161,18 @@ pub struct TaskArgs {
         help_heading = "Files"
     )]
     pub in_place: bool,
-    /// Cores of each task
-    #[arg(long, default_value = "1", value_parser = parse_cores, help_heading = "Resources")]
-    cores: u32,
-    /// Memory of each task
-    #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = "Resources")]
-    memory: Option<u64>,
+    /// Cores of each task; with a placeholder such as {cores}, each row has its own
+    #[arg(long, default_value = "1", value_parser = RowValue::parser(parse_cores), help_heading = "Resources")]
+    cores: RowValue<u32>,
+    /// Memory of each task; may have placeholders, such as {gigabytes}G
+    #[arg(long, value_name = "SIZE", value_parser = RowValue::parser(parse_memory), help_heading = "Resources")]
+    memory: Option<RowValue<u64>>,
     /// Disk of each task, beyond its inputs; a task that uses more is ended
     #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = "Resources")]
     disk: Option<u64>,
-    /// GPUs of each task; with a fraction such as 0.25, tasks share one
-    #[arg(long, default_value = "0", value_parser = parse_gpus, help_heading = "Resources")]
-    gpus: GpuAmount,
+    /// GPUs of each task; with a fraction such as 0.25, tasks share one; may have placeholders
+    #[arg(long, default_value = "0", value_parser = RowValue::parser(parse_gpus), help_heading = "Resources")]
+    gpus: RowValue<GpuAmount>,
     /// Amount of a counted resource that each task occupies, such as a licence; may be repeated
     ///
     /// `muster worker --resource` gives it to a worker, `muster master --resource` to the whole project. Workers on this
@@ -187,9 +190,9 @@ pub struct TaskArgs {
         help_heading = "Resources"
     )]
     allocation: AllocationMode,
-    /// Run time limit; a task that runs longer fails
-    #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
-    time_limit: Option<Span>,
+    /// Run time limit; a task that runs longer fails; may have placeholders
+    #[arg(long, value_name = "TIME", value_parser = RowValue::parser(parse_time), help_heading = "Scheduling")]
+    time_limit: Option<RowValue<Span>>,
     /// Time that a task has to exit after SIGTERM, at its time limit, for a checkpoint or when it is cancelled, before it is killed
     /// [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = parse_grace, help_heading = "Scheduling")]
@@ -246,6 +249,9 @@ pub struct TaskArgs {
     /// Preferred host or site; may be repeated, best first
     #[arg(long, value_name = "HOST|SITE", help_heading = "Scheduling")]
     prefer: Vec<String>,
+    /// Host or site at which the tasks do not run; may be repeated, or be a list such as node[01-04],login2
+    #[arg(long, value_name = "HOST|SITE", value_parser = ExcludedNames::parse, help_heading = "Scheduling")]
+    exclude: Vec<ExcludedNames>,
     /// Environment variable of the tasks; without =VALUE, those of this name or pattern (PYTHON*) as they are here
     #[arg(long = "env", value_name = "NAME[=VALUE]", value_parser = os_text_parser())]
     environment: Vec<String>,
@@ -315,6 +321,7 @@ impl TaskArgs {
             settings: options.template(hosts, in_place),
             options,
             filled_texts: Vec::new(),
+            row_options: self.row_options(),
             is_verbatim: false,
             may_read_stdin: true,
             argument_options: ArgumentOptions {
@@ -335,6 +342,23 @@ impl TaskArgs {
         }
     }
 
+    fn row_options(&self) -> Vec<(RowOption, String)> {
+        let texts = [
+            (RowOption::Cores, self.cores.text()),
+            (
+                RowOption::Memory,
+                self.memory.as_ref().and_then(RowValue::text),
+            ),
+            (RowOption::Gpus, self.gpus.text()),
+            (
+                RowOption::TimeLimit,
+                self.time_limit.as_ref().and_then(RowValue::text),
+            ),
+        ];
+        let given = |(option, text): (RowOption, Option<&str>)| Some((option, text?.to_owned()));
+        texts.into_iter().filter_map(given).collect()
+    }
+
     fn options(&self) -> TaskOptions {
         TaskOptions {
             input: self.inputs.clone(),
@@ -352,13 +376,13 @@ impl TaskArgs {
             in_place: self.in_place,
             // On the command line it is an option of receiving, and may have placeholders.
             output_dir: None,
-            cores_milli: Some(self.cores),
-            memory_bytes: self.memory.unwrap_or(0),
+            cores_milli: self.cores.fixed(),
+            memory_bytes: self.memory.as_ref().and_then(RowValue::fixed).unwrap_or(0),
             disk_bytes: self.disk.unwrap_or(0),
-            gpus: self.gpus,
+            gpus: self.gpus.fixed().unwrap_or_default(),
             resource: self.resource.iter().cloned().collect(),
             allocation: self.allocation,
-            time_limit: self.time_limit,
+            time_limit: self.time_limit.as_ref().and_then(RowValue::fixed),
             grace: self.grace,
             jobs: self.jobs.or(self.array_limit()),
             delay: self.delay,
@@ -372,6 +396,7 @@ impl TaskArgs {
             side_effects: self.side_effects,
             algorithm: self.algorithm,
             prefer: self.prefer.clone(),
+            exclude: self.exclude.iter().flat_map(|it| it.0.clone()).collect(),
             env: self.environment.clone(),
             env_all: self.env_all,
             shell: self.shell.clone().unwrap_or_default(),
@@ -441,7 +466,7 @@ mod tests {
              output-on-failure=j output-at-site=k checkpoint=l checkpoint-every=1h allow-unchanged cores=0.5 memory=4096 \
              disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
              feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \
-             side-effects prefer=o env=P* env-all shell=zsh",
+             side-effects prefer=o exclude=p[1-2] exclude=q env=P* env-all shell=zsh",
             "cores=1 in-place fast-abort=1.5 gpus=0.25 resource=a=2 resource=b",
         ];
         for line in lines {

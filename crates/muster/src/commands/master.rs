@@ -23,6 +23,7 @@ use muster_proto::wire::QueueSize;
 
 use crate::args::values::{parse_memory, parse_name};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, counted_resources};
+use crate::defaults::MASTER_PORT;
 
 /// Run a master, which owns a project's queue; back it up, restore it, or hand over to its standby
 #[derive(Args, Debug)]
@@ -111,7 +112,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         fs::create_dir_all(&projects).map_err(|source| FileError::new(&projects, source))?;
         Some(projects.join(project))
     };
-    let listen = any_address(PORT);
+    let listen = any_address(MASTER_PORT);
     let options = args.daemon.options_with_scratch(state_dir, listen)?;
     if let Some(address) = args.web {
         serve_pages(project, &options.keys_dir, address)?;
@@ -180,5 +181,3 @@ const EMBEDDED_CACHE_BYTES: u64 = 64 << 20;
 /// Attempts to reach this master, and the time before each.
 const WEB_TRIES: u32 = 10;
 const WEB_WAIT: Duration = Duration::from_millis(500);
-/// The default port, the same as Work Queue's.
-const PORT: u16 = 9123;

@@ -9,22 +9,16 @@ mod log;
 
 use std::path::PathBuf;
 use std::thread;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use muster_frontend::FileError;
 use muster_frontend::records::dirs;
-use muster_node::catalog::addresses::any_address;
-use muster_node::pools::{
-    PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
-};
-use muster_pool::{Definition, Desired, Job, JobRequest};
-use muster_proto::Role;
-use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_store::DirLock;
+use muster_node::pools::{PoolDir, describe};
+use muster_pool::{Definition, Desired};
+use muster_proto::diagnostic::{CommandError, ExitCode};
 
-use crate::defaults::FOREMAN_PORT;
 use crate::output::print;
+use crate::pool_site::{INTERVAL, PoolError, Site, ask_for_job, wait_for_removal};
 
 /// Keep workers running on Slurm, PBS, Grid Engine, HTCondor, EC2, ssh hosts or this host, as many as waiting tasks can use
 #[derive(Subcommand, Debug)]
@@ -72,12 +66,6 @@ pub struct RemoveArgs {
     keep_jobs: bool,
 }
 
-/// The foreman of a site, and the directory of its pools.
-struct Site {
-    name: String,
-    state_dir: PathBuf,
-}
-
 /// Runs a command.
 pub fn run(command: &PoolCommand) -> Result<ExitCode, CommandError> {
     match command {
@@ -113,32 +101,6 @@ impl SiteArgs {
         let mut sites: Vec<Site> = sites.collect();
         sites.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(sites)
-    }
-}
-
-impl Site {
-    fn pools(&self) -> PathBuf {
-        pools_of(&self.state_dir)
-    }
-
-    /// Returns the right to keep its pools; none if its foreman runs, which does so.
-    fn lock(&self) -> Option<DirLock> {
-        DirLock::acquire(&self.pools()).ok()
-    }
-
-    /// Returns what is needed to submit and cancel jobs without the foreman.
-    fn parent(&self) -> Result<PoolParent, CommandError> {
-        Ok(PoolParent {
-            pools: self.pools(),
-            site: self.name.clone(),
-            role: Role::Foreman,
-            keys: match std::env::var_os("MUSTER_KEYS").filter(|keys| !keys.is_empty()) {
-                Some(keys) => keys.into(),
-                None => dirs::keys()?,
-            },
-            listen: any_address(FOREMAN_PORT),
-            port_file: self.state_dir.join("port"),
-        })
     }
 }
 
@@ -193,21 +155,7 @@ fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
         Desired::Removed
     };
     dir.define(&definition)?;
-    let mut waited = Duration::ZERO;
-    while dir.exists() {
-        match site.lock() {
-            None => {
-                thread::park_timeout(INTERVAL);
-                waited += INTERVAL;
-                if waited == PATIENCE {
-                    eprintln!(
-                        "muster: waiting for the end of jobs; the foreman goes on if you interrupt this"
-                    );
-                }
-            }
-            Some(_lock) => finish_removal(&site.parent()?, &dir)?,
-        }
-    }
+    wait_for_removal(&site, &dir)?;
     let name = &args.pool.name;
     print(&if args.keep_jobs {
         format!("pool {name} is removed; its jobs stay until their workers leave\n")
@@ -232,76 +180,7 @@ fn try_pool(args: &PoolArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Asks the batch system, or each host, whether it would take a job. Returns no answer if it has no such command.
-fn ask_for_job(
-    site: &Site,
-    dir: &PoolDir,
-    definition: &Definition,
-) -> Result<Vec<Ran>, CommandError> {
-    let parent = site.parent()?;
-    let submitter = Submitter {
-        parent: &parent,
-        dir,
-        definition,
-        excluded: Vec::new(),
-    };
-    let hosts = definition.system.hosts().unwrap_or_default().into_iter();
-    let hosts: Vec<Option<String>> = hosts.map(|host| Some(host.to_owned())).collect();
-    let hosts = if hosts.is_empty() { vec![None] } else { hosts };
-    let answers = hosts.into_iter().filter_map(|host| {
-        let job = Job::new(0, JobRequest::smallest(definition), host);
-        trial(&submitter, &job).transpose()
-    });
-    answers.collect()
-}
-
-/// A pool cannot be added or found.
-#[derive(Debug, thiserror::Error)]
-enum PoolError {
-    #[error("there is no pool {0}; `muster pool list` lists the pools")]
-    Unknown(String),
-    #[error("several sites have a pool {0}: choose one with --site")]
-    Ambiguous(String),
-    #[error("there is a pool {0} already; choose another name with --name, or remove that pool")]
-    Exists(String),
-    #[error("no site is specified: give --site NAME; the sites are {0}")]
-    NoSite(String),
-    #[error(
-        "no foreman has run on this host that could keep the pool: start it with `muster foreman --site {0}`, or `muster service install foreman --site {0}`"
-    )]
-    NoForeman(String),
-    #[error("{0}")]
-    BadOption(String),
-    #[error("the pool is not added, because the batch system would refuse its jobs:\n{0}")]
-    Refused(String),
-    #[error("pool {pool} has no job {job}; `muster pool log {pool}` lists the last ones")]
-    NoJob { pool: String, job: String },
-}
-
-impl Diagnostic for PoolError {
-    fn code(&self) -> &'static str {
-        "MU0205"
-    }
-
-    fn exit_code(&self) -> ExitCode {
-        match self {
-            PoolError::Refused(_) => ExitCode::Failed,
-            PoolError::Unknown(_)
-            | PoolError::Ambiguous(_)
-            | PoolError::Exists(_)
-            | PoolError::NoSite(_)
-            | PoolError::NoForeman(_)
-            | PoolError::BadOption(_)
-            | PoolError::NoJob { .. } => ExitCode::Usage,
-        }
-    }
-}
-
 /// Reads the definition and the state of a pool.
 fn read(dir: &PoolDir) -> Result<(Definition, muster_pool::Pool), FileError> {
     Ok((dir.definition()?, dir.state()?))
 }
-
-const INTERVAL: Duration = Duration::from_millis(200);
-/// The time after which a user learns why nothing happens.
-const PATIENCE: Duration = Duration::from_secs(10);

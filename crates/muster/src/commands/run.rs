@@ -1,9 +1,12 @@
 //! `muster run`: runs an ensemble on an embedded federation, or at a running master.
 
+mod all_nodes;
+mod backend;
 mod dry_run;
 mod execution;
 mod failure_limit;
 mod job_log;
+mod own_federation;
 mod plan;
 mod progress;
 mod result_files;
@@ -24,7 +27,6 @@ use muster_frontend::describe::arguments::PlaceholderText;
 use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities, TaskVersions};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::download::KeptResults;
 use muster_frontend::receive::notes::{RunNotes, Syntax};
@@ -36,16 +38,13 @@ use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
-use muster_report::amounts::counted;
 use muster_transport::clock::Clock;
 
 use crate::args::values::{os_text_parser, parse_span};
 use crate::args::{
-    AfterArgs, BadSelector, CatalogAddressArgs, MasterAddressArgs, RECONNECT_TIMEOUT, TaskArgs,
-    TaskHosts,
+    AfterArgs, BadSelector, CatalogAddressArgs, MasterAddressArgs, TaskArgs, TaskHosts,
 };
 use crate::args::{EventSource, LAST_RUN, read_history};
-use crate::host_capacity::HostCapacity;
 use crate::output::write_page;
 use crate::output::{
     UnmatchedPatterns, UnreadPipe, describe_notes, describe_unplaced, hint_at_expanded_input,
@@ -132,6 +131,9 @@ pub struct RunArgs {
     /// Workers of the embedded federation [default: as many as fit on this host]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000), conflicts_with = "jobs")]
     workers: Option<u32>,
+    /// In a batch job of Slurm, PBS or Grid Engine: run a worker on each of its nodes
+    #[arg(long, conflicts_with_all = ["sites", "workers", "on", "master"])]
+    all_nodes: bool,
     /// Use the running master of this project instead of an embedded federation
     #[arg(long, value_name = "PROJECT", conflicts_with_all = ["sites", "workers"])]
     on: Option<String>,
@@ -159,20 +161,12 @@ pub struct RunArgs {
     keep: bool,
 }
 
-/// Tasks at once on this host.
-const JOBS_HERE_MAX: u32 = 1_000;
-
-/// The federation that runs the tasks.
-enum Backend {
-    Embedded(EmbeddedFederation),
-    RunningMaster(Client),
-}
-
 /// Runs the ensemble.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let in_place = args.tasks.mark_directory(MarkerLifetime::Command)?;
     let (_marker, in_place) = in_place.unzip();
     let spec = args.spec(in_place)?;
+    args.check_nodes(&spec.command)?;
     let mut ensemble = Ensemble::new(&spec)?;
     print_warnings(ensemble.take_warnings());
     print_warnings(warn_of_variables(&spec, &ensemble).filter(|_| !args.is_embedded()));
@@ -231,7 +225,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
 
 async fn execute(
     args: &RunArgs,
-    ensemble: Ensemble,
+    mut ensemble: Ensemble,
     job_log: JobLog,
     recorder: &Arc<Mutex<Recorder>>,
     takes_up: bool,
@@ -243,7 +237,7 @@ async fn execute(
     let scratch = command_scratch(args.cleanup())?;
     note_job_log(&scratch, job_log.path());
     let backend = tokio::select! {
-        backend = args.start_backend(&ensemble, &scratch) => backend?,
+        backend = args.start_backend(&mut ensemble, &scratch) => backend?,
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
     let (client, master_use) = backend.client();
@@ -284,9 +278,10 @@ async fn execute(
         waiting_hint: args.waiting_hint(),
     };
     execution.take_up(resumption.taken_up)?;
-    let end = match execution.deliver_left(left).await {
-        Ok(()) => execution.run(&mut interrupt).await,
-        Err(error) => Err(error),
+    let delivered = execution.deliver_left(left).await;
+    let end = tokio::select! {
+        end = async { delivered?; execution.run(&mut interrupt).await } => end,
+        error = backend.failure() => Err(error),
     };
     execution.find_losses().await;
     let mut kept = std::mem::take(&mut execution.kept);
@@ -385,11 +380,8 @@ impl RunArgs {
         };
         let mut spec = self.tasks.spec(hosts, in_place);
         spec.settings.policy.wall_max = self.timeout.or(spec.settings.policy.wall_max);
-        if hosts == TaskHosts::Own && self.lets_running_tasks_end() {
-            // Otherwise workers would hold tasks that start after the last failure.
-            let capacity = HostCapacity::of_this_host();
-            let plan = capacity.plan(&spec.settings.resources, self.sites, self.workers)?;
-            spec.settings.running_max = self.tasks.jobs.or(Some(plan.workers));
+        if self.allocation().is_some() {
+            self.adapt_to_nodes(&mut spec.settings);
         }
         spec.filled_texts =
             Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
@@ -606,66 +598,5 @@ impl RunArgs {
             recorder.list_planned(ensemble, output_dir)?;
         }
         Ok(recorder)
-    }
-
-    /// Starts the embedded federation, or connects to the running master.
-    async fn start_backend(
-        &self,
-        ensemble: &Ensemble,
-        scratch: &Scratch,
-    ) -> Result<Backend, CommandError> {
-        if self.on.is_some() || self.master.is_some() {
-            let master = self.running_master();
-            return Ok(Backend::RunningMaster(
-                master.connect(RECONNECT_TIMEOUT).await?,
-            ));
-        }
-        let capacity = HostCapacity::of_this_host();
-        let plan = capacity.plan(ensemble.resources(), self.sites, self.workers)?;
-        let all = plan.workers;
-        let cores_of_task = ensemble.resources().cores_milli.div_ceil(1_000).max(1);
-        let slots = ensemble
-            .has_slot()
-            .then_some(all * plan.cores_per_worker / cores_of_task);
-        let jobs = self.tasks.jobs.or(self.tasks.array_limit());
-        let plan = match jobs.map(|jobs| jobs.min(JOBS_HERE_MAX)).or(slots) {
-            // One worker of each site runs so many tasks.
-            Some(jobs) => FederationPlan {
-                workers: plan.sites,
-                cores_per_worker: cores_of_task * jobs.div_ceil(plan.sites),
-                ..plan
-            },
-            None => plan,
-        };
-        if !self.quiet {
-            eprintln!(
-                " embedded federation: 1 master, {}, {}",
-                counted(plan.sites, "foreman", "foremen"),
-                counted(plan.workers, "worker", "workers")
-            );
-        }
-        let plan = FederationPlan {
-            dir: scratch.path().join("federation"),
-            ..plan
-        };
-        Ok(Backend::Embedded(EmbeddedFederation::start(plan).await?))
-    }
-}
-
-impl Backend {
-    fn client(&self) -> (&Client, MasterUse) {
-        match self {
-            Backend::Embedded(federation) => (federation.client(), MasterUse::Exclusive),
-            Backend::RunningMaster(client) => (client, MasterUse::Shared),
-        }
-    }
-
-    /// Ends the federation, or disconnects. Where no task is to save anything, it is killed, which is faster.
-    async fn stop(self, end: &Result<Completion, CommandError>) {
-        match (self, end) {
-            (Backend::Embedded(federation), Ok(_)) => federation.kill().await,
-            (Backend::Embedded(federation), Err(_)) => federation.stop().await,
-            (Backend::RunningMaster(client), _) => client.close().await,
-        }
     }
 }

@@ -1,27 +1,15 @@
 //! `muster service`: keeps a master, foreman or catalog replica running on this host.
-//!
-//! What a service runs is in a file below the state directory. A systemd user unit starts it, or else lines of the user's crontab: at
-//! boot, and again every few minutes in case it has ended. A service that runs already is not started twice.
 
-mod cron;
-mod definition;
-mod systemd;
-
-use std::fs::File;
-use std::io;
 use std::path::PathBuf;
-use std::process::{Command, ExitStatus, Stdio};
 
 use clap::{ArgMatches, Args, Subcommand};
-use muster_frontend::FileError;
-use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
-use rustix::process::{Pid, Signal, kill_process};
 
-use self::definition::{OtherHost, ServiceDefinition, Whereabouts};
 use crate::output::{print, shell_quote};
+use crate::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
+use crate::services::{self, Manager};
 
 /// Keep a master, foreman or catalog replica running on this host
 #[derive(Subcommand, Debug)]
@@ -84,62 +72,30 @@ impl Service {
     }
 }
 
-/// What keeps services running.
-enum Manager {
-    Systemd,
-    Cron,
-}
-
-impl Manager {
-    fn find() -> Result<Manager, CommandError> {
-        let has_systemd = systemd::is_available();
-        if has_systemd && systemd::outlives_logout() {
-            Ok(Manager::Systemd)
-        } else if has_systemd && systemd::enable_linger() {
-            eprintln!("muster: your services now outlive your logout (loginctl enable-linger)");
-            Ok(Manager::Systemd)
-        } else if cron::is_available() {
-            Ok(Manager::Cron)
-        } else if has_systemd {
-            Ok(Manager::Systemd)
-        } else {
-            Err(NoManager.into())
-        }
-    }
-}
-
 fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, CommandError> {
     let words = ["muster".to_owned()].into_iter().chain(args.words.clone());
     let parsed = command_line.try_get_matches_from(words);
     let parsed = parsed.unwrap_or_else(|error| error.exit());
     let name = name_of(&parsed).ok_or(NoDaemon)?;
-    if let Ok(known) = definition::open(&name, None)
-        && let Whereabouts::Elsewhere(host) = known.whereabouts()?
-    {
-        return Err(OtherHost { name, host }.into());
+    services::find_here(&name)?;
+    let manager = Manager::find();
+    if manager == Manager::None {
+        return Err(NoManager.into());
     }
-    let manager = Manager::find()?;
     let definition = ServiceDefinition::new(&name, &args.words)?;
-    definition.save()?;
-    match manager {
-        Manager::Systemd => {
-            systemd::install(&definition)?;
-            let mut text =
-                format!("{name} runs as a unit of systemd: systemctl --user status {name}\n");
-            if !systemd::outlives_logout() {
-                text += "This host ends your services when you log out. To keep them: loginctl enable-linger\n";
-            }
-            print(&text)
-        }
-        Manager::Cron => {
-            cron::install(&definition)?;
-            start_detached(&definition)?;
-            print(&format!(
-                "{name} runs, and your crontab starts it again; its log is {}\n",
-                definition.log().display()
-            ))
-        }
+    manager.install(&definition)?;
+    if manager == Manager::Cron {
+        return print(&format!(
+            "{name} runs, and your crontab starts it again; its log is {}\n",
+            definition.log().display()
+        ));
     }
+    let mut text = format!("{name} runs as a unit of systemd: systemctl --user status {name}\n");
+    if manager == Manager::SystemdUntilLogout {
+        text +=
+            "This host ends your services when you log out. To keep them: loginctl enable-linger\n";
+    }
+    print(&text)
 }
 
 /// Returns the name of the service that such a command makes; none if it is no daemon.
@@ -148,25 +104,12 @@ fn name_of(parsed: &ArgMatches) -> Option<String> {
     let of = |option: &str| args.get_one::<String>(option).cloned();
     match role {
         "master" if args.subcommand_name().is_none() => {
-            Some(format!("muster-master-{}", of("project")?))
+            Some(services::master_name(&of("project")?))
         }
-        "foreman" => Some(format!("muster-foreman-{}", of("site")?)),
+        "foreman" => Some(services::foreman_name(&of("site")?)),
         "catalog" if args.subcommand_name() == Some("start") => Some("muster-catalog".to_owned()),
         _ => None,
     }
-}
-
-/// Starts a service in a session of its own, which the end of this terminal does not touch.
-fn start_detached(definition: &ServiceDefinition) -> Result<(), CommandError> {
-    let path = definition.log();
-    let log = File::options().create(true).append(true).open(&path);
-    let log = log.map_err(|source| FileError::new(&path, source))?;
-    let errors = log.try_clone().map_err(DaemonError::System)?;
-    let mut command = Command::new(definition.program());
-    command.args(definition.start_words());
-    command.stdin(Stdio::null()).stdout(log).stderr(errors);
-    command.spawn().map_err(DaemonError::System)?;
-    Ok(())
 }
 
 fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
@@ -178,16 +121,7 @@ fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
         }
         .into());
     }
-    systemd::remove(&definition)?;
-    cron::remove(&definition)?;
-    definition.disable()?;
-    if let Whereabouts::Process(pid) = definition.whereabouts()? {
-        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        // It may have ended just now.
-        pid.map(|pid| kill_process(pid, Signal::TERM));
-        definition.wait_for_end()?;
-    }
-    definition.delete()?;
+    services::remove(&definition)?;
     Ok(ExitCode::Success)
 }
 
@@ -204,25 +138,6 @@ fn list() -> Result<ExitCode, CommandError> {
         table.row([&definition.name(), &state, &command]);
     }
     print(&table.to_string())
-}
-
-/// Runs a command that has to succeed.
-fn succeed(mut command: Command) -> Result<(), CommandError> {
-    let status = command.status();
-    check(status, &command)
-}
-
-fn check(status: io::Result<ExitStatus>, command: &Command) -> Result<(), CommandError> {
-    let failed = match status {
-        Ok(status) if status.success() => return Ok(()),
-        Ok(status) => io::Error::other(format!("{} failed: {status}", program_of(command))),
-        Err(error) => io::Error::new(error.kind(), format!("{}: {error}", program_of(command))),
-    };
-    Err(DaemonError::System(failed).into())
-}
-
-fn program_of(command: &Command) -> String {
-    command.get_program().to_string_lossy().into_owned()
 }
 
 /// This host has nothing that keeps a service running.

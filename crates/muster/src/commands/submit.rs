@@ -87,6 +87,7 @@ impl NewSubmit<'_> {
             .check_room(estimate_size(args, &ensemble))
             .await?
             .master;
+        crate::output::warn_of_excluded(&client, ensemble.excluded()).await;
         let (ranges, unreadable) = self.send(&client, ensemble).await?;
         let mut exit = ExitCode::Success;
         if args.wait && !ranges.is_empty() {
@@ -156,7 +157,12 @@ fn estimate_size(args: &SubmitArgs, ensemble: &Ensemble) -> QueueSize {
         ..TaskBody::default()
     };
     let count = count.saturating_add(args.on_done.is_some().into());
-    QueueSize::of(count, count.saturating_mul(task.weight() as u64))
+    let bytes = count.saturating_mul(task.weight() as u64);
+    let requests = (0..).map_while(|at| ensemble.request_of(at));
+    let mut last = None;
+    let templates = requests.filter(|it| last.replace(*it) != Some(*it)).count();
+    let template_bytes = templates as u64 * ensemble.row_request_bytes();
+    QueueSize::of(count, bytes.saturating_add(template_bytes))
 }
 
 /// Prints the numbers of submitted tasks.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_frontend::FileError;
-use muster_frontend::connect::address::given_address;
+use muster_frontend::connect::address::{BadAddress, given_address};
 use muster_frontend::connect::joined;
 use muster_frontend::describe::task_options::values::parse_resource;
 use muster_frontend::records::dirs;
@@ -341,10 +341,16 @@ impl WorkerArgs {
             .catalog
             .replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
         if let Some(parent) = &self.parent {
-            let given = parent
-                .split(',')
-                .map(given_address)
-                .collect::<Result<_, _>>()?;
+            // A node may not know every name of its parent's host.
+            let (given, unknown): (Vec<_>, Vec<_>) =
+                (parent.split(',').map(given_address)).partition(Result::is_ok);
+            let mut errors = unknown.into_iter().filter_map(Result::err);
+            if let Some(error) =
+                errors.find(|it| given.is_empty() || matches!(it, BadAddress::Form { .. }))
+            {
+                return Err(error.into());
+            }
+            let given = given.into_iter().flatten().collect();
             return Ok(ParentSource::Address(given, catalog.unwrap_or_default()));
         }
         if catalog.is_none()

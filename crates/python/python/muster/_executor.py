@@ -70,7 +70,7 @@ class Executor(concurrent.futures.Executor):
     :param software: The environment of the workers' Python, packed by conda-pack or venv-pack, or an image of Apptainer; see
         :class:`muster.Task`.
     :param feature: As for :class:`muster.Task`, like ``resource``, ``allocation``, ``delay``, ``fast_abort``, ``speculate``, ``algorithm``,
-        ``prefer`` and ``env_all``. On this host such calls run in a federation. ``max_workers`` takes the place of ``jobs``.
+        ``prefer``, ``exclude`` and ``env_all``. On this host such calls run in a federation. ``max_workers`` takes the place of ``jobs``.
     """
 
     def __init__(
@@ -102,6 +102,7 @@ class Executor(concurrent.futures.Executor):
         speculate: float | None = None,
         algorithm: str | None = None,
         prefer: str | Sequence[str] = (),
+        exclude: str | Sequence[str] = (),
         env_all: bool = False,
     ) -> None:
         if isinstance(queue, SupportsIndex):
@@ -123,7 +124,7 @@ class Executor(concurrent.futures.Executor):
         self._calls: Any
         scheduling: dict[str, Any] = {
             "feature": feature, "allocation": allocation, "delay": delay, "fast_abort": fast_abort, "speculate": speculate,
-            "algorithm": algorithm, "prefer": prefer, "resource": resource,
+            "algorithm": algorithm, "prefer": prefer, "exclude": exclude, "resource": resource,
         }  # fmt: skip
         is_plain = (cores, memory, disk, gpus) == (1, None, None, 0) and not any(scheduling.values())
         if queue is None and python is None and software is None and is_plain:

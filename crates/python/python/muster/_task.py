@@ -117,6 +117,7 @@ class Task(_files.Maker):
     :param side_effects: It changes more than its outputs. A site starts neither it nor its successors without the master.
     :param algorithm: How a worker is chosen: ``fcfs``, ``files``, ``time``, ``hosts``, ``random`` or ``worst``.
     :param prefer: Hosts or sites to run at, best first.
+    :param exclude: Hosts or sites not to run at. A text may be a list such as ``node[01-04],login2``.
     :param env: Variables of the task's environment, beyond what each worker gives: a mapping, or names and patterns such as
         ``"PYTHON*"`` of variables of this process.
     :param env_all: Pass on all variables of this process.
@@ -177,6 +178,7 @@ class Task(_files.Maker):
         side_effects: bool = False,
         algorithm: str | None = None,
         prefer: str | Sequence[str] = (),
+        exclude: str | Sequence[str] = (),
         env: Mapping[str, str] | str | Sequence[str] | None = None,
         env_all: bool = False,
         shell: str | None = None,
@@ -226,6 +228,7 @@ class Task(_files.Maker):
         self.side_effects = side_effects
         self.algorithm = algorithm
         self.prefer = _options.repeated(prefer)
+        self.exclude = _options.repeated(exclude)
         self.env = _options.variables(env)
         self.env_all = env_all
         self.after = task_list(after)

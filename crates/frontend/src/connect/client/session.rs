@@ -494,6 +494,8 @@ impl Session {
             | Frame::Vacate(_)
             | Frame::Speculate(_)
             | Frame::Recall(_)
+            | Frame::Backlog(_)
+            | Frame::JobEnded(_)
             | Frame::Inventory(_)
             | Frame::Started(_)
             | Frame::TimeLeft(_)

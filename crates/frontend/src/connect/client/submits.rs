@@ -191,7 +191,7 @@ impl Client {
 
     /// Refuses tasks that a master of an earlier release would not run correctly.
     fn check_release(&self, template: &Template, tasks: &[TaskBody]) -> Result<(), ClientError> {
-        if self.keeps_submits() {
+        if self.keeps_keys() {
             return Ok(());
         }
         // A worker matches such patterns, or fails the task. Checkpoints are those of that release.

@@ -332,7 +332,7 @@ impl ArgumentSources {
     }
 
     /// Says in a sentence which names the columns have.
-    pub(super) fn describe_columns(&self) -> String {
+    pub(crate) fn describe_columns(&self) -> String {
         const NAMES_SHOWN_MAX: usize = 20;
         let names = self
             .columns()

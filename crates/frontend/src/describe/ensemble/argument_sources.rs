@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use muster_proto::os_text;
 use rustix::fs::FileType;
 
-use super::options::{file_texts, variable_texts};
+use super::options::{file_texts, value_texts};
 use super::{EnsembleError, EnsembleSpec};
 use crate::describe::arguments::{
     ArgumentSources, Column, Group, HeaderPlace, InvalidArguments, has_list_placeholder,
@@ -76,7 +76,7 @@ fn read_table_of(
 ) -> Result<(Group, Vec<String>), InvalidArguments> {
     let text = read_named(file)?;
     let texts = command.iter().map(String::as_str);
-    let texts = texts.chain(file_texts(spec)).chain(variable_texts(spec));
+    let texts = texts.chain(file_texts(spec)).chain(value_texts(spec));
     let used_names = Vec::from_iter(texts.flat_map(names_in_braces));
     let mut options = spec.argument_options.table.clone();
     // Beside a list, a separator that the table does not have is that of the list.

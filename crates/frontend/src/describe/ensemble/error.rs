@@ -8,6 +8,7 @@ use muster_proto::text::quantity::counted;
 use muster_proto::{InvalidPath, RelPath};
 
 use crate::describe::arguments::InvalidArguments;
+use crate::describe::task_options::InvalidOption;
 
 /// The reason why an ensemble is invalid, or a file of it cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -15,6 +16,31 @@ pub enum EnsembleError {
     /// The arguments are invalid or cannot be read.
     #[error(transparent)]
     ArgumentSources(#[from] InvalidArguments),
+    /// An option is beyond its limits.
+    #[error(transparent)]
+    Option(#[from] InvalidOption),
+    /// A row gives an option for resources or time an invalid value.
+    #[error("row {number} ({arguments}): {option} cannot be {value:?}: {reason}")]
+    RowValue {
+        /// The task's number.
+        number: u64,
+        /// The beginning of its arguments.
+        arguments: String,
+        /// The option with its placeholders.
+        option: String,
+        /// The filled text.
+        value: String,
+        /// What a valid value looks like.
+        reason: String,
+    },
+    /// No row can fill the braces of an option for resources or time.
+    #[error("{option} cannot be filled: {reason}")]
+    Unfilled {
+        /// The option with its text.
+        option: String,
+        /// The cause.
+        reason: String,
+    },
     /// A command line cannot be executed.
     #[error("task {number}: {source}; pass long arguments in a file")]
     Argv {
@@ -128,6 +154,9 @@ impl Diagnostic for EnsembleError {
     fn code(&self) -> &'static str {
         match self {
             EnsembleError::ArgumentSources(_)
+            | EnsembleError::Option(_)
+            | EnsembleError::RowValue { .. }
+            | EnsembleError::Unfilled { .. }
             | EnsembleError::MadeInPlace
             | EnsembleError::PassedInPlace { .. }
             | EnsembleError::ManyPassedFiles

@@ -31,12 +31,11 @@ pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     inputs.chain(options.outputs().map(|output| output.name))
 }
 
-/// Returns the values of the variables that `--env` sets.
-pub(super) fn variable_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
-    spec.options
-        .env
-        .iter()
-        .filter_map(|it| Some(it.split_once('=')?.1))
+/// Returns the other texts that may have placeholders: the values of `--env`, resources and time.
+pub(super) fn value_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
+    let variables = spec.options.env.iter();
+    let variables = variables.filter_map(|it| Some(it.split_once('=')?.1));
+    variables.chain(spec.row_options.iter().map(|(_, text)| text.as_str()))
 }
 
 /// Checks the braces of the command and its options, and returns the warnings.
@@ -49,7 +48,7 @@ pub(super) fn check_placeholders(
     if let Some(text) = file_texts(spec).find(|text| parse(text).has_slot()) {
         return Err(InvalidArguments::SlotOfFile(text.to_owned()).into());
     }
-    let texts = Vec::from_iter(file_texts(spec).chain(variable_texts(spec)).map(parse));
+    let texts = Vec::from_iter(file_texts(spec).chain(value_texts(spec)).map(parse));
     Ok(check_notation(command, &texts, sources)?)
 }
 

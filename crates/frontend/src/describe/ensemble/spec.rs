@@ -2,6 +2,7 @@
 
 use muster_proto::task::Template;
 
+use super::RowOption;
 use crate::describe::arguments::TableOptions;
 use crate::describe::task_options::TaskOptions;
 
@@ -33,6 +34,8 @@ pub struct EnsembleSpec {
     pub from_csv: Option<String>,
     /// Other texts that the tasks fill, such as the directory of outputs.
     pub filled_texts: Vec<String>,
+    /// Options for resources and time whose texts each row fills. They replace those of `settings`.
+    pub row_options: Vec<(RowOption, String)>,
     /// The options, of which the ensemble reads the files, the shell and the category.
     pub options: TaskOptions,
     /// The settings that all tasks share. The ensemble sets its command, files and category.

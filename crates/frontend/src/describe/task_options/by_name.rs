@@ -6,6 +6,7 @@ use std::str::FromStr;
 use muster_proto::text::quantity::parse_cores;
 use muster_proto::{Span, os_text};
 
+use super::host_list::ExcludedNames;
 use super::values::{
     SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace, parse_jobs,
     parse_memory, parse_multiple, parse_name, parse_named_url, parse_resource, parse_time,
@@ -98,6 +99,7 @@ impl TaskOptions {
             "side_effects" => self.side_effects = value.flag()?,
             "algorithm" => self.algorithm = Some(parse_algorithm(&value.text()?)?),
             "prefer" => self.prefer.push(value.text()?),
+            "exclude" => self.exclude.extend(ExcludedNames::parse(&value.text()?)?.0),
             "env" => self.env.push(value.variable()?),
             "env_all" => self.env_all = value.flag()?,
             "shell" => self.shell = Shell::parse(&value.text()?)?,

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -27,6 +28,8 @@ pub(super) struct ProcessSpec {
     keys: PathBuf,
     /// The port on which it listens; 0 until it has chosen one, `None` if it does not listen.
     port: Option<u16>,
+    /// The address at which it listens.
+    ip: IpAddr,
 }
 
 impl ProcessSpec {
@@ -38,6 +41,7 @@ impl ProcessSpec {
             dir: dir.to_owned(),
             keys: dir.join("keys"),
             port: None,
+            ip: Ipv4Addr::LOCALHOST.into(),
         }
     }
 
@@ -50,6 +54,12 @@ impl ProcessSpec {
     /// Lets it listen on a port that it chooses at its first start and keeps.
     pub(super) fn with_listener(mut self) -> ProcessSpec {
         self.port = Some(0);
+        self
+    }
+
+    /// Lets it listen at this address instead of loopback.
+    pub(super) fn with_ip(mut self, ip: IpAddr) -> ProcessSpec {
+        self.ip = ip;
         self
     }
 
@@ -88,7 +98,7 @@ impl ProcessSpec {
             }
             command
                 .arg("--listen")
-                .arg(format!("127.0.0.1:{port}"))
+                .arg(SocketAddr::new(self.ip, port).to_string())
                 .arg("--port-file")
                 .arg(port_file);
         }

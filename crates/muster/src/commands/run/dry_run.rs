@@ -32,6 +32,10 @@ pub fn dry_run(
         let inputs = template.value.inputs.iter().chain(own);
         let inputs: Vec<String> = inputs.map(|input| input.name.to_string()).collect();
         let mut text = shell_quote(&ensemble.shown_command_of(at));
+        let request = ensemble.request_words(at);
+        if !request.is_empty() {
+            text += &format!("  # {}", shell_quote(&request));
+        }
         match files {
             Some((spec, output_dir)) => text += &describe_files(ensemble, at, spec, output_dir),
             None if inputs.is_empty() => {}

@@ -140,6 +140,9 @@ async fn find_unchanged(
         let mut same = Vec::new();
         for (at, run) in pending {
             let now = ensemble.readable_tasks(&mut files, at..at + 1)?.value.tasks;
+            let own = ensemble.request_of(at).map(|it| it.apply(&template));
+            let own_digests = own.as_ref().map(TaskDigests::of);
+            let digests = own_digests.as_ref().unwrap_or(&digests);
             let is_same = now
                 .iter()
                 .any(|(_, task)| digests.digest(task) == run.digest);

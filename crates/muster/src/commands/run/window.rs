@@ -14,7 +14,7 @@ pub struct Window {
     reserve: u64,
     /// The slots of the master's workers, as last reported.
     slots: u64,
-    /// The length of a command line.
+    /// The length of a command line, and of a template if rows have their own.
     command_bytes: u64,
     /// Whether the limits of the master have made it smaller. It then does not grow.
     is_capped: bool,
@@ -25,6 +25,7 @@ impl Window {
     /// Creates the window of an ensemble. It is smaller if the command lines are long.
     pub fn new(ensemble: &Ensemble) -> Window {
         let command_bytes: usize = ensemble.command_of(0).iter().map(String::len).sum();
+        let command_bytes = command_bytes + ensemble.row_request_bytes() as usize;
         let reserve =
             (COMMAND_BYTES_MAX / command_bytes.max(1) as u64).clamp(RESERVE_MIN, RESERVE_MAX);
         Window {

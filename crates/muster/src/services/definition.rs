@@ -19,7 +19,7 @@ use muster_store::{DirLock, LockError, LockHolder};
 use serde::{Deserialize, Serialize};
 
 /// A service.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServiceDefinition {
     name: String,
     /// This program, and its arguments.
@@ -46,6 +46,17 @@ impl ServiceDefinition {
             host: Some(this_host()),
             place: services()?.join(name),
         })
+    }
+
+    /// Makes it independent of the present directory, which the user may delete.
+    pub fn without_directory(mut self) -> ServiceDefinition {
+        for name in ["MUSTER_STATE", "MUSTER_KEYS", "MUSTER_SCRATCH"] {
+            if let Some(path) = self.environment.get_mut(name).filter(|it| !it.is_empty()) {
+                *path = self.directory.join(&*path).to_string_lossy().into_owned();
+            }
+        }
+        self.directory = PathBuf::from("/");
+        self
     }
 
     /// Its name.

@@ -1,0 +1,67 @@
+//! Tells whether `exclude` leaves a task one of the workers that a command starts for itself.
+
+use muster_node::daemon::host_name;
+use muster_proto::diagnostic::{Diagnostic, ExitCode};
+use muster_proto::fit::names_host;
+
+use super::embedded::{HOME_SITE, site_name, worker_name};
+
+/// The workers of an embedded federation, which are all on this host.
+#[derive(Clone, Copy, Debug)]
+pub struct OwnWorkers {
+    /// The number of foremen; 0 if the workers connect to the master.
+    pub sites: u32,
+    /// The number of workers.
+    pub workers: u32,
+}
+
+/// Tasks would wait for ever, because they exclude all workers that they can have.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the tasks exclude {0}, so none of the workers on this host may run them: remove that name, or \
+     use a running master with other workers"
+)]
+pub struct AllExcluded(String);
+
+impl Diagnostic for AllExcluded {
+    fn code(&self) -> &'static str {
+        "MU0501"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Unsatisfiable
+    }
+}
+
+/// Refuses names that exclude this host, or each of the workers in `federations` if there are any.
+///
+/// # Errors
+/// No worker is left.
+pub fn check_own_workers(
+    excluded: &[String],
+    federations: &[OwnWorkers],
+) -> Result<(), AllExcluded> {
+    if excluded.is_empty() {
+        return Ok(());
+    }
+    let host = host_name();
+    if let Some(name) = excluded.iter().find(|name| names_host(name, &host)) {
+        return Err(AllExcluded(name.clone()));
+    }
+    let mut workers = federations.iter().flat_map(|it| it.names()).peekable();
+    if workers.peek().is_some() && workers.all(|it| it.iter().any(|name| excluded.contains(name))) {
+        return Err(AllExcluded(excluded.join(", ")));
+    }
+    Ok(())
+}
+
+impl OwnWorkers {
+    /// Iterates over the workers, each with its own name and that of its site.
+    pub fn names(self) -> impl Iterator<Item = [String; 2]> {
+        (0..self.workers).map(move |n| {
+            let site = n.checked_rem(self.sites);
+            let site = site.map_or_else(|| HOME_SITE.to_owned(), site_name);
+            [worker_name(n + 1), site]
+        })
+    }
+}

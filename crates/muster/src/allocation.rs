@@ -1,0 +1,148 @@
+//! The nodes of the batch job in which a command runs, and how to start a program on each.
+
+pub mod node_plan;
+
+use std::env;
+use std::fs;
+use std::process::Command;
+
+use muster_node::daemon::host_name;
+use muster_node::host::real_program;
+
+/// The nodes of a batch job.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Allocation {
+    /// A job of Slurm.
+    Slurm { nodes: usize },
+    /// A job of PBS.
+    Pbs { nodes: usize },
+    /// A job of Grid Engine. Its script runs on the first host.
+    GridEngine { hosts: Vec<HostSlots> },
+}
+
+/// A host of a parallel environment of Grid Engine.
+#[derive(Debug, PartialEq, Eq)]
+pub struct HostSlots {
+    name: String,
+    slots: u32,
+}
+
+impl Allocation {
+    /// Returns that of this process, if it runs in a job of one of these systems.
+    pub fn of_this_job() -> Option<Allocation> {
+        let file = |name| fs::read_to_string(env::var_os(name)?).ok();
+        if variable("SLURM_JOB_ID").is_some() {
+            let nodes = variable("SLURM_JOB_NUM_NODES").or_else(|| variable("SLURM_NNODES"));
+            let nodes = nodes.and_then(|count| count.parse().ok()).unwrap_or(1);
+            Some(Allocation::Slurm { nodes })
+        } else if variable("PBS_JOBID").is_some() {
+            let hosts = read_hosts(&file("PBS_NODEFILE").unwrap_or_default());
+            Some(Allocation::Pbs { nodes: hosts.len() })
+        } else {
+            variable("JOB_ID").and(variable("NSLOTS").or_else(|| variable("PE_HOSTFILE")))?;
+            let hosts = read_hosts(&file("PE_HOSTFILE").unwrap_or_default());
+            Some(Allocation::GridEngine { hosts })
+        }
+    }
+
+    /// Returns the number of its nodes.
+    pub fn nodes(&self) -> usize {
+        match self {
+            Allocation::Slurm { nodes } | Allocation::Pbs { nodes } => (*nodes).max(1),
+            Allocation::GridEngine { hosts } => hosts.len().max(1),
+        }
+    }
+
+    /// Whether it has a node besides this host. The shell of `salloc` runs on a login node.
+    pub fn has_other_hosts(&self) -> bool {
+        let is_outside =
+            matches!(self, Allocation::Slurm { .. }) && variable("SLURMD_NODENAME").is_none();
+        self.nodes() > 1 || is_outside
+    }
+
+    /// Returns a warning for a command that uses one node of several. A step of several nodes runs
+    /// the command on each.
+    pub fn warn_of_idle_nodes(&self) -> Option<String> {
+        let is_on_each = variable("SLURM_STEP_NUM_NODES").is_some_and(|nodes| nodes != "1")
+            && variable("SLURM_STEP_ID").is_some_and(|step| step.parse::<i32>().is_ok());
+        (self.nodes() > 1 && !is_on_each).then(|| {
+            format!(
+                "this batch job has {} nodes, and tasks run only on {}; add --all-nodes to use all",
+                self.nodes(),
+                host_name()
+            )
+        })
+    }
+
+    /// Returns the commands that run `words` at least once on each node. For Grid Engine, they add
+    /// the options `--node` and `--slots`.
+    pub fn launchers(&self, program: &str, words: &[&str]) -> Vec<Command> {
+        match self {
+            Allocation::Slurm { nodes } => {
+                let mut srun = Command::new(real_program("srun", None).unwrap_or("srun".into()));
+                srun.args([format!("--nodes={nodes}"), format!("--ntasks={nodes}")]);
+                srun.args(SRUN_OPTIONS.split(' ')).arg(program).args(words);
+                let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+                for name in names.filter(|name| is_task_layout(name)) {
+                    srun.env_remove(name);
+                }
+                vec![srun]
+            }
+            Allocation::Pbs { .. } => {
+                let mut pbsdsh = Command::new("pbsdsh");
+                pbsdsh.args(["--", program]).args(words);
+                vec![pbsdsh]
+            }
+            Allocation::GridEngine { hosts } => {
+                let launcher = |(node, host): (usize, &HostSlots)| {
+                    // A parallel environment may allow no further task on the first host.
+                    let mut command = Command::new(if node == 0 { program } else { "qrsh" });
+                    if node > 0 {
+                        command.args(["-inherit", "-nostdin", &host.name, program]);
+                    }
+                    command.args(words);
+                    command.args([format!("--node={node}"), format!("--slots={}", host.slots)]);
+                    command
+                };
+                hosts.iter().enumerate().map(launcher).collect()
+            }
+        }
+    }
+}
+
+/// Reads a file with lines of `HOST` or `HOST SLOTS ...`. A host may have several lines.
+fn read_hosts(text: &str) -> Vec<HostSlots> {
+    let mut hosts: Vec<HostSlots> = Vec::new();
+    for line in text.lines() {
+        let mut words = line.split_whitespace();
+        let Some(name) = words.next() else { continue };
+        let slots = words.next().and_then(|it| it.parse().ok()).unwrap_or(1);
+        match hosts.iter_mut().rfind(|host| host.name == name) {
+            Some(host) => host.slots = host.slots.saturating_add(slots),
+            None => hosts.push(HostSlots {
+                name: name.to_owned(),
+                slots,
+            }),
+        }
+    }
+    hosts
+}
+
+/// Whether a variable makes `srun` divide nodes as the job's own tasks do.
+fn is_task_layout(name: &str) -> bool {
+    let name = name.strip_prefix("SLURM_").or(name.strip_prefix("SRUN_"));
+    name.is_some_and(|name| {
+        name.ends_with("_PER_TASK")
+            || name.starts_with("NTASKS")
+            || name.starts_with("CPU_BIND")
+            || ["NPROCS", "DISTRIBUTION", "EXACT", "EXCLUSIVE", "HINT"].contains(&name)
+    })
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// One process on each node gets all that the job has there. The step outlasts a node that fails.
+const SRUN_OPTIONS: &str = "--ntasks-per-node=1 --cpu-bind=none --overlap --mpi=none --no-kill \
+    --kill-on-bad-exit=0 --wait=0 --export=ALL";

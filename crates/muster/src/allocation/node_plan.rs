@@ -1,0 +1,123 @@
+//! The directory through which `muster run --all-nodes` directs its workers.
+//!
+//! `pbsdsh` passes on no environment, and no launcher ends its processes gently. So the command writes
+//! what a node needs to a private directory that all nodes see, and `muster __node-worker` reads it.
+
+use std::env;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use muster_frontend::FileError;
+use muster_frontend::records::dirs;
+use muster_node::pools::is_job_variable;
+use serde::{Deserialize, Serialize};
+
+use crate::host_capacity::HostCapacity;
+
+/// What each node needs to start its worker.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NodePlan {
+    /// The addresses of the foreman, with commas between them.
+    pub parent: String,
+    /// The foreman's site.
+    pub site: String,
+    /// The command's variables, except those that each node gets from the batch system.
+    pub environment: Vec<(OsString, OsString)>,
+}
+
+impl NodePlan {
+    /// A plan with the environment of this process.
+    pub fn new(parent: String, site: String) -> NodePlan {
+        let is_common = |name: &OsString| name.to_str().is_none_or(is_same_on_all_nodes);
+        let environment = env::vars_os().filter(|(name, _)| is_common(name)).collect();
+        NodePlan {
+            parent,
+            site,
+            environment,
+        }
+    }
+}
+
+/// Whether the command's value of a variable holds on the other nodes of its job.
+pub fn is_same_on_all_nodes(name: &str) -> bool {
+    // Slurm gives each node all its variables; the other systems do not.
+    const OF_WHOLE_JOB: &str =
+        "PBS_O_ PBS_JOBID PBS_JOBNAME PBS_ARRAY SGE_O_ SGE_TASK_ JOB_ID JOB_NAME";
+    !is_job_variable(name) || OF_WHOLE_JOB.split(' ').any(|start| name.starts_with(start))
+}
+
+/// The directory of a plan.
+#[derive(Debug)]
+pub struct PlanDir(pub PathBuf);
+
+impl PlanDir {
+    /// Writes a plan, and copies the keys of the command's federation.
+    pub fn write(&self, plan: &NodePlan, keys: &Path) -> Result<(), FileError> {
+        let write = || {
+            dirs::create_private(&self.keys())?;
+            for entry in fs::read_dir(keys)? {
+                let entry = entry?;
+                if entry.file_type()?.is_file() {
+                    fs::copy(entry.path(), self.keys().join(entry.file_name()))?;
+                }
+            }
+            fs::create_dir(self.0.join(NODES))?;
+            fs::write(self.0.join(PLAN), serde_json::to_vec(plan)?)
+        };
+        write().map_err(|source| FileError::new(&self.0, source))
+    }
+
+    /// Reads the plan.
+    pub fn read(&self) -> Result<NodePlan, FileError> {
+        let path = self.0.join(PLAN);
+        let plan = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        plan.map_err(|source| FileError::new(&path, source))
+    }
+
+    /// Returns the directory of the keys.
+    pub fn keys(&self) -> PathBuf {
+        self.0.join("keys")
+    }
+
+    /// Records what a node has. Returns false if another process has done so for this node.
+    pub fn claim(&self, node: &str, capacity: &HostCapacity) -> Result<bool, FileError> {
+        let path = self.0.join(NODES).join(node);
+        let written = File::create_new(&path)
+            .and_then(|file| serde_json::to_writer(file, capacity).map_err(io::Error::from));
+        match written {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+            Err(source) => Err(FileError::new(&path, source)),
+        }
+    }
+
+    /// Returns what the nodes have recorded so far.
+    pub fn capacities(&self) -> Vec<HostCapacity> {
+        let entries = fs::read_dir(self.0.join(NODES))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let read = |path| serde_json::from_slice(&fs::read(path).ok()?).ok();
+        entries.filter_map(|entry| read(entry.path())).collect()
+    }
+
+    /// Tells the nodes to end their workers, by emptying the plan. NFS shows a changed file at the
+    /// next `open`, and a new one only much later.
+    pub fn stop(&self) {
+        // Otherwise the workers leave when they have lost their foreman.
+        File::create(self.0.join(PLAN)).ok();
+    }
+
+    /// Whether the workers are to end.
+    pub fn is_stopped(&self) -> bool {
+        match File::open(self.0.join(PLAN)).and_then(|file| file.metadata()) {
+            Ok(plan) => plan.len() == 0,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+}
+
+const PLAN: &str = "plan.json";
+const NODES: &str = "nodes";

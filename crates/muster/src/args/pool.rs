@@ -1,0 +1,209 @@
+//! Options that describe the jobs and workers of a pool.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use muster_frontend::FileError;
+use muster_frontend::describe::task_options::values::parse_resource;
+use muster_node::pools::{pool_variables, run_command};
+use muster_pool::{BatchSystem, Definition};
+use muster_proto::diagnostic::CommandError;
+use muster_proto::{Resources, Span};
+use muster_transport::clock::wall_ms;
+
+use super::values::{parse_cores, parse_memory, parse_name, parse_span};
+use super::{PersonArgs, counted_resources};
+use crate::task_protection::ProtectionArgs;
+
+/// Options that describe the jobs and workers of a pool.
+#[derive(Args, Debug)]
+pub struct PoolOptions {
+    /// Workers at most, those in the queue included [default: 10; on hosts, one for each; with --nodes, one job]
+    #[arg(long, value_name = "N")]
+    max_workers: Option<u32>,
+    /// Nodes of each job of Slurm or PBS. Each gets a worker, and the job ends when all are idle
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
+    nodes: Option<u32>,
+    /// Workers at least, whether tasks wait or not
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    min_workers: u32,
+    /// Jobs in the batch queue at a time; more if it is slow
+    #[arg(long, value_name = "N", default_value_t = 2)]
+    backlog: u32,
+    /// Time after which a job that has not started is cancelled, and other pools get their turn
+    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_span)]
+    max_queue_time: Span,
+    /// Time limit of each job
+    #[arg(long, value_name = "TIME", value_parser = parse_span)]
+    time_limit: Option<Span>,
+    /// Time without a task after which a worker leaves
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_span)]
+    idle_timeout: Span,
+    /// Cores of each worker [default: as many as a waiting task needs; on hosts and with --nodes, all]
+    #[arg(long, value_parser = parse_cores)]
+    cores: Option<u32>,
+    /// Memory of each worker [default: as much as waiting tasks ask for; on hosts, all]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    memory: Option<u64>,
+    /// GPUs of each worker [default: as many as a waiting task needs; on hosts, all]
+    #[arg(long, value_name = "N")]
+    gpus: Option<u32>,
+    /// Feature of each worker, such as a licence, for the tasks that need it; may be repeated
+    #[arg(long = "feature", value_name = "NAME", value_parser = parse_name)]
+    features: Vec<String>,
+    /// Amount of a counted resource that each worker has; may be repeated
+    #[arg(long, value_name = "NAME=N", value_parser = parse_resource)]
+    resource: Vec<(String, u32)>,
+    /// Disk that each worker offers [default: 100 GiB; with HTCondor, as much as waiting tasks ask for]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    disk: Option<u64>,
+    /// Never ask the batch system for memory
+    #[arg(long, conflicts_with = "memory")]
+    no_memory: bool,
+    /// Shell command before each worker starts, such as `module load gcc`; it runs in a login bash, and its failure ends the job
+    #[arg(long, value_name = "COMMAND")]
+    prolog: Option<String>,
+    /// Shell command after each worker has ended
+    #[arg(long, value_name = "COMMAND")]
+    epilog: Option<String>,
+    /// Command that runs each worker, such as `apptainer exec img.sif`
+    #[arg(long, value_name = "COMMAND")]
+    wrap: Option<String>,
+    /// Directory that the nodes see, for the program, scripts and outputs of jobs [default: the foreman's state directory]
+    #[arg(long, value_name = "DIR")]
+    job_dir: Option<PathBuf>,
+    /// Directory on the nodes for caches and sandboxes; may name variables of the job, as in '/local/$SLURM_JOB_ID' [default: MUSTER_SCRATCH, or else the node's own disk]
+    #[arg(long, value_name = "DIR", value_parser = parse_scratch)]
+    scratch: Option<String>,
+    /// Addresses at which workers reach the foreman, with commas between them [default: this host's]
+    #[arg(long, value_name = "HOST[:PORT]")]
+    address: Option<String>,
+    #[command(flatten)]
+    person: PersonArgs,
+    #[command(flatten)]
+    protection: ProtectionArgs,
+    /// Options for sbatch, qsub, condor_submit, `aws ec2 run-instances` or ssh
+    #[arg(last = true, value_name = "OPTION")]
+    options: Vec<String>,
+}
+
+impl PoolOptions {
+    /// Returns a new pool with these options. `keys` is the directory of the federation's keys.
+    pub fn definition(
+        &self,
+        name: &str,
+        system: BatchSystem,
+        keys: &Path,
+    ) -> Result<Definition, CommandError> {
+        let hosts = system.hosts().map(|hosts| hosts.len() as u32);
+        let usual = Definition::new(name, &format!("{:06x}", wall_ms() & 0xff_ffff), system);
+        let to_ms = |span: Span| span.0 / 1_000;
+        let usual = Definition {
+            options: self.options.clone(),
+            ..usual
+        };
+        let nodes = self.nodes.or_else(|| usual.nodes_in_options());
+        let mut definition = Definition {
+            nodes,
+            has_nodes_of_options: nodes != self.nodes,
+            min_workers: self.min_workers,
+            max_workers: self
+                .max_workers
+                .or(hosts)
+                .or(nodes.filter(|nodes| *nodes > 1))
+                .unwrap_or(usual.max_workers),
+            backlog: self.backlog,
+            queue_time_ms: to_ms(self.max_queue_time),
+            time_limit_ms: self.time_limit.map(to_ms),
+            idle_ms: to_ms(self.idle_timeout),
+            cores_milli: self.cores.map(|cores| cores.div_ceil(1_000) * 1_000),
+            memory_bytes: self.memory,
+            gpus: self.gpus,
+            disk_bytes: self.disk,
+            counted: counted_resources(&self.resource)?,
+            no_memory: self.no_memory,
+            prolog: self.prolog.clone(),
+            features: self.features.clone(),
+            epilog: self.epilog.clone(),
+            wrap: self.wrap.clone(),
+            environment: pool_variables(&usual.system),
+            job_dir: self.job_dir()?,
+            scratch: self.scratch.clone().or_else(|| {
+                muster_frontend::records::dirs::named_scratch()?
+                    .into_os_string()
+                    .into_string()
+                    .ok()
+            }),
+            parent: self.address.clone(),
+            protection: self.protection.to_options(),
+            person: self.person.person(keys)?,
+            ..usual
+        };
+        definition.node_size = node_size(&definition);
+        Ok(definition)
+    }
+
+    /// Refuses options that contradict each other or the batch system.
+    pub fn check(&self, definition: &Definition) -> Result<(), String> {
+        let (system, max_workers) = (&definition.system, definition.max_workers);
+        if definition.name.len() > NAME_BYTES_MAX {
+            Err(format!(
+                "the name of a pool may have at most {NAME_BYTES_MAX} letters"
+            ))
+        } else if self.min_workers > max_workers {
+            Err(format!(
+                "--min-workers is more than --max-workers, which is {max_workers}"
+            ))
+        } else if self.nodes.is_some() && !matches!(system, BatchSystem::Slurm | BatchSystem::Pbs) {
+            Err("only slurm and pbs take --nodes".to_owned())
+        } else if definition.nodes > Some(max_workers) {
+            Err(format!(
+                "each node has a worker, so --max-workers ({max_workers}) must be at least --nodes ({})",
+                definition.workers_per_job()
+            ))
+        } else {
+            definition.check_options()
+        }
+    }
+
+    /// Whether options for the batch system follow `--`.
+    pub fn has_batch_options(&self) -> bool {
+        !self.options.is_empty()
+    }
+
+    fn job_dir(&self) -> Result<Option<String>, FileError> {
+        let Some(dir) = &self.job_dir else {
+            return Ok(None);
+        };
+        let dir = fs::canonicalize(dir).map_err(|source| FileError::new(dir, source))?;
+        Ok(Some(dir.to_string_lossy().into_owned()))
+    }
+}
+
+/// Returns the size of a whole node, if the batch system must be told that.
+fn node_size(definition: &Definition) -> Option<Resources> {
+    let ran = run_command(&definition.node_size_command()?, &definition.environment);
+    let size = ran.result().ok().and_then(Definition::smallest_node);
+    if size.is_none() {
+        eprintln!(
+            "muster: warning: `pbsnodes -a` names no node's size, so jobs may get one core of each \
+             node; give --cores and --memory"
+        );
+    }
+    size
+}
+
+/// Makes a directory absolute, unless it begins with a variable. Only the nodes need to have it.
+fn parse_scratch(text: &str) -> std::io::Result<String> {
+    Ok(if text.starts_with('$') {
+        text.to_owned()
+    } else {
+        std::path::absolute(text)?.to_string_lossy().into_owned()
+    })
+}
+
+/// More than the largest machines give to one job.
+const NODES_MAX: i64 = 16_384;
+/// The name of a worker has it, an identifier and a number.
+const NAME_BYTES_MAX: usize = 32;

@@ -1,0 +1,109 @@
+//! `muster down`: stops what `muster up` has started.
+
+use clap::Args;
+use muster_frontend::connect::find_master::projects_here;
+use muster_frontend::records::dirs;
+use muster_node::daemon::StoppedMaster;
+use muster_node::pools::PoolDir;
+use muster_pool::{Definition, Desired};
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::text::quantity::counted;
+
+use crate::args::values::parse_name;
+use crate::output::print;
+use crate::pool_site::{Site, wait_for_removal};
+use crate::services;
+
+/// Stop a project that `muster up` has started, and cancel the jobs of its pools
+///
+/// Tasks and results are kept, and `muster up` continues with them. Tasks that are running save their checkpoints, and run again then.
+#[derive(Args, Debug)]
+pub struct DownArgs {
+    /// Name of the project [default: the only one that is up]
+    #[arg(value_parser = parse_name)]
+    name: Option<String>,
+}
+
+/// Removes the pools, the foreman and the master, in the order in which results travel.
+pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
+    let Some(name) = args
+        .name
+        .clone()
+        .map_or_else(only_project, |it| Ok(Some(it)))?
+    else {
+        return print("no project is up\n");
+    };
+    let foreman = services::find_here(&services::foreman_name(&name))?;
+    let master = services::find_here(&services::master_name(&name))?;
+    let state_dir = dirs::state()?.join("masters").join(&name);
+    if master.is_none() && projects_here()?.contains(&name) {
+        return Err(DownError::StartedByHand(name).into());
+    }
+    if master.is_none() && !state_dir.exists() {
+        return Err(DownError::Unknown(name).into());
+    }
+    remove_pools(&Site::named(&name)?)?;
+    for service in foreman.iter().chain(&master) {
+        services::remove(service)?;
+    }
+    let kept = StoppedMaster::read(&state_dir).map_or_else(String::new, |queue| {
+        format!(
+            " with {} and {} to fetch",
+            counted(queue.open_tasks, "waiting task"),
+            counted(queue.undelivered, "result")
+        )
+    });
+    print(&format!(
+        "{name} is down{kept}; `muster up {name}` starts it again\n"
+    ))
+}
+
+/// Returns the project whose master is a service, if there is one.
+fn only_project() -> Result<Option<String>, CommandError> {
+    let mut projects = services::projects()?;
+    if projects.len() > 1 {
+        return Err(DownError::Ambiguous(projects.join(", ")).into());
+    }
+    Ok(projects.pop())
+}
+
+fn remove_pools(site: &Site) -> Result<(), CommandError> {
+    let pools = PoolDir::all(&site.pools());
+    let mut names = Vec::new();
+    for dir in &pools {
+        let definition = Definition {
+            desired: Desired::Removed,
+            ..dir.definition()?
+        };
+        dir.define(&definition)?;
+        names.push(definition.name);
+    }
+    for (dir, name) in pools.iter().zip(names) {
+        wait_for_removal(site, dir)?;
+        print(&format!(
+            "pool {name} is removed; it has no jobs any more\n"
+        ))?;
+    }
+    Ok(())
+}
+
+/// The project to stop is not found.
+#[derive(Debug, thiserror::Error)]
+enum DownError {
+    #[error("there is no project {0} on this host; `muster service list` shows what is up")]
+    Unknown(String),
+    #[error("several projects are up: give one of {0}")]
+    Ambiguous(String),
+    #[error("the master of {0} was not started by `muster up`: stop it with `kill`")]
+    StartedByHand(String),
+}
+
+impl Diagnostic for DownError {
+    fn code(&self) -> &'static str {
+        "MU0204"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}

@@ -1,0 +1,94 @@
+//! `muster __node-worker`: runs the worker of `muster run --all-nodes` on one node of a batch job.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use muster_node::daemon::{DaemonError, host_name};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::sleep;
+
+use crate::allocation::node_plan::{NodePlan, PlanDir};
+use crate::host_capacity::HostCapacity;
+use crate::runtime::{Interrupt, runtime};
+
+/// Run the worker of `muster run --all-nodes` on this node
+#[derive(Args, Debug)]
+pub struct NodeWorkerArgs {
+    /// Directory of the command's plan
+    dir: PathBuf,
+    /// Number of this node in the job [default: the batch system's]
+    #[arg(long)]
+    node: Option<u32>,
+    /// Slots of Grid Engine on this node
+    #[arg(long)]
+    slots: Option<u32>,
+}
+
+/// Runs a worker until it exits, or the command tells it to.
+pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
+    let dir = PlanDir(args.dir.clone());
+    if dir.0.exists() && dir.is_stopped() {
+        return Ok(ExitCode::Success);
+    }
+    let plan = dir.read()?;
+    let of_job = |name: &str| env::var(name).ok()?.parse().ok();
+    let node = args
+        .node
+        .or_else(|| NODE_NUMBERS.into_iter().find_map(of_job));
+    let name = format!("{}-{}", host_name(), node.unwrap_or_else(std::process::id));
+    // With `mpiprocs`, pbsdsh starts several processes on a node.
+    if !dir.claim(
+        &name,
+        &HostCapacity::of_this_host().with_cores_max(args.slots),
+    )? {
+        return Ok(ExitCode::Success);
+    }
+    runtime()?.block_on(async {
+        let mut interrupt = Interrupt::listen()?;
+        let mut worker = start_worker(args, plan, &name).map_err(DaemonError::System)?;
+        loop {
+            let is_over = tokio::select! {
+                () = sleep(INTERVAL) => dir.is_stopped(),
+                () = interrupt.received() => true,
+            };
+            if is_over {
+                // This fails only if the worker has ended.
+                kill_process(Pid::from_child(&worker), Signal::TERM).ok();
+                worker.wait().map_err(DaemonError::System)?;
+                return Ok(ExitCode::Success);
+            }
+            match worker.try_wait().map_err(DaemonError::System)? {
+                Some(status) if status.success() => return Ok(ExitCode::Success),
+                Some(status) => {
+                    eprintln!("muster: the worker {name} has ended: {status}");
+                    return Ok(ExitCode::Failed);
+                }
+                None => {}
+            }
+        }
+    })
+}
+
+fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::Result<Child> {
+    let mut worker = Command::new(env::current_exe()?);
+    worker.args(["worker", &plan.parent, "--site", &plan.site, "--name", name]);
+    worker.args(["--share", "none", "--parent-timeout", PARENT_TIMEOUT]);
+    worker.arg("--keys").arg(PlanDir(args.dir.clone()).keys());
+    worker.envs(plan.environment).env_remove("MUSTER_CATALOG");
+    if let Some(slots) = args.slots {
+        // Grid Engine counts the slots of all hosts there.
+        worker.env("NSLOTS", slots.to_string());
+    }
+    worker.stdin(Stdio::null()).spawn()
+}
+
+/// The variables with the number of a node within its job.
+const NODE_NUMBERS: [&str; 3] = ["SLURM_NODEID", "SLURM_PROCID", "PBS_NODENUM"];
+/// The time between two looks at the plan, which is on a file server.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The time after which the worker of a command that was killed exits.
+const PARENT_TIMEOUT: &str = "30s";

@@ -1,0 +1,244 @@
+//! `--all-nodes`: a worker on each node of the command's batch job.
+//!
+//! Master and foreman are those of an embedded federation. The batch system's launcher starts
+//! `muster __node-worker` on each node, so that workers and tasks count as parts of the job.
+
+use std::cell::RefCell;
+use std::env;
+use std::fs::{self, File};
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan, site_name};
+use muster_frontend::local::scratch::{Cleanup, Scratch};
+use muster_frontend::records::dirs;
+use muster_frontend::{Client, FileError};
+use muster_node::catalog::addresses::{addresses_for_nodes, any_address};
+use muster_node::daemon::DaemonError;
+use muster_proto::Span;
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_transport::clock::Clock;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::{sleep, timeout};
+
+use crate::allocation::Allocation;
+use crate::allocation::node_plan::{NodePlan, PlanDir};
+use crate::output::print_warnings;
+
+/// The workers on the nodes of a job. Dropping it ends them.
+pub struct NodeWorkers {
+    nodes: usize,
+    launchers: RefCell<Vec<Child>>,
+    dir: PlanDir,
+    /// What launchers and workers write.
+    log: PathBuf,
+    /// Removes `dir`.
+    _scratch: Scratch,
+}
+
+impl NodeWorkers {
+    /// Starts a federation with its files in `dir`, and the launchers of its workers.
+    pub async fn start(
+        allocation: &Allocation,
+        dir: PathBuf,
+    ) -> Result<(EmbeddedFederation, NodeWorkers), CommandError> {
+        let (log, ip) = (dir.join("nodes.log"), any_address(0).ip());
+        let plan = FederationPlan {
+            sites: 1,
+            workers: 0,
+            cores_per_worker: 1,
+            memory_per_worker: None,
+            has_event_log: true,
+            dir,
+        };
+        let keys = plan.keys();
+        let federation = EmbeddedFederation::start_with_foremen_at(plan, ip).await?;
+        let addresses = federation.foreman_ports().iter();
+        let addresses = addresses.flat_map(|port| addresses_for_nodes(SocketAddr::new(ip, *port)));
+        let plan = NodePlan::new(Vec::from_iter(addresses).join(","), site_name(0));
+        // MUSTER_SCRATCH may name a disk of this node.
+        let base = dirs::state()?.join("nodes");
+        let scratch =
+            std::path::absolute(&base).and_then(|it| Scratch::create(&it, Cleanup::Remove));
+        let scratch = scratch.map_err(|source| FileError::new(&base, source))?;
+        let mut workers = NodeWorkers {
+            nodes: allocation.nodes(),
+            launchers: RefCell::default(),
+            dir: PlanDir(scratch.path().to_owned()),
+            log,
+            _scratch: scratch,
+        };
+        workers.dir.write(&plan, &keys)?;
+        workers.launch(allocation)?;
+        Ok((federation, workers))
+    }
+
+    fn launch(&mut self, allocation: &Allocation) -> Result<(), CommandError> {
+        let program = env::current_exe().map_err(DaemonError::System)?;
+        let words = ["__node-worker", &self.dir.0.to_string_lossy()];
+        for mut launcher in allocation.launchers(&program.to_string_lossy(), &words) {
+            let log = File::options().create(true).append(true).open(&self.log);
+            let started = log.and_then(|log| {
+                launcher
+                    .stdin(Stdio::null())
+                    .stdout(log.try_clone()?)
+                    .stderr(log);
+                // Ctrl-C at the terminal goes to the command only, which stops the workers.
+                launcher.process_group(0).spawn()
+            });
+            self.launchers
+                .get_mut()
+                .push(started.map_err(|source| NodesError::Launcher {
+                    program: launcher.get_program().to_string_lossy().into_owned(),
+                    source,
+                })?);
+        }
+        Ok(())
+    }
+
+    /// Waits until all workers are connected, and returns their number. Goes on with a warning if
+    /// some are late. Fails if none comes, or if no node has room for the tasks.
+    pub async fn wait_for_start(
+        &self,
+        client: &Client,
+        ensemble: &Ensemble,
+    ) -> Result<u64, CommandError> {
+        let clock = Clock::start();
+        let started = clock.now();
+        loop {
+            let connected: u64 = client.status().await?.sites.iter().map(|it| it.below).sum();
+            let waited = clock.now().since(started);
+            if connected >= self.nodes as u64 {
+                self.check_room(ensemble)?;
+                return Ok(connected);
+            } else if connected > 0 && waited > LATE_TIMEOUT {
+                let (nodes, log) = (self.nodes, self.describe_log());
+                print_warnings([format!(
+                    "only {connected} of {nodes} nodes have a worker so far. {}",
+                    log.replace('\n', " ")
+                )]);
+                return Ok(connected);
+            } else if !self.is_running() || waited > START_TIMEOUT {
+                return Err(NodesError::NoWorker {
+                    dir: self.dir.0.parent().unwrap_or(&self.dir.0).to_owned(),
+                    log: self.describe_log(),
+                }
+                .into());
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn check_room(&self, ensemble: &Ensemble) -> Result<(), CommandError> {
+        let capacities = self.dir.capacities();
+        let refusals = capacities.iter().filter_map(|it| {
+            it.largest_request(ensemble)
+                .and_then(|_| it.plan(ensemble.resources(), 1, None))
+                .err()
+        });
+        let mut refusals = Vec::from_iter(refusals);
+        let is_hopeless = refusals.len() >= self.nodes;
+        refusals
+            .pop()
+            .filter(|_| is_hopeless)
+            .map_or(Ok(()), |it| Err(it.into()))
+    }
+
+    /// Completes when no worker is left, so that no task can end any more. Cancel safe.
+    pub async fn lost(&self) -> CommandError {
+        self.wait_for_end().await;
+        // The last outcomes may be on their way.
+        sleep(LAST_OUTCOMES).await;
+        NodesError::AllLeft(self.describe_log()).into()
+    }
+
+    /// Lets the workers remove their files and exit.
+    pub async fn stop(self) {
+        self.dir.stop();
+        // Dropping ends the launchers that are left.
+        timeout(STOP_TIMEOUT, self.wait_for_end()).await.ok();
+    }
+
+    async fn wait_for_end(&self) {
+        while self.is_running() {
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        let mut launchers = self.launchers.borrow_mut();
+        launchers.retain_mut(|it| matches!(it.try_wait(), Ok(None)));
+        !launchers.is_empty()
+    }
+
+    fn describe_log(&self) -> String {
+        let log = fs::read(&self.log).unwrap_or_default();
+        let log = String::from_utf8_lossy(&log);
+        let lines = Vec::from_iter(log.lines().filter(|line| !line.contains(" INFO ")));
+        match &lines[lines.len().saturating_sub(LOG_LINES)..] {
+            [] => "The nodes report no error.".to_owned(),
+            end => format!("The nodes report:\n{}", end.join("\n")),
+        }
+    }
+}
+
+impl Drop for NodeWorkers {
+    fn drop(&mut self) {
+        self.dir.stop();
+        for launcher in self.launchers.get_mut() {
+            // This fails only if the launcher has ended.
+            kill_process(Pid::from_child(launcher), Signal::TERM).ok();
+        }
+    }
+}
+
+/// The nodes of a job cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum NodesError {
+    #[error(
+        "--all-nodes needs a batch job of Slurm, PBS or Grid Engine: put this command into a job \
+         script, or let `muster up` submit jobs"
+    )]
+    NoJob,
+    #[error("cannot start workers on the job's nodes: {program}: {source}")]
+    Launcher { program: String, source: io::Error },
+    #[error(
+        "no worker has started on the job's nodes. They must see this program and {}, and reach this node. {log}",
+        dir.display()
+    )]
+    NoWorker { dir: PathBuf, log: String },
+    #[error(
+        "the workers on all nodes have ended, as they do shortly before the job's time limit; \
+         --resume continues in another job. {0}"
+    )]
+    AllLeft(String),
+}
+
+impl Diagnostic for NodesError {
+    fn code(&self) -> &'static str {
+        "MU0203"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        if matches!(self, NodesError::NoJob) {
+            ExitCode::Usage
+        } else {
+            ExitCode::Failed
+        }
+    }
+}
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The time after which tasks start without the nodes that are missing.
+const LATE_TIMEOUT: Span = Span::secs(15);
+/// Prologs of nodes may take minutes.
+const START_TIMEOUT: Span = Span::secs(300);
+/// A worker exits within ten seconds.
+const STOP_TIMEOUT: Duration = Duration::from_secs(12);
+const LAST_OUTCOMES: Duration = Duration::from_secs(5);
+const LOG_LINES: usize = 5;

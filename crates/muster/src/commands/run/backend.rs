@@ -1,0 +1,147 @@
+//! The federation that runs the tasks: on this host, on the nodes of a batch job, or a running one.
+
+use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::describe::task_options::{PassedVariables, select_variables};
+use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
+use muster_frontend::local::scratch::Scratch;
+use muster_frontend::{Client, MasterUse};
+use muster_proto::diagnostic::CommandError;
+use muster_proto::task::Template;
+use muster_report::amounts::counted;
+
+use super::RunArgs;
+use super::all_nodes::{NodeWorkers, NodesError};
+use super::execution::Completion;
+use crate::allocation::Allocation;
+use crate::allocation::node_plan::is_same_on_all_nodes;
+use crate::args::RECONNECT_TIMEOUT;
+use crate::output::print_warnings;
+
+/// The federation that runs the tasks.
+pub enum Backend {
+    Embedded(EmbeddedFederation),
+    AllNodes(EmbeddedFederation, NodeWorkers),
+    RunningMaster(Client),
+}
+
+impl RunArgs {
+    /// Starts the embedded federation, or connects to the running master.
+    pub(super) async fn start_backend(
+        &self,
+        ensemble: &mut Ensemble,
+        scratch: &Scratch,
+    ) -> Result<Backend, CommandError> {
+        if self.on.is_some() || self.master.is_some() {
+            let master = self.running_master();
+            let client = master.connect(RECONNECT_TIMEOUT).await?;
+            crate::output::warn_of_excluded(&client, ensemble.excluded()).await;
+            return Ok(Backend::RunningMaster(client));
+        }
+        if let Some(allocation) = self.allocation() {
+            super::own_federation::share_limits(ensemble)?;
+            return self.start_on_nodes(&allocation, ensemble, scratch).await;
+        }
+        let plan = self.plan_federation(ensemble)?;
+        if !self.quiet {
+            eprintln!(
+                " embedded federation: 1 master, {}, {}",
+                counted(plan.sites, "foreman", "foremen"),
+                counted(plan.workers, "worker", "workers")
+            );
+        }
+        let plan = FederationPlan {
+            dir: scratch.path().join("federation"),
+            ..plan
+        };
+        Ok(Backend::Embedded(EmbeddedFederation::start(plan).await?))
+    }
+
+    async fn start_on_nodes(
+        &self,
+        allocation: &Allocation,
+        ensemble: &Ensemble,
+        scratch: &Scratch,
+    ) -> Result<Backend, CommandError> {
+        let dir = scratch.path().join("federation");
+        let (federation, workers) = NodeWorkers::start(allocation, dir).await?;
+        match workers.wait_for_start(federation.client(), ensemble).await {
+            Ok(_) if self.quiet => {}
+            Ok(count) => eprintln!(
+                " embedded federation: 1 master, 1 foreman, workers on {}",
+                counted(u32::try_from(count).unwrap_or(u32::MAX), "node", "nodes")
+            ),
+            Err(error) => {
+                workers.stop().await;
+                return Err(error);
+            }
+        }
+        Ok(Backend::AllNodes(federation, workers))
+    }
+
+    /// Gives the tasks what workers on this host would provide: the limit of `--jobs`, and in place
+    /// the command's environment.
+    pub(super) fn adapt_to_nodes(&self, settings: &mut Template) {
+        settings.running_max = self.tasks.jobs.or(self.tasks.array_limit());
+        if self.tasks.in_place {
+            let given = std::mem::take(&mut settings.environment);
+            let mut all = select_variables(&[], PassedVariables::All);
+            all.retain(|(name, _)| {
+                is_same_on_all_nodes(name) && given.iter().all(|it| it.0 != *name)
+            });
+            settings.environment = [all, given].concat();
+        }
+    }
+
+    /// Returns the batch job whose nodes get the workers, unless they run on this host.
+    pub(super) fn allocation(&self) -> Option<Allocation> {
+        let allocation = self.all_nodes.then(Allocation::of_this_job).flatten();
+        allocation.filter(Allocation::has_other_hosts)
+    }
+
+    /// Refuses `--all-nodes` outside a batch job, and warns of nodes that stay idle without it.
+    pub(super) fn check_nodes(&self, command: &[String]) -> Result<(), NodesError> {
+        let mut words = command.iter().flat_map(|it| it.split_whitespace());
+        // Such tasks reach the other nodes themselves.
+        let starts_steps = words.any(|word| word == "srun");
+        match Allocation::of_this_job() {
+            None if self.all_nodes && !self.dry_run => return Err(NodesError::NoJob),
+            Some(job) if !self.all_nodes && self.is_embedded() && !starts_steps => {
+                print_warnings(job.warn_of_idle_nodes());
+            }
+            Some(_) | None => {}
+        }
+        Ok(())
+    }
+}
+
+impl Backend {
+    pub fn client(&self) -> (&Client, MasterUse) {
+        match self {
+            Backend::Embedded(federation) | Backend::AllNodes(federation, _) => {
+                (federation.client(), MasterUse::Exclusive)
+            }
+            Backend::RunningMaster(client) => (client, MasterUse::Shared),
+        }
+    }
+
+    /// Completes with an error when no task can end any more.
+    pub async fn failure(&self) -> CommandError {
+        match self {
+            Backend::AllNodes(_, workers) => workers.lost().await,
+            Backend::Embedded(_) | Backend::RunningMaster(_) => std::future::pending().await,
+        }
+    }
+
+    /// Ends the federation, or disconnects. Where no task is to save anything, it is killed, which is faster.
+    pub async fn stop(self, end: &Result<Completion, CommandError>) {
+        match (self, end) {
+            (Backend::Embedded(federation), Ok(_)) => federation.kill().await,
+            (Backend::Embedded(federation), Err(_)) => federation.stop().await,
+            (Backend::AllNodes(federation, workers), _) => {
+                workers.stop().await;
+                federation.kill().await;
+            }
+            (Backend::RunningMaster(client), _) => client.close().await,
+        }
+    }
+}

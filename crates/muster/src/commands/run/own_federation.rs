@@ -1,0 +1,75 @@
+//! Sizes the embedded federation of a run for its tasks.
+
+use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::local::embedded::FederationPlan;
+use muster_frontend::local::own_workers::{OwnWorkers, check_own_workers};
+use muster_frontend::records::signer::random_key;
+use muster_proto::diagnostic::CommandError;
+
+use super::RunArgs;
+use crate::error::SystemError;
+use crate::host_capacity::HostCapacity;
+use crate::output::warn_of_excluded_here;
+
+impl RunArgs {
+    /// Plans the workers on this host, and gives the tasks the limits that these do not keep.
+    ///
+    /// # Errors
+    /// A task is too large for this host, or excludes all its workers.
+    pub(super) fn plan_federation(
+        &self,
+        ensemble: &mut Ensemble,
+    ) -> Result<FederationPlan, CommandError> {
+        let capacity = HostCapacity::of_this_host();
+        let largest = capacity.largest_request(ensemble)?;
+        let plan = capacity.plan(&largest, self.sites, self.workers)?;
+        let cores_of_task = largest.cores_milli.div_ceil(1_000).max(1);
+        let jobs = self.tasks.jobs.or(self.tasks.array_limit());
+        let jobs = jobs.map(|jobs| jobs.min(JOBS_HERE_MAX));
+        if self.lets_running_tasks_end() {
+            // Otherwise workers would hold tasks that start after the last failure.
+            ensemble.limit_running(self.tasks.jobs.unwrap_or(plan.workers));
+        }
+        if ensemble.has_row_requests() {
+            // Small tasks would share the cores that are meant for one large task.
+            jobs.into_iter().for_each(|it| ensemble.limit_running(it));
+            share_limits(ensemble)?;
+        }
+        let plan = if ensemble.has_row_requests() && self.workers.is_none() {
+            capacity.share_among_sites(plan, &largest)
+        } else {
+            plan
+        };
+        let slots = ensemble
+            .has_slot()
+            .then_some(plan.workers * plan.cores_per_worker / cores_of_task);
+        let plan = match jobs.or(slots) {
+            // One worker of each site runs so many tasks.
+            Some(jobs) => FederationPlan {
+                workers: plan.sites,
+                cores_per_worker: cores_of_task * jobs.div_ceil(plan.sites),
+                ..plan
+            },
+            None => plan,
+        };
+        let workers = OwnWorkers {
+            sites: plan.sites,
+            workers: plan.workers,
+        };
+        check_own_workers(ensemble.excluded(), &[workers])?;
+        warn_of_excluded_here(workers, ensemble.excluded());
+        Ok(plan)
+    }
+}
+
+/// Makes rows with requests of their own count together for limits such as `--jobs`.
+pub(super) fn share_limits(ensemble: &mut Ensemble) -> Result<(), SystemError> {
+    if ensemble.has_row_requests() && ensemble.has_shared_limits() {
+        // A master counts tasks of several templates together only within a submit.
+        ensemble.join_submit(random_key().map_err(SystemError)?);
+    }
+    Ok(())
+}
+
+/// Tasks at once on this host.
+const JOBS_HERE_MAX: u32 = 1_000;

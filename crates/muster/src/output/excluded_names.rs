@@ -1,0 +1,40 @@
+//! Warns of names in `--exclude` that exclude nothing, as a typing error would.
+
+use std::time::Duration;
+
+use muster_frontend::Client;
+use muster_frontend::describe::task_options::host_list::describe_unknown;
+use muster_frontend::local::own_workers::OwnWorkers;
+use tokio::time::timeout;
+
+use super::print_warnings;
+
+/// Warns of names that no worker, host or site of a running master has. A master without workers
+/// says nothing about names, and neither does one that does not answer soon.
+pub async fn warn_of_excluded(client: &Client, excluded: &[String]) {
+    if excluded.is_empty() {
+        return;
+    }
+    let ask = async { tokio::try_join!(client.workers(), client.status()) };
+    let Ok(Ok((Some(page), status))) = timeout(ANSWER_TIMEOUT, ask).await else {
+        return;
+    };
+    if page.workers.is_empty() {
+        return;
+    }
+    let sites = status.sites.into_iter().map(|it| it.peer.site);
+    let workers = page.workers.into_iter();
+    let names = workers.flat_map(|it| [it.host, it.key.name, it.key.site]);
+    print_warnings(describe_unknown(excluded, &names.chain(sites).collect()));
+}
+
+/// Warns of names that the workers of an embedded federation do not have.
+pub fn warn_of_excluded_here(workers: OwnWorkers, excluded: &[String]) {
+    print_warnings(describe_unknown(
+        excluded,
+        &workers.names().flatten().collect(),
+    ));
+}
+
+/// The time that the master has to list its workers.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,170 @@
+//! `muster run --all-nodes`. Scripts stand for the launchers of Slurm, PBS and Grid Engine, and start
+//! the workers of all nodes on this host, which has only its loopback interface.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use crate::fixture::Ran;
+use crate::net;
+use crate::proc::with_mark;
+use crate::scripted_host::Host;
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn each_node_of_a_job_runs_tasks_with_the_variables_of_the_command() {
+    for system in [SLURM, PBS, GRID_ENGINE] {
+        let Some(job) = Job::start_or_skip(system) else {
+            return;
+        };
+        // Each task ends only when all three run, and each node has one core.
+        let task = r#"echo >> "$HOST/starts"
+            until [ $(wc -l < "$HOST/starts") = 3 ]; do sleep 0.1; done; echo "${NODE:-n0} $STUDY" # {}"#;
+
+        let ran = job
+            .run(&["--all-nodes", "--array", "1-3", "--", "sh", "-c", task])
+            .ended_with(0);
+
+        let lines = BTreeSet::from_iter(ran.stdout.lines());
+        assert_eq!(lines, ["n0 fold", "n1 fold", "n2 fold"].into(), "{ran:?}");
+        assert!(ran.stderr.contains("workers on 3 nodes"), "{ran:?}");
+        job.assert_nothing_is_left();
+    }
+}
+
+#[test]
+fn tasks_in_place_have_the_variables_of_the_command_and_obey_jobs() {
+    for system in [SLURM, PBS, GRID_ENGINE] {
+        let Some(job) = Job::start_or_skip(system) else {
+            return;
+        };
+        let task = "mkdir alone && sleep 0.2 && rmdir alone && echo {} $STUDY $GIVEN";
+        let options = "--all-nodes --in-place --jobs 1 --keep-order --env GIVEN=too --array 1-3 --";
+        let words = Vec::from_iter(options.split(' ').chain(["sh", "-c", task]));
+
+        let ran = job.run(&words).ended_with(0);
+
+        assert_eq!(ran.stdout, "1 fold too\n2 fold too\n3 fold too\n");
+    }
+}
+
+#[test]
+fn without_the_option_a_job_of_several_nodes_gets_a_warning() {
+    for system in [SLURM, PBS, GRID_ENGINE] {
+        let Some(job) = Job::start_or_skip(system) else {
+            return;
+        };
+
+        let ran = job.run(&["true"]).ended_with(0);
+
+        assert!(
+            ran.stderr.contains("has 3 nodes") && ran.stderr.contains("--all-nodes"),
+            "{ran:?}"
+        );
+    }
+}
+
+#[test]
+fn a_run_that_cannot_use_the_nodes_ends_with_the_reason() {
+    let Some(job) = Job::start_or_skip(SLURM) else {
+        return;
+    };
+    let outside = job.host.run("run --all-nodes true").ended_with(2);
+    let too_large = job
+        .run(&["--all-nodes", "--cores", "2", "true"])
+        .ended_with(7);
+    let srun = job.host.fixture.path("bin/srun");
+    fs::write(srun, "#!/bin/sh\necho 'srun: no such step' >&2; exit 1").expect("a script");
+    let refused = job.run(&["--all-nodes", "true"]).ended_with(1);
+
+    assert!(outside.stderr.contains("needs a batch job"), "{outside:?}");
+    assert!(too_large.stderr.contains("2 cores"), "{too_large:?}");
+    assert!(refused.stderr.contains("srun: no such step"), "{refused:?}");
+    job.assert_nothing_is_left();
+}
+
+#[test]
+fn a_run_whose_workers_have_all_ended_does_not_wait() {
+    let Some(job) = Job::start_or_skip(SLURM) else {
+        return;
+    };
+    let task = r#"kill $(cat "$HOST/pids"); sleep 600"#;
+
+    let ran = job
+        .run(&["--all-nodes", "--", "sh", "-c", task])
+        .ended_with(1);
+
+    assert!(
+        ran.stderr.contains("workers on all nodes have ended"),
+        "{ran:?}"
+    );
+    job.assert_nothing_is_left();
+}
+
+/// A job of three nodes with one core each.
+struct Job {
+    host: Host,
+    system: System,
+}
+
+impl Job {
+    fn start_or_skip(system: System) -> Option<Job> {
+        let mut host = Host::new(&[(system.launcher, system.script), ("squeue", "exit 1")]);
+        host.fixture.set_prefix(net::loopback_only_or_skip()?);
+        host.fixture.write("hosts", system.hosts);
+        Some(Job { host, system })
+    }
+
+    fn run(&self, words: &[&str]) -> Ran {
+        let mut command = self.host.fixture.muster(&[&["run"], words].concat());
+        let variables = self.system.variables.split(' ');
+        command.envs(variables.filter_map(|it| it.split_once('=')));
+        command.env("STUDY", "fold");
+        self.host.finish(command)
+    }
+
+    fn assert_nothing_is_left(&self) {
+        let fixture = &self.host.fixture;
+        until_true("no process is left", SOON, || {
+            with_mark(&fixture.mark()).is_empty()
+        });
+        let plans = fs::read_dir(fixture.path("state/nodes")).expect("a directory");
+        assert_eq!(plans.count(), 0);
+    }
+}
+
+#[derive(Clone, Copy)]
+struct System {
+    variables: &'static str,
+    /// The contents of the file `hosts`.
+    hosts: &'static str,
+    launcher: &'static str,
+    script: &'static str,
+}
+
+const SLURM: System = System {
+    variables: "SLURM_JOB_ID=17 SLURM_JOB_NUM_NODES=3 SLURM_CPUS_ON_NODE=1 SLURMD_NODENAME=n0",
+    hosts: "",
+    launcher: "srun",
+    script: r#"while [ "${1#--}" != "$1" ]; do shift; done
+for n in 0 1 2; do NODE=n$n SLURM_NODEID=$n "$@" & echo $! >> "$HOST/pids"; done; wait"#,
+};
+
+/// Its launcher starts two processes on each node, without the variables of its caller.
+const PBS: System = System {
+    variables: "PBS_JOBID=17.head PBS_NODEFILE=hosts NCPUS=1",
+    hosts: "n0\nn0\nn1\nn1\nn2\nn2\n",
+    launcher: "pbsdsh",
+    script: r#"shift; cd /
+for n in 0 0 1 1 2 2; do
+    env -i TMPDIR="$TMPDIR" NODE=n$n PBS_JOBID=17.head PBS_NODENUM=$n NCPUS=1 "$@" &
+done; wait"#,
+};
+
+/// The worker of the first host is the command's child, and has its variables.
+const GRID_ENGINE: System = System {
+    variables: "JOB_ID=17 NSLOTS=3 PE_HOSTFILE=hosts",
+    hosts: "n0 1 main.q@n0 UNDEFINED\nn1 1 main.q@n1 UNDEFINED\nn2 1 main.q@n2 UNDEFINED\n",
+    launcher: "qrsh",
+    script: r#"node=$3; shift 3; cd /
+exec env -i TMPDIR="$TMPDIR" NODE="$node" JOB_ID=17 NSLOTS=3 "$@""#,
+};

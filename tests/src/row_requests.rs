@@ -1,0 +1,111 @@
+//! A table gives each row its own cores, memory, GPUs and time limit.
+
+use std::fmt::Write as _;
+
+use crate::fixture::sh;
+use crate::hosts::Hosts;
+
+#[test]
+fn each_task_has_the_request_of_its_row_and_the_number_of_its_place() {
+    let hosts = Hosts::new();
+    let host = hosts.host("owner");
+    let master = host.start("p", "master --project p");
+    let line = format!("worker {} --cores 4 --gpus 1", master.address);
+    let _worker = host.start("w", line);
+    let (mut table, mut expected) = ("id,cores,gpus\n".to_owned(), Vec::new());
+    for id in 1..=150 {
+        let (cores, gpus) = (1 + id / 2 % 3, u32::from(id % 7 == 0));
+        writeln!(table, "{id},{cores},{gpus}").unwrap();
+        let device = if gpus == 1 { " 0" } else { "" };
+        expected.push(format!("{id} {cores}{device}\n"));
+    }
+    host.write("t.csv", &table);
+    let script = sh("echo {id} $MUSTER_CORES $CUDA_VISIBLE_DEVICES");
+
+    for command in ["submit --wait", "run --on p", "run --on p --shuf"] {
+        let options = "--json --from-csv t.csv --cores {cores} --gpus {gpus}";
+        let ran = host.run(format!("{command} {options} -- {script}"));
+
+        let mut outcomes = ran.ended_with(0).json_lines();
+        outcomes.retain(|it| it["stdout"].is_string());
+        outcomes.sort_by_key(|it| it["task"].as_u64());
+        let printed = Vec::from_iter(outcomes.iter().map(|it| it["stdout"].as_str().unwrap()));
+        assert_eq!(printed, expected, "{command}");
+    }
+}
+
+#[test]
+fn a_retry_keeps_the_request_of_each_row_unless_an_option_replaces_it() {
+    let hosts = Hosts::new();
+    let host = hosts.host("owner");
+    let master = host.start("p", "master --project p");
+    let _worker = host.start("w", format!("worker {} --cores 4", master.address));
+    host.write("t.csv", "id,cores\na,1\nb,2\nc,3\n");
+    let script = sh("echo {id}$MUSTER_CORES");
+    host.output(format!(
+        "submit --wait --from-csv t.csv --cores {{cores}} -- {script}"
+    ));
+
+    for (options, expected) in [("", ["b2", "c3"]), ("--cores 4", ["b4", "c4"])] {
+        host.output(format!("retry 2-3 {options}"));
+
+        let printed = host.output("wait last");
+        let mut lines = Vec::from_iter(printed.lines());
+        lines.sort_unstable();
+        assert_eq!(lines, expected);
+    }
+}
+
+#[test]
+fn a_corrected_time_limit_runs_only_the_failed_row_again() {
+    let hosts = Hosts::new();
+    let host = hosts.host("owner");
+    let options = "-k --from-csv t.csv --time-limit {time} --memory {mem}M";
+    let line = format!("{options} -- {}", sh("sleep 2; echo {id}"));
+    host.write("t.csv", "id,time,mem\na,1h,100\nb,100ms,200\n");
+    assert_eq!(host.run(format!("run {line}")).ended_with(1).stdout, "a\n");
+
+    host.write("t.csv", "id,time,mem\na,2h,100\nb,1h,200\n");
+
+    let planned = host.output(format!("run --dry-run --resume-failed {line}"));
+    assert!(
+        planned.ends_with("# --memory 200M --time-limit 1h\n"),
+        "{planned}"
+    );
+    assert_eq!(host.output(format!("run --resume-failed {line}")), "b\n");
+}
+
+#[test]
+fn jobs_limits_the_tasks_of_all_rows_together() {
+    let hosts = Hosts::new();
+    let host = hosts.host("owner");
+    let script = sh("mkdir lock && sleep 0.2 && rmdir lock # {}");
+
+    host.output(format!(
+        "run --in-place -j 1 --cores {{}} -- {script} ::: 0.1 0.2 1 0.1 0.3"
+    ));
+}
+
+#[test]
+fn a_bad_cell_is_named_and_nothing_runs() {
+    let hosts = Hosts::new();
+    let host = hosts.host("owner");
+    host.write("t.csv", "id,cores,mem,wide\na,1,1G,1\nb,,lots,9999\n");
+
+    for (option, message) in [
+        (
+            "--memory {mem}",
+            r#"row 2 (b  lots 9999): --memory {mem} cannot be "lots""#,
+        ),
+        ("--cores {cores}", r#"--cores {cores} cannot be """#),
+        ("--cores {wide}", "row 2 needs 9999 cores"),
+        ("--cores {coers}", "{cores}"),
+        ("--gpus {devices}", "the names are {id} {cores}"),
+        ("--cores {%}", "slot"),
+    ] {
+        let ran = host.run(format!("run --from-csv t.csv {option} -- echo {{id}}"));
+
+        assert!(ran.code > Some(1) && ran.stdout.is_empty(), "{ran:?}");
+        assert!(ran.stderr.contains(message), "{ran:?}");
+    }
+}

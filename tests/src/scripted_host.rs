@@ -1,0 +1,51 @@
+//! A host on which scripts stand for service managers and batch systems. They find its files in `$HOST`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use crate::fixture::{CommandLine, Fixture, Ran, finished};
+use crate::wait::LONG;
+
+/// A host with programs of its own before those of the search path.
+pub struct Host {
+    pub fixture: Fixture,
+}
+
+impl Host {
+    pub fn new(programs: &[(&str, &str)]) -> Host {
+        let fixture = Fixture::new();
+        fs::create_dir(fixture.path("bin")).expect("a directory");
+        for (name, script) in programs {
+            let path = fixture.path("bin").join(name);
+            fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("a script");
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("ours");
+        }
+        Host { fixture }
+    }
+
+    pub fn run(&self, line: impl CommandLine) -> Ran {
+        self.finish(self.fixture.muster(line))
+    }
+
+    pub fn finish(&self, command: Command) -> Ran {
+        finished(self.prepared(command), LONG)
+    }
+
+    pub fn prepared(&self, mut command: Command) -> Command {
+        let own = self.fixture.path("bin").display().to_string();
+        let path = std::env::var("PATH").expect("there is one");
+        command
+            .env("PATH", format!("{own}:{path}"))
+            .env("HOME", self.fixture.path("home"))
+            .env("HOST", self.fixture.path(""))
+            .env_remove("XDG_CONFIG_HOME");
+        command
+    }
+}
+
+/// Takes the place of `crontab`: the table is a file.
+pub const CRONTAB: &str = r#"case $1 in
+-l) cat "$HOST/crontab" 2>/dev/null || { echo "no crontab for me" >&2; exit 1; } ;;
+-) cat > "$HOST/crontab" ;;
+esac"#;

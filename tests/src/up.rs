@@ -1,0 +1,216 @@
+//! `muster up` and `muster down`, on hosts without systemd and cron. Scripts stand for batch systems.
+
+use std::fs;
+use std::net::{TcpListener, UdpSocket};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::proc::with_mark;
+use crate::scripted_host::{CRONTAB, Host};
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn a_project_outlives_the_session_that_started_it_and_down_leaves_no_process() {
+    let host = host(&[]);
+    // The session ends as at a logout: all its processes get SIGHUP.
+    let session = r#""$0" "$@" && kill -HUP 0"#;
+    let prefix = ["setsid", "--fork", "--wait", "sh", "-c", session].map(str::to_owned);
+    let up = host.finish(host.fixture.muster_within(&prefix, "up lab --pool local"));
+    assert!(up.stdout.contains("muster run --on lab"), "{up:?}");
+    assert!(up.stdout.contains("--in-place"), "{up:?}");
+
+    let ran = host.run("run --on lab -k echo {} ::: a b").ended_with(0);
+    host.run("down").ended_with(0);
+
+    assert_eq!(ran.stdout, "a\nb\n");
+    until_true("no process is left", SOON, || {
+        with_mark(&host.fixture.mark()).is_empty()
+    });
+    assert_eq!(host.run("down").ended_with(0).stdout, "no project is up\n");
+}
+
+#[test]
+fn down_keeps_the_queue_and_up_continues_it() {
+    let host = host(&[("crontab", CRONTAB)]);
+    host.run("up lab --pool local").ended_with(0);
+    let (started, go) = (host.fixture.path("started"), host.fixture.path("go"));
+    let script = format!(
+        "touch {}; until [ -e {} ]; do sleep 0.1; done; echo ended",
+        started.display(),
+        go.display()
+    );
+    host.run(&["submit", "--", "sh", "-c", &script])
+        .ended_with(0);
+    until_true("the task runs", SOON, || started.exists());
+    assert!(read(&host, "crontab").contains("muster-foreman-lab"));
+
+    let down = host.run("down lab").ended_with(0);
+    assert!(down.stdout.contains("1 waiting task"), "{down:?}");
+    assert_eq!(read(&host, "crontab"), "");
+    fs::write(go, "").expect("a file");
+    host.run("up lab --pool local").ended_with(0);
+
+    assert_eq!(host.run("wait last").ended_with(0).stdout, "ended\n");
+    host.run("down").ended_with(0);
+}
+
+#[test]
+fn up_again_starts_only_what_has_ended() {
+    let host = host(&[]);
+    host.run("up lab --pool local").ended_with(0);
+    let before = processes(&host);
+    let again = host.run("up lab").ended_with(0);
+    assert!(again.stdout.contains("(unchanged)"), "{again:?}");
+    assert_eq!(processes(&host), before);
+
+    kill_process(before[0], Signal::KILL).expect("the foreman runs");
+    until_true("it is dead", SOON, || processes(&host).len() == 1);
+    host.run("up lab").ended_with(0);
+
+    let after = processes(&host);
+    assert!(after[0] != before[0] && after[1] == before[1], "{after:?}");
+    host.run("run --on lab true").ended_with(0);
+    host.run("down").ended_with(0);
+}
+
+#[test]
+fn a_port_that_is_taken_is_replaced_also_at_a_later_start() {
+    let host = host(&[]);
+    // If this fails, the ports are taken as well.
+    let _defaults = [9123, 9124].map(|port| UdpSocket::bind(("127.0.0.1", port)));
+    host.run("up lab --pool local").ended_with(0);
+    let port = || read(&host, "state/masters/lab/port").trim().parse::<u16>();
+    let first = port().expect("a port");
+    kill_process(processes(&host)[1], Signal::KILL).expect("the master runs");
+    until_true("it is dead", SOON, || processes(&host).len() == 1);
+    let address = ("127.0.0.1", first);
+    let _taken = (UdpSocket::bind(address), TcpListener::bind(address));
+
+    host.run("up lab").ended_with(0);
+
+    assert_ne!(port(), Ok(first));
+    host.run("run --on lab true").ended_with(0);
+    host.run("down").ended_with(0);
+}
+
+#[test]
+fn other_options_replace_the_jobs_that_wait() {
+    let host = host(&SLURM);
+    let up = host.run("up lab --address 127.0.0.1 -- --partition short");
+    assert!(up.ended_with(0).stdout.contains("slurm"));
+    host.run("submit true").ended_with(0);
+    until_true("a job waits", SOON, || {
+        read(&host, "queue").contains("short")
+    });
+
+    host.run("up lab --address 127.0.0.1 -- --partition nosuch")
+        .ended_with(1);
+    assert!(read(&host, "queue").contains("short"));
+    host.run("up lab --address 127.0.0.1 -- --partition long")
+        .ended_with(0);
+
+    assert!(!read(&host, "queue").contains("short"));
+    until_true("another waits", SOON, || {
+        read(&host, "queue").contains("long")
+    });
+    host.run("down").ended_with(0);
+    assert_eq!(read(&host, "queue"), "");
+}
+
+#[test]
+fn nothing_starts_if_the_batch_system_refuses_or_is_down() {
+    let host = host(&SLURM);
+    let refused = host.run("up lab -- --partition nosuch").ended_with(1);
+    fs::write(host.fixture.path("outage"), "").expect("a file");
+    let silent = host.run("up lab").ended_with(3);
+    host.run("up lab --pool local -- --partition long")
+        .ended_with(2);
+
+    assert!(refused.stderr.contains("invalid partition"), "{refused:?}");
+    assert!(silent.stderr.contains("--pool local"), "{silent:?}");
+    assert_eq!(processes(&host), []);
+    host.run("down lab").ended_with(2);
+}
+
+#[test]
+fn commands_without_a_cluster_are_no_batch_system() {
+    let host = host(&[
+        ("sbatch", "exit 1"),
+        ("condor_submit", "exit 0"),
+        ("condor_q", "exit 0"),
+    ]);
+
+    let up = host.run("up lab").ended_with(0);
+
+    assert!(up.stdout.contains("htcondor"), "{up:?}");
+    host.run("down").ended_with(0);
+}
+
+#[test]
+fn a_pool_within_a_job_passes_nothing_of_that_job_on() {
+    let host = host(&SLURM);
+    let of_job = [
+        ("SLURM_JOB_ID", "17"),
+        ("SLURM_MEM_PER_CPU", "200"),
+        ("SLURM_NTASKS", "8"),
+        ("SRUN_CPUS_PER_TASK", "2"),
+        ("CUDA_VISIBLE_DEVICES", "3"),
+    ];
+    let mut up = host.fixture.muster("up lab --address 127.0.0.1");
+    up.envs(of_job)
+        .env("SBATCH_ACCOUNT", "bio")
+        .env("SLURM_CONF", "site.conf");
+    host.finish(up).ended_with(0);
+    host.run("submit true").ended_with(0);
+    until_true("a job waits", SOON, || !read(&host, "queue").is_empty());
+
+    let passed = read(&host, "environment");
+    let has = |name: &str| passed.lines().any(|it| it.starts_with(&format!("{name}=")));
+    assert!(has("SBATCH_ACCOUNT") && has("SLURM_CONF") && !has("TMPDIR"));
+    assert_eq!(of_job.iter().find(|(name, _)| has(name)), None);
+    host.run("down").ended_with(0);
+}
+
+/// Returns a host on which only these programs of service managers and batch systems work.
+fn host(programs: &[(&str, &str)]) -> Host {
+    let missing = "systemctl crontab squeue qstat qselect condor_q".split(' ');
+    let missing = missing.map(|name| (name, "exit 1"));
+    Host::new(&Vec::from_iter(missing.chain(programs.iter().copied())))
+}
+
+/// Returns the processes of the services: the foreman's, then the master's.
+fn processes(host: &Host) -> Vec<Pid> {
+    let list = host.run("service list").ended_with(0).stdout;
+    let pid = |rest: &str| Pid::from_raw(rest.split_whitespace().next()?.parse().ok()?);
+    list.split("runs as process ")
+        .skip(1)
+        .filter_map(pid)
+        .collect()
+}
+
+fn read(host: &Host, name: &str) -> String {
+    fs::read_to_string(host.fixture.path(name)).unwrap_or_default()
+}
+
+/// A Slurm whose jobs never start. The file `queue` has a line for each, with its partition.
+const SLURM: [(&str, &str); 3] = [
+    (
+        "sbatch",
+        r#"case "$*" in *nosuch*) echo "invalid partition" >&2; exit 1 ;; *--test-only*) exit 0 ;; esac
+for word; do
+    case $word in --job-name=*) name=${word#*=} ;; short | long) partition=$word ;; esac
+done
+env > "$HOST/environment"
+echo "$$|PENDING|$name|$partition" >> "$HOST/queue"
+echo $$"#,
+    ),
+    (
+        "squeue",
+        r#"[ ! -e "$HOST/outage" ] || { echo "Unable to contact slurm controller" >&2; exit 1; }
+cat "$HOST/queue" 2> /dev/null || true"#,
+    ),
+    (
+        "scancel",
+        r#"for id; do :; done; sed -i "/^$id|/d" "$HOST/queue""#,
+    ),
+];
