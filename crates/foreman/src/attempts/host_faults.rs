@@ -3,31 +3,29 @@
 use std::sync::Arc;
 
 use muster_proto::outcome::RunResult;
-use muster_proto::{AttemptId, LinkId, Time};
+use muster_proto::{AttemptId, Time};
 use muster_sched::{Cache, HostRun, HostVerdict, MoveScope, QueueEnd};
 
 use crate::attempts::leases::SiteLeases;
-use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
-/// The result of a leased attempt, and the link of the child that has reported it.
+/// The result of a leased attempt.
 pub(crate) struct LeasedRun<'a> {
-    pub link: LinkId,
     pub attempt: AttemptId,
     pub ran: &'a mut Arc<RunResult>,
 }
 
-/// Drops a result and queues its lease again, if its host may be at fault. Returns whether it has.
-/// Otherwise notes in a failure what the parent needs to decide the same about this site.
+/// Drops a result and queues its lease again, if its host may be at fault. Returns whether it has;
+/// the caller then cancels the attempt at the child. Otherwise notes in a failure what the parent
+/// needs to decide the same about this site.
 pub(crate) fn move_if_host_fails(
     now: Time,
     leases: &mut SiteLeases,
     cache: &mut Cache,
-    links: &mut SiteLinks,
     policy: &SitePolicy,
     run: LeasedRun<'_>,
 ) -> bool {
-    let LeasedRun { link, attempt, ran } = run;
+    let LeasedRun { attempt, ran } = run;
     let key = attempt.key;
     let Some(lease) = leases.by_task.get(&key) else {
         return false;
@@ -49,7 +47,6 @@ pub(crate) fn move_if_host_fails(
     };
     let verdict = leases.sched.judge_host(now, key, judged);
     if verdict == HostVerdict::Move {
-        links.outbox.cancel(link, attempt);
         leases.counts.add_move();
         leases.sched.remove(key);
         leases.enqueue(cache, key, QueueEnd::Front, None);

@@ -8,9 +8,9 @@ use muster_proto::limits::RESULTS_HELD_MAX;
 use muster_proto::machine::Urgency;
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss, RunResult};
 use muster_proto::task::FileRef;
-use muster_proto::wire::Reports;
+use muster_proto::wire::{Cancel, Reports};
 use muster_proto::{AttemptId, Digest, LinkId, Role, Span, TaskKey, Time};
-use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
+use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler, send_after};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
 use crate::attempts::host_faults::LeasedRun;
@@ -57,8 +57,12 @@ impl Foreman {
             }
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
             if let AttemptEnd::Ran(ran) = &mut report.end
-                && self.is_moved(now, child, LeasedRun { link, attempt, ran })
+                && self.is_moved(now, child, LeasedRun { attempt, ran })
             {
+                // Not by the outbox: the attempt may return to this child later in the same turn.
+                let (master, attempts) = (frame.master, vec![(report.task, report.attempt_no)]);
+                let after = self.journal.assign_after();
+                out.push(send_after(after, link, Cancel { master, attempts }));
                 continue;
             }
             match report.end {
@@ -106,7 +110,7 @@ impl Foreman {
         } = self;
         stragglers::end_other_run(leases, links, run.attempt, child);
         leases.is_leased(run.attempt, child)
-            && host_faults::move_if_host_fails(now, leases, cache, links, policy, run)
+            && host_faults::move_if_host_fails(now, leases, cache, policy, run)
     }
 
     /// Handles a result that has no files to wait for. The caller spools it.
