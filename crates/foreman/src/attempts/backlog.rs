@@ -86,7 +86,7 @@ fn parked(leases: &SiteLeases) -> Vec<TaskKey> {
 
 /// Returns the free cores, rounded up to a power of two so that the number seldom changes.
 fn free_cores(leases: &SiteLeases) -> u32 {
-    match leases.sched.free_cores_milli().div_ceil(1_000) {
+    match leases.sched.free_cores_below_milli().div_ceil(1_000) {
         0 => 0,
         cores => u32::try_from(cores.next_power_of_two()).unwrap_or(u32::MAX),
     }

@@ -48,6 +48,38 @@ fn the_first_of_two_results_counts_and_the_other_run_ends() {
 }
 
 #[test]
+fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
+    for speculation in [true, false] {
+        let mut harness = Harness::new();
+        let mut watched = template(0);
+        (watched.policy.fast_abort_percent, watched.speculation) = (Some(200), speculation);
+        harness.submit_tasks(watched, 11);
+        let slow = add_site(&mut harness, "slow", 11);
+        let attempts = harness.take_assigned(slow);
+        let (late, quick) = attempts.split_first().expect("all are leased");
+        for attempt in quick {
+            harness.succeed(slow, *attempt);
+        }
+        let idle = add_site(&mut harness, "idle", 1);
+        harness.start(slow, &[*late]);
+
+        harness.advance(Span::secs(10));
+
+        let second = harness.take_assigned(idle);
+        assert_eq!(Vec::from_iter(second.iter().map(|it| it.0)), [late.0]);
+        let is_aborted = cancelled(&harness.take_frames(slow)) == [*late];
+        assert_eq!(is_aborted, !speculation);
+    }
+}
+
+fn add_site(harness: &mut Harness, name: &str, cores: u32) -> LinkId {
+    let link = harness.connect(&peer(Role::Foreman, name));
+    harness.offer(link, cores);
+    harness.list_held(link, &[]);
+    link
+}
+
+#[test]
 fn a_task_is_tried_again_after_both_runs_are_lost_only() {
     let (mut harness, slow, quick, late) = run_twice();
     harness.disconnect(slow);

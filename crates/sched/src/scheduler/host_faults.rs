@@ -71,6 +71,8 @@ pub(super) struct HostRecord {
     failures: u32,
     /// Whether they are too many for an accident.
     is_failing: bool,
+    /// Whether it is a worker, or a site that has not tried a second host for a task.
+    has_no_good_host: bool,
     /// Whether a task that has failed there has succeeded elsewhere since.
     is_proven: bool,
     exclusions: u32,
@@ -177,6 +179,8 @@ impl Scheduler {
             Symptom::AtOnce | Symptom::CannotStart | Symptom::LacksProgramLate => {}
         }
         self.count_failure(place, symptom, works);
+        let is_worker = self.children.get(child).kind == ChildKind::Worker;
+        self.record(place).has_no_good_host |= is_worker || run.ran.moves == 0;
         self.note_moves(key, run.ran.moves);
         if self.try_move(now, key, place, symptom, run) {
             return HostVerdict::Move;
@@ -393,7 +397,10 @@ impl Scheduler {
             });
         }
         drop(others);
-        if self.record(place).is_failing {
+        if symptom == Symptom::CannotStart && self.reopen_undecided_sites(place) {
+            return true;
+        }
+        if self.record(place).is_failing && self.record(place).has_no_good_host {
             // The search looks at every child, so it is not repeated for each failure.
             self.classes.get_mut(class).fails_everywhere_until = now + SEARCH_INTERVAL;
             for child in self.children.numbers() {
@@ -404,6 +411,20 @@ impl Scheduler {
             }
         }
         false
+    }
+
+    /// Ends the exclusion of other sites that fail a class, but still try further hosts. Returns
+    /// whether there is such a site.
+    fn reopen_undecided_sites(&mut self, own: Place) -> bool {
+        let class = own.class;
+        let is_undecided = |it: &HostRecord| it.is_failing && !it.has_no_good_host;
+        let others = self.children.iter().filter(|it| it.number != own.child);
+        let sites = others.filter(|it| it.host_records.get(class).is_some_and(is_undecided));
+        let sites = Vec::from_iter(sites.map(|it| it.number));
+        for &child in &sites {
+            self.lift_exclusion(Place { class, child });
+        }
+        !sites.is_empty()
     }
 
     /// Whether a host could run a task that has not failed it.
@@ -475,7 +496,7 @@ impl Scheduler {
     fn prove_faults(&mut self, now: Time, key: TaskKey, class: u32) {
         for place in self.places_left(key, class) {
             let record = self.record(place);
-            let is_new = record.is_failing && !record.is_proven;
+            let is_new = record.is_failing && record.has_no_good_host && !record.is_proven;
             record.is_proven |= is_new;
             // One failure of a host that has run others since may be the task's own accident.
             if record.failures > 0 {

@@ -327,21 +327,7 @@ impl Scheduler {
         task_inputs: &impl TaskInputs,
         inputs: &mut Vec<FileRef>,
     ) -> Option<(u32, SlotKind)> {
-        let avoid = match self.tasks.get(task).state {
-            SchedulingState::Ready { avoid, .. } => {
-                // The avoided child may be the only one with room, or the best for a moved task.
-                let key = self.tasks.get(task).key;
-                avoid.filter(|avoid| {
-                    !self.too_small.contains_key(&key)
-                        && self.moves_of(key) == 0
-                        && self.can_avoid(class, *avoid)
-                })
-            }
-            SchedulingState::Free
-            | SchedulingState::Leased { .. }
-            | SchedulingState::Running { .. }
-            | SchedulingState::Straggling { .. } => None,
-        };
+        let avoid = self.child_to_avoid(class, task);
         if !self.affinities.is_empty()
             && let Some(child) = self.preferred_child(class, task)
         {
@@ -401,6 +387,20 @@ impl Scheduler {
             }),
         };
         Some((child?, kind))
+    }
+
+    /// Returns the child that a queued task avoids, by the time since which that offers something.
+    fn child_to_avoid(&self, class: u32, task: u32) -> Option<NonZeroU32> {
+        let task = self.tasks.get(task);
+        let SchedulingState::Ready { avoid, .. } = task.state else {
+            return None;
+        };
+        // The avoided child may be the only one with room, or the best for a moved task.
+        avoid.filter(|avoid| {
+            !self.too_small.contains_key(&task.key)
+                && self.moves_of(task.key) == 0
+                && self.can_avoid(class, *avoid)
+        })
     }
 
     /// Removes the candidates that a task refuses, and busy sites if there are others.
@@ -479,7 +479,7 @@ impl Scheduler {
             SlotKind::Running => {
                 known.has_free_slot(number, request) && self.leaves_room(number, child)
             }
-            SlotKind::Prefetched if Self::has_unused_cores(number, request, known) => true,
+            SlotKind::Prefetched if Self::unused_slots(number, request, known) > 0 => true,
             SlotKind::Prefetched => {
                 let mean = self.categories.get(class.category).run_times.recent();
                 // A prefetched task starts whenever its child has a slot, which would defeat

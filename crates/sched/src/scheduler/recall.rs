@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::fit::Request;
-use muster_proto::limits::IDLE_FIT_MAX;
+use muster_proto::limits::{IDLE_FIT_MAX, LEASES_PER_CHILD_MAX};
 use muster_proto::wire::Backlog;
 use muster_proto::{MasterId, Span, TaskKey, Time};
 
@@ -84,17 +84,27 @@ impl Scheduler {
         }
     }
 
-    /// Whether a site has free cores for a class, although its slots are leased: the tasks that wait
-    /// there need other workers, such as those with a feature. It holds at most twice its slots.
-    pub(super) fn has_unused_cores(class: u32, request: &Request, child: &Child) -> bool {
-        child.backlog.as_ref().is_some_and(|site| {
-            !site.waiting.is_empty()
-                && site.unclaimed_milli >= request.resources.cores_milli.max(1).into()
-                && site.waiting_classes.values().all(|it| !it.contains(&class))
-                && child.prefetched_leases() < child.core_slots.into()
-                && !child.excluded.contains(&class)
-                && child.slots(request) > 0
-        })
+    /// Returns the number of tasks of a class for which a site has free cores, although its slots are
+    /// leased: the tasks that wait there need other workers, such as those with a feature.
+    pub(super) fn unused_slots(class: u32, request: &Request, child: &mut Child) -> u32 {
+        let unclaimed_milli = child.backlog.as_ref().map_or(0, |site| {
+            let is_waiting = site.waiting_classes.values().any(|it| it.contains(&class));
+            if site.waiting.is_empty() || is_waiting {
+                0
+            } else {
+                site.unclaimed_milli
+            }
+        });
+        let slots = unclaimed_milli / u64::from(request.resources.cores_milli.max(1));
+        let may_lease = slots > 0
+            && child.class_leases(class, request).has_few_prefetched()
+            && child.leases.length < LEASES_PER_CHILD_MAX
+            && !child.excluded.contains(&class);
+        if may_lease {
+            u32::try_from(slots).unwrap_or(u32::MAX)
+        } else {
+            0
+        }
     }
 
     /// Whether a child may hold a task that has not begun.
@@ -108,7 +118,9 @@ impl Scheduler {
     ///
     /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
     pub fn held_beside_free_slots(&mut self, most: usize) -> Vec<Placement> {
-        let is_open = |child: &&Child| child.is_placeable() && child.free_cores_milli() > 0;
+        let is_open = |child: &&Child| {
+            child.is_placeable() && child.free_cores_milli() + unused_cores_milli(child) > 0
+        };
         let open = Vec::from_iter(self.children.iter().filter(is_open).map(|it| it.number));
         let mut held = Vec::new();
         if open.is_empty() {
@@ -199,6 +211,16 @@ impl Scheduler {
         self.total.cores_milli.saturating_sub(used)
     }
 
+    /// Returns the free cores at any depth, in thousandths. Leases that wait at a site occupy none.
+    pub fn free_cores_below_milli(&self) -> u64 {
+        let sites = self
+            .backlogged
+            .iter()
+            .filter_map(|id| self.children.find(*id));
+        let unused = sites.map(|number| unused_cores_milli(self.children.get(number)));
+        self.free_cores_milli() + unused.sum::<u64>()
+    }
+
     /// Whether a child is a foreman.
     pub fn is_foreman(&self, child: ChildId) -> bool {
         let number = self.children.find(child);
@@ -240,7 +262,8 @@ impl Scheduler {
             if self.could_run(class, child) && !self.is_busy_site(class, child) {
                 let request = &self.classes.get(class).spec.request;
                 let child = self.children.get_mut(*number);
-                free = free.saturating_add(child.free_slots(class, request));
+                let unused = Self::unused_slots(class, request, child);
+                free = free.saturating_add(child.free_slots(class, request).max(unused));
             }
         }
         free
@@ -278,6 +301,13 @@ impl Scheduler {
         class.was_recalled = true;
         self.categories.get_mut(class.category).run_times.restart();
     }
+}
+
+/// Returns the cores that a site with a backlog reports as free beyond its parent's count.
+fn unused_cores_milli(child: &Child) -> u64 {
+    let site = child.backlog.as_ref().filter(|it| !it.waiting.is_empty());
+    let reported = site.map_or(0, |it| u64::from(it.free_cores) * 1_000);
+    reported.saturating_sub(child.free_cores_milli())
 }
 
 /// The time for which a site counts as busy for a class whose task has waited there.

@@ -121,20 +121,22 @@ impl Profile {
                 allowed_faults: AllowedFaults::NONE,
                 ..swarm()
             },
-            Profile {
-                name: "sites",
-                topology: Topology::Sites,
-                foremen_min: 1,
-                foremen_max: 5,
-                workers_max: 3,
-                submits_max: 3,
-                tasks_max: 40,
-                allowed_faults: AllowedFaults::NONE,
-                ..swarm()
-            },
+            Profile::of_sites(),
             Profile::of_topology("catalog", Topology::Catalog),
             Profile::of_topology("standby", Topology::Standby),
         ]
+    }
+
+    fn of_sites() -> Profile {
+        Profile {
+            foremen_min: 1,
+            foremen_max: 5,
+            workers_max: 3,
+            submits_max: 3,
+            tasks_max: 40,
+            allowed_faults: AllowedFaults::NONE,
+            ..Profile::of_topology("sites", Topology::Sites)
+        }
     }
 
     fn of_topology(name: &'static str, topology: Topology) -> Profile {

@@ -70,6 +70,13 @@ impl Transcript {
         if self.tasks.is_empty() {
             return Some(format!("{kind:?}"));
         }
+        if let Frame::Backlog(backlog) = frame {
+            let (free, tasks) = (backlog.free_cores, &backlog.tasks);
+            let numbers = Vec::from_iter(tasks.iter().map(|task| task.0));
+            let line = format!("{kind:?} {numbers:?} with {free} free cores");
+            let is_to_master = between.iter().any(|it| self.masters.contains(it));
+            return (is_to_master || self.is_relevant(&between)).then_some(line);
+        }
         let found = self.attempts_in_frame(frame);
         if !found.is_empty() {
             self.actors.extend(between);

@@ -37,8 +37,7 @@ impl IdleFitChecker {
             } => {
                 let is_own = !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
                 if let Some(task) = facts.book.get(attempt.key).filter(|_| is_own) {
-                    let kind = task.description.template.category.clone();
-                    self.failing_kinds.insert((attempt.key.master, kind));
+                    self.failing_kinds.insert(kind_of(attempt.key, task));
                 }
                 (actor, attempt.key)
             }
@@ -78,14 +77,16 @@ impl IdleFitChecker {
                 *room = room.minus(&run.resources);
             }
         }
+        // A moved task waits for a host at which its kind works, and holds a lease of that kind.
+        let moved = (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
+        let moved = BTreeSet::from_iter(moved.map(|(key, task)| kind_of(*key, task)));
         for (key, task) in waiting {
             let since = (*self.waiting_since.entry(key).or_insert(now)).max(calm_since);
             let sent = &*task.description;
-            let kind = (key.master, sent.template.category.clone());
+            let kind = kind_of(key, task);
             if now <= since + bound
                 || task.origin != Origin::Submit
-                // A moved task waits for a host at which its kind works.
-                || facts.runs.results(key).next().is_some()
+                || moved.contains(&kind)
                 || !needs_only_a_slot(sent)
                 || self.failing_kinds.contains(&kind)
             {
@@ -103,6 +104,10 @@ impl IdleFitChecker {
             }
         }
     }
+}
+
+fn kind_of(key: TaskKey, task: &BookedTask) -> (MasterId, String) {
+    (key.master, task.description.template.category.clone())
 }
 
 /// Returns whether a task may run at any worker that is large enough and has its features.

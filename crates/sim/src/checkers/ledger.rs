@@ -157,7 +157,7 @@ impl OutcomeChecker {
     ) {
         match (frame, facts.actors.queue_of(from)) {
             (Frame::Assign(assign), master) => {
-                self.check_repetition(assign, queued_at, findings);
+                self.check_repetition(facts.book, assign, queued_at, findings);
                 if master.is_some() {
                     check_assign(facts.book, assign, queued_at, findings);
                 }
@@ -256,13 +256,23 @@ impl OutcomeChecker {
     }
 
     /// Compares with the time at which the frame was sent: it may have waited for a record that makes it obsolete.
-    fn check_repetition(&self, assign: &Assign, sent: Time, findings: &mut Findings<'_>) {
+    fn check_repetition(
+        &self,
+        book: &TaskBook,
+        assign: &Assign,
+        sent: Time,
+        findings: &mut Findings<'_>,
+    ) {
         for assigned in &assign.tasks {
             let attempt = AttemptId::new(assign.master, assigned.task, assigned.attempt_no);
-            if self
-                .acknowledged_runs
-                .get(&attempt)
-                .is_some_and(|at| *at < sent)
+            // A speculative run at another site has the number of its original, which may just have ended.
+            let may_speculate =
+                (book.get(attempt.key)).is_some_and(|it| it.description.template.speculation);
+            if !may_speculate
+                && self
+                    .acknowledged_runs
+                    .get(&attempt)
+                    .is_some_and(|at| *at < sent)
             {
                 findings.add(
                     "ledger",
