@@ -84,10 +84,14 @@ fn a_run_that_cannot_use_the_nodes_ends_with_the_reason() {
 
 #[test]
 fn a_run_whose_workers_have_all_ended_does_not_wait() {
-    let Some(job) = Job::start_or_skip(SLURM) else {
+    // The launcher ends the workers, as at the job's time limit. A task may not signal them.
+    let script = r#"while [ "${1#--}" != "$1" ]; do shift; done
+for n in 0 1 2; do SLURM_NODEID=$n "$@" & workers="$workers $!"; done
+until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;
+    let Some(job) = Job::start_or_skip(System { script, ..SLURM }) else {
         return;
     };
-    let task = r#"kill $(cat "$HOST/pids"); sleep 600"#;
+    let task = r#"touch "$HOST/started"; sleep 600"#;
 
     let ran = job
         .run(&["--all-nodes", "--", "sh", "-c", task])
@@ -146,7 +150,7 @@ const SLURM: System = System {
     hosts: "",
     launcher: "srun",
     script: r#"while [ "${1#--}" != "$1" ]; do shift; done
-for n in 0 1 2; do NODE=n$n SLURM_NODEID=$n "$@" & echo $! >> "$HOST/pids"; done; wait"#,
+for n in 0 1 2; do NODE=n$n SLURM_NODEID=$n "$@" & done; wait"#,
 };
 
 /// Its launcher starts two processes on each node, without the variables of its caller.

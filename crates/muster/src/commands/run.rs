@@ -234,8 +234,7 @@ async fn execute(
     let clock = Clock::start();
     let mut interrupt = Interrupt::listen()?;
     let left = (takes_up && args.is_embedded()).then(|| LeftResults::find(job_log.path()));
-    let scratch = command_scratch(args.cleanup())?;
-    note_job_log(&scratch, job_log.path());
+    let scratch = command_scratch(args.cleanup()).inspect(|it| note_job_log(it, job_log.path()))?;
     let backend = tokio::select! {
         backend = args.start_backend(&mut ensemble, &scratch) => backend?,
         () = interrupt.received() => return Ok(ExitCode::Interrupted),

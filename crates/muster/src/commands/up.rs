@@ -95,8 +95,8 @@ fn find_manager() -> Manager {
         return Manager::None;
     }
     match Manager::find() {
-        Manager::SystemdUntilLogout => Manager::None,
-        manager => manager,
+        Manager::SystemdUntilLogout | Manager::None => Manager::None,
+        manager @ (Manager::Systemd | Manager::Cron) => manager,
     }
 }
 

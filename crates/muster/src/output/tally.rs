@@ -221,6 +221,8 @@ pub(super) mod tests {
             site: None,
             basis: muster_proto::task::Basis::default(),
             ran_in_bash: false,
+            moves: 0,
+            kind_works_here: false,
             killed_processes: muster_proto::task::ThinVec::new(),
             dropped_files: muster_proto::task::ThinVec::new(),
             lower_limits: muster_proto::task::ThinVec::new(),

@@ -159,12 +159,16 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::CatalogRequest => catalog::requests(),
         FrameKind::CatalogCancel => vec![Frame::from(CatalogCancel { id: 300 })],
         FrameKind::CatalogResponse => catalog::answers(),
-        FrameKind::ReplicaHello => vec![Frame::from(ReplicaHello {
-            from: NodeId(u64::MAX),
-            to: NodeId(1),
-        })],
+        FrameKind::ReplicaHello => vec![replica_hello()],
         FrameKind::RaftMessage => vec![catalog::said()],
     }
+}
+
+fn replica_hello() -> Frame {
+    Frame::from(ReplicaHello {
+        from: NodeId(u64::MAX),
+        to: NodeId(1),
+    })
 }
 
 fn explain() -> Vec<Frame> {

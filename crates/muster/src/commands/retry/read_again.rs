@@ -81,8 +81,7 @@ impl Retry<'_> {
         dependencies.extend(args.after.outputs());
         if let Reading::Tasks { replaced, changes } = reading {
             changes.apply(&mut spec.settings);
-            spec.row_options
-                .retain(|(option, _)| !option.is_replaced_by(&changes));
+            (spec.row_options).retain(|(option, _)| !option.is_replaced_by(&changes));
             if !dependencies.is_empty() {
                 dependencies = self.runtime.block_on(redirect(
                     self.client,

@@ -20,7 +20,7 @@ use crate::output::print_warnings;
 /// The federation that runs the tasks.
 pub enum Backend {
     Embedded(EmbeddedFederation),
-    AllNodes(EmbeddedFederation, NodeWorkers),
+    AllNodes(EmbeddedFederation, Box<NodeWorkers>),
     RunningMaster(Client),
 }
 
@@ -75,7 +75,7 @@ impl RunArgs {
                 return Err(error);
             }
         }
-        Ok(Backend::AllNodes(federation, workers))
+        Ok(Backend::AllNodes(federation, Box::new(workers)))
     }
 
     /// Gives the tasks what workers on this host would provide: the limit of `--jobs`, and in place
