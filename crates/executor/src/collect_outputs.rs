@@ -16,7 +16,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-use muster_proto::limits::{FILES_PER_TASK_MAX, SEPARATE_FILES_MAX};
+use muster_proto::limits::{
+    FILES_PER_TASK_MAX, LISTED_BYTES_MAX, LISTED_FILES_MAX, SEPARATE_FILES_MAX,
+};
 use muster_proto::outcome::{DropReason, DroppedFile, ReturnedFile};
 use muster_proto::task::{
     FileAttributes, FileRef, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
@@ -72,6 +74,7 @@ pub(super) fn collect(
         sources,
         bytes_left: run.output_bytes_max,
         search_steps_left: SEARCH_STEPS_MAX,
+        name_bytes: 0,
         outputs: Vec::new(),
         dropped: Vec::new(),
         missing: Vec::new(),
@@ -161,6 +164,8 @@ struct Collector<'a> {
     sources: OutputSources<'a>,
     bytes_left: u64,
     search_steps_left: u64,
+    /// The length of the names of the files that are returned by themselves.
+    name_bytes: usize,
     outputs: Vec<ReturnedFile>,
     dropped: Vec<DroppedFile>,
     missing: Vec<MissingOutput>,
@@ -454,7 +459,8 @@ impl Collector<'_> {
         self.sources.staged.is_unchanged(&name.as_bytes(), found)
     }
 
-    /// Returns a regular file: by itself, or packed with others if it is small and there are many.
+    /// Returns a regular file: by itself, or packed with others if there are many. Small ones are
+    /// packed first, and large ones when the result has no room for their names.
     fn take_file(
         &mut self,
         dir: BorrowedFd<'_>,
@@ -464,8 +470,9 @@ impl Collector<'_> {
         found: &Stat,
     ) -> io::Result<()> {
         let bytes = found.st_size as u64;
-        let is_separate = bytes > PACKED_BYTES_MAX
-            || self.outputs.len() < SEPARATE_FILES_MAX
+        let has_room = self.listed_count() < LISTED_FILES_MAX && self.name_bytes < LISTED_BYTES_MAX;
+        let is_separate = has_room
+            && (bytes > PACKED_BYTES_MAX || self.outputs.len() < SEPARATE_FILES_MAX)
             || output.location == OutputLocation::Site;
         if bytes > self.bytes_left || (is_separate && self.listed_count() >= FILES_PER_TASK_MAX) {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -474,6 +481,7 @@ impl Collector<'_> {
         make_writable(dir)?;
         if is_separate {
             let digest = adopt(self.sources.store, dir, last, found)?;
+            self.name_bytes += name.as_str().len();
             self.outputs
                 .push(self.returned(name, FileRef { digest, bytes }, found, output));
         } else {

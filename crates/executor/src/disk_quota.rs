@@ -1,6 +1,6 @@
 //! Limits the disk space and the number of files of a task, measured while it runs and once more at its end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;
 use std::io;
 use std::mem::MaybeUninit;
@@ -21,8 +21,8 @@ use super::sandbox::Sandbox;
 pub(super) struct DiskQuota {
     bytes_max: Option<u64>,
     files_max: u64,
-    /// Inputs in the sandbox, which are not charged, and their lengths in bytes.
-    inputs: Vec<(FileId, u64)>,
+    /// The lengths of the inputs in the sandbox, which are not charged, by their inodes.
+    inputs: HashMap<u64, u64>,
     next_check: Time,
     /// The most bytes that were measured.
     pub peak: u64,
@@ -33,17 +33,13 @@ type FileId = (u64, u64);
 
 impl DiskQuota {
     /// Returns the quota of `run`, whose inputs have just been placed in `sandbox`.
-    pub fn new(run: &RunSpec, sandbox: BorrowedFd<'_>, now: Time) -> Self {
-        let limited = run.inputs.iter().filter(|_| run.disk_bytes_max.is_some());
-        let inputs = limited.filter_map(|input| {
-            let name = input.name.as_bytes();
-            let found = rustix::fs::statat(sandbox, &*name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
-            Some((file_id(&found), input.file.bytes))
-        });
+    pub fn new(run: &RunSpec, sandbox: &Sandbox, now: Time) -> Self {
+        let is_limited = run.disk_bytes_max.is_some();
+        let inputs = is_limited.then(|| sandbox.staged.lengths());
         Self {
             bytes_max: run.disk_bytes_max,
-            files_max: run.files_max,
-            inputs: inputs.collect(),
+            files_max: run.files_max.saturating_add(sandbox.staged.count()),
+            inputs: inputs.unwrap_or_default(),
             next_check: now + CHECK_INTERVAL,
             peak: 0,
         }
@@ -93,9 +89,9 @@ impl DiskQuota {
     /// counted.
     fn measure(&self, sandbox: &Sandbox) -> io::Result<DiskUsage> {
         let mut used = DiskUsage::default();
-        let read = |fd| OpenDirectory::read(fd, self.files_max);
-        let dirs = sandbox.measured_dirs()?.into_iter();
-        let mut levels = dirs.map(read).collect::<io::Result<Vec<_>>>()?;
+        let read = |fd, path| OpenDirectory::read(fd, path, self.files_max);
+        let [top, temp] = sandbox.measured_dirs()?;
+        let mut levels = vec![read(top, Some(Vec::new()))?, read(temp, None)?];
         loop {
             let depth = levels.len();
             let Some(level) = levels.last_mut() else {
@@ -110,14 +106,20 @@ impl DiskQuota {
             };
             used.files += 1;
             let dir = level.fd.as_fd();
+            let path = |end: &[u8]| Some([level.path.as_deref()?, name.to_bytes(), end].concat());
             if kind != FileType::Directory {
                 match rustix::fs::statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW) {
-                    Ok(found) => used.add(&found, &self.inputs),
+                    Ok(found) => {
+                        // An input of an overlay is copied here when it is opened for writing.
+                        let copied = || sandbox.lower_bytes(&path(b"")?);
+                        let input = self.inputs.get(&found.st_ino).copied().or_else(copied);
+                        used.add(&found, input.unwrap_or(0));
+                    }
                     Err(Errno::NOENT | Errno::ACCESS) => {}
                     Err(error) => return Err(error.into()),
                 }
             } else if depth < DEPTH_MAX
-                && let Ok(below) = open(dir, &name).and_then(read)
+                && let Ok(below) = open(dir, &name).and_then(|fd| read(fd, path(b"/")))
             {
                 // A directory that the task has closed to itself is skipped: it cannot grow either.
                 levels.push(below);
@@ -137,15 +139,15 @@ struct DiskUsage {
 }
 
 impl DiskUsage {
-    fn add(&mut self, found: &Stat, inputs: &[(FileId, u64)]) {
+    /// Adds a file, without the bytes that it had as an input.
+    fn add(&mut self, found: &Stat, input_bytes: u64) {
         let file_id = file_id(found);
         if found.st_nlink > 1 && !self.linked.insert(file_id) {
             return;
         }
         // A sparse file is charged for its allocated blocks only.
         let bytes = found.st_blocks as u64 * 512;
-        let input = inputs.iter().find(|(known, _)| *known == file_id);
-        let free = input.map_or(0, |(_, bytes)| bytes.next_multiple_of(BLOCK_BYTES));
+        let free = input_bytes.next_multiple_of(BLOCK_BYTES);
         self.bytes += bytes.saturating_sub(free);
     }
 }
@@ -153,19 +155,21 @@ impl DiskUsage {
 /// A directory whose entries are being measured.
 struct OpenDirectory {
     fd: OwnedFd,
+    /// Its path from the top of the sandbox, with a final slash; none outside the sandbox.
+    path: Option<Vec<u8>>,
     entries: Vec<(CString, FileType)>,
 }
 
 impl OpenDirectory {
     /// Reads the entries of a directory, at most one more than the limit.
-    fn read(fd: OwnedFd, files_max: u64) -> io::Result<Self> {
+    fn read(fd: OwnedFd, path: Option<Vec<u8>>, files_max: u64) -> io::Result<Self> {
         let mut buffer = [MaybeUninit::uninit(); remove_tree::BUFFER_BYTES];
         let mut entries = Vec::new();
         remove_tree::read_entries(fd.as_fd(), &mut buffer, |name, kind| {
             entries.push((name.to_owned(), kind));
             entries.len() as u64 <= files_max
         })?;
-        Ok(Self { fd, entries })
+        Ok(Self { fd, path, entries })
     }
 }
 

@@ -45,6 +45,17 @@ pub struct ForkServerConfig {
     /// Whether [`Confinement::UserNamespace`] may be tried. Setuid programs do not work in it, and files of other users belong to
     /// nobody.
     pub user_namespace: bool,
+    /// The size of the worker's cache. Unpacked directories that no task uses take no more.
+    pub cache_bytes_max: u64,
+}
+
+/// Whether one supervisor may have a user namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UserNamespace {
+    /// If [`ForkServerConfig::user_namespace`] allows it.
+    AsConfigured,
+    /// If it cannot mount an overlay otherwise.
+    ForOverlay,
 }
 
 /// The fork server. Dropping this value kills all supervisors and all processes of tasks, and returns when they are dead.
@@ -90,6 +101,7 @@ impl ForkServer {
         control_group::tidy();
         let slots = config.state_dir.join("slots");
         remove_tree::remove_tree(&slots)?;
+        remove_tree::remove_tree(&config.state_dir.join(super::TREES_DIR))?;
         create_directory(&slots)?;
         let config = ForkServerConfig {
             state_dir: config.state_dir.canonicalize()?,
@@ -131,12 +143,16 @@ impl ForkServer {
     ///
     /// # Errors
     /// This host cannot run tasks at present.
-    pub fn start_supervisor(&self, slot: u32) -> io::Result<SupervisorLink> {
+    pub fn start_supervisor(
+        &self,
+        slot: u32,
+        namespace: UserNamespace,
+    ) -> io::Result<SupervisorLink> {
         let server = self.lock_running().generation;
-        self.try_start_supervisor(slot).or_else(|error| {
+        self.try_start_supervisor(slot, namespace).or_else(|error| {
             tracing::warn!(slot, %error, "a slot supervisor cannot be started; repairing");
             self.repair(server)?;
-            self.try_start_supervisor(slot)
+            self.try_start_supervisor(slot, namespace)
         })
     }
 
@@ -179,9 +195,13 @@ impl ForkServer {
         Ok(())
     }
 
-    fn try_start_supervisor(&self, slot: u32) -> io::Result<SupervisorLink> {
+    fn try_start_supervisor(
+        &self,
+        slot: u32,
+        namespace: UserNamespace,
+    ) -> io::Result<SupervisorLink> {
         let (local, remote) = socket_pair(SocketType::STREAM)?;
-        let server = self.send_request(slot, &remote)?;
+        let server = self.send_request(slot, namespace, &remote)?;
         // If the worker kept this end open, the death of fork server and supervisor would not close the socket.
         drop(remote);
         let mut stream = UnixStream::from(local);
@@ -218,7 +238,12 @@ impl ForkServer {
     }
 
     /// Asks for a supervisor that has `remote` as its end of the connection. Returns the number of the fork server.
-    fn send_request(&self, slot: u32, remote: &OwnedFd) -> io::Result<u32> {
+    fn send_request(
+        &self,
+        slot: u32,
+        namespace: UserNamespace,
+        remote: &OwnedFd,
+    ) -> io::Result<u32> {
         let running = self.lock_running();
         let request = StartSupervisor {
             slot,
@@ -228,7 +253,8 @@ impl ForkServer {
             results_dir: optional_path(self.config.results_dir.as_deref())?,
             kept_dir: optional_path(self.config.kept_dir.as_deref())?,
             confinement: self.config.confinement,
-            user_namespace: self.config.user_namespace,
+            user_namespace: self.config.user_namespace || namespace == UserNamespace::ForOverlay,
+            cache_bytes_max: self.config.cache_bytes_max,
         };
         let bytes = postcard::to_stdvec(&request).map_err(io::Error::other)?;
         let fds = [remote.as_fd()];

@@ -40,6 +40,8 @@ pub(super) struct StartSupervisor {
     pub confinement: Confinement,
     /// Whether a user namespace may be tried.
     pub user_namespace: bool,
+    /// The size of the worker's cache.
+    pub cache_bytes_max: u64,
 }
 
 /// Greatest length of an encoded [`StartSupervisor`]: five paths of Linux's greatest length, and the rest.
@@ -88,8 +90,9 @@ struct ForkServerLoop {
     /// In a new user namespace, this and `gid` cannot be read before they are mapped.
     uid: u32,
     gid: u32,
-    /// The best confinement that works on this system, once it has been tried.
-    available: Option<Confinement>,
+    /// The best confinement that works on this system, once it has been tried: without and with a
+    /// user namespace among the choices.
+    available: [Option<Confinement>; 2],
 }
 
 impl ForkServerLoop {
@@ -118,7 +121,7 @@ impl ForkServerLoop {
             supervisors: BTreeMap::new(),
             uid: rustix::process::getuid().as_raw(),
             gid: rustix::process::getgid().as_raw(),
-            available: None,
+            available: [None; 2],
         })
     }
 
@@ -243,7 +246,7 @@ impl ForkServerLoop {
             *confinement >= request.confinement
                 && (request.user_namespace || *confinement != Confinement::UserNamespace)
         };
-        *self.available.get_or_insert_with(|| {
+        *self.available[usize::from(request.user_namespace)].get_or_insert_with(|| {
             [Confinement::MountNamespace, Confinement::UserNamespace]
                 .into_iter()
                 .filter(may_be_tried)

@@ -2,7 +2,7 @@
 //!
 //! The store's own files lie in a directory beside the sandbox, under the names of the inputs. An overlay is mounted on the
 //! sandbox: it shows these files and those of the sandbox as one directory. What a task writes goes to the sandbox, and the first
-//! write to an input copies it there. The mount exists in the supervisor's own mount namespace only, and ends with it.
+//! write to an input copies it there. Shared trees are further lower layers. The mount exists in the supervisor's own mount namespace only, and ends with it.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;
@@ -10,15 +10,18 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use muster_proto::RelPath;
 use muster_proto::task::{InputFile, InputKind};
 use muster_store::content::{COPIED_BYTES_MAX, ContentStore};
-use rustix::fs::{AtFlags, CWD, Mode};
+use rustix::fs::{AtFlags, CWD, Mode, Stat};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
+use super::input_tree::{InputTree, bytes_of};
 use super::message::RunSpec;
 use super::remove_tree;
 use super::sandbox::{SANDBOX_DIR, WORK_DIR, open_directory};
+use super::staged_files::LowerTree;
 
 /// Whether the supervisor can mount something that other processes do not see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,24 +40,42 @@ pub(super) struct LayerFile {
     object: PathBuf,
 }
 
+/// The inputs of a run that its overlay shows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Layered {
+    pub has_files: bool,
+    pub has_trees: bool,
+}
+
+/// Returns the large files of a run that are in none of `trees`.
+pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec<&'a InputFile> {
+    let is_large =
+        |it: &InputFile| it.kind != InputKind::Archive && it.file.bytes > COPIED_BYTES_MAX;
+    let inputs = run.inputs.iter();
+    inputs
+        .filter(|it| is_large(it) && !trees.iter().any(|tree| tree.has(it)))
+        .collect()
+}
+
 /// Returns the large inputs of a run if all of them can be shown by a layer, and this takes less time than copies.
-pub(super) fn choose_files(store: &ContentStore, run: &RunSpec, levels: usize) -> Vec<LayerFile> {
-    let large = run
-        .inputs
-        .iter()
-        .filter(|input| input.kind != InputKind::Archive && input.file.bytes > COPIED_BYTES_MAX);
-    let bytes = large.clone().map(|input| input.file.bytes);
-    if run.call.is_some() || bytes.fold(0, u64::saturating_add) < LAYER_BYTES_MIN {
+pub(super) fn choose_files(
+    store: &ContentStore,
+    run: &RunSpec,
+    trees: &[InputTree<'_>],
+    levels: usize,
+) -> Vec<LayerFile> {
+    let large = large_inputs(run, trees);
+    if !run.allows_overlay() || trees.is_empty() && bytes_of(&large) < LAYER_BYTES_MIN {
         return Vec::new();
     }
-    let files = large.map(|input| {
+    let files = large.into_iter().map(|input| {
         let InputKind::File(attributes) = input.kind else {
             return None;
         };
         let object = store
             .give_attributes(input.file.digest, attributes)
             .ok()??;
-        let name = path_below_top(input, levels)?;
+        let name = path_below_top(&input.name, levels)?;
         Some(LayerFile { name, object })
     });
     files
@@ -63,10 +84,10 @@ pub(super) fn choose_files(store: &ContentStore, run: &RunSpec, levels: usize) -
 }
 
 /// Returns the path of an input from the top of the sandbox, whose working directory is so many levels below it.
-fn path_below_top(input: &InputFile, levels: usize) -> Option<PathBuf> {
+pub(super) fn path_below_top(name: &RelPath, levels: usize) -> Option<PathBuf> {
     let work = OsStr::from_bytes(WORK_DIR.to_bytes());
     let mut path: PathBuf = (0..levels).map(|_| work).collect();
-    for part in input.name.as_bytes().split(|byte| *byte == b'/') {
+    for part in name.as_bytes().split(|byte| *byte == b'/') {
         match part {
             b".." if !path.pop() => return None,
             b".." => {}
@@ -76,7 +97,7 @@ fn path_below_top(input: &InputFile, levels: usize) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Mounts a layer of `files` on the sandbox in `slot`, and returns the descriptor of the directory that both make.
+/// Mounts `files` and `trees` on the sandbox in `slot`, and returns the descriptor of the directory that both make.
 ///
 /// # Errors
 /// The system allows no such mount, or the disk.
@@ -84,6 +105,7 @@ pub(super) fn mount_layer(
     slot: BorrowedFd<'_>,
     top: BorrowedFd<'_>,
     files: &[LayerFile],
+    trees: &[LowerTree],
     mounts: Mounts,
 ) -> io::Result<OwnedFd> {
     remove_layer(slot)?;
@@ -99,12 +121,15 @@ pub(super) fn mount_layer(
     // Otherwise unmounting waits until the whole disk is synced.
     let options = match mounts {
         Mounts::User => ",volatile,userxattr",
-        Mounts::Root | Mounts::None => ",volatile",
+        // Otherwise a directory of a lower layer cannot be renamed. Only root may ask for this.
+        Mounts::Root | Mounts::None => ",volatile,redirect_dir=on",
     };
     let path = |fd: BorrowedFd<'_>| format!("/proc/self/fd/{}", fd.as_raw_fd());
+    let lowers = trees.iter().map(|tree| tree.dir.as_fd());
+    let lowers = Vec::from_iter(lowers.chain([lower.as_fd()]).map(path));
     let options = format!(
         "lowerdir={},upperdir={},workdir={}{options}",
-        path(lower.as_fd()),
+        lowers.join(":"),
         path(top),
         path(work.as_fd()),
     );
@@ -124,6 +149,12 @@ fn create_parents(lower: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the attributes of the large input at `path` from the top.
+pub(super) fn find_file(slot: BorrowedFd<'_>, path: &[u8]) -> Option<Stat> {
+    let path = [LAYER_DIR.to_bytes(), b"/", path].concat();
+    rustix::fs::statat(slot, path, AtFlags::SYMLINK_NOFOLLOW).ok()
 }
 
 /// Takes the layer off the sandbox, whose directory with it is `merged`.
@@ -146,4 +177,4 @@ const LAYER_DIR: &CStr = c"layer";
 /// Name of a directory that the kernel uses to prepare copies, within the slot.
 const LAYER_WORK_DIR: &CStr = c"layer-work";
 /// A mount takes as long as copying some megabytes.
-const LAYER_BYTES_MIN: u64 = 16 << 20;
+pub(super) const LAYER_BYTES_MIN: u64 = 16 << 20;

@@ -29,6 +29,7 @@ mod fork_server_main;
 mod function_server;
 pub mod glob;
 mod in_place;
+mod input_tree;
 mod io_counter;
 mod kept_sandboxes;
 mod layer;
@@ -48,8 +49,10 @@ mod result_log;
 mod running_program;
 mod sandbox;
 mod second_name;
+mod shared_trees;
 mod short_link;
 mod slot_supervisor;
+mod slot_trees;
 mod software;
 mod space_watch;
 mod staged_files;
@@ -63,7 +66,7 @@ mod usage_watch;
 mod tests;
 
 pub use control_group::limits_memory;
-pub use fork_server::{ForkServer, ForkServerConfig, SupervisorLink};
+pub use fork_server::{ForkServer, ForkServerConfig, SupervisorLink, UserNamespace};
 pub use fork_server_main::run_fork_server;
 pub use kept_sandboxes::{find_kept_sandbox, kept_variables, remove_expired};
 pub use message::{
@@ -73,4 +76,5 @@ pub use message::{
 };
 pub use remove_tree::remove_tree;
 pub use result_log::read_results;
+pub use shared_trees::TREES_DIR;
 pub use sys::save_address_space;

@@ -7,7 +7,7 @@ mod logged_run;
 
 use std::sync::Arc;
 
-use muster_proto::limits::{OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, STREAM_BYTES_MAX, TAIL_BYTES_MAX};
+use muster_proto::limits::{OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, TAIL_BYTES_MAX};
 use muster_proto::outcome::{
     ArchiveFault, CapturedStream, DroppedFile, Interruption, LowerLimit, Resource, ReturnedFile,
 };
@@ -192,7 +192,7 @@ impl RunSpec {
             streams: Vec::new(),
             in_place: None,
             tail_bytes_max: TAIL_BYTES_MAX,
-            stream_bytes_max: STREAM_BYTES_MAX,
+            stream_bytes_max: OUTPUT_BYTES_MAX,
             output_bytes_max: OUTPUT_BYTES_MAX,
         }
     }

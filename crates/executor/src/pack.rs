@@ -1,6 +1,5 @@
-//! Packs outputs into one archive: links, directories, and small files where there are many.
+//! Packs outputs into one archive: links, directories, and files where there are many.
 
-use std::fs::File;
 use std::io::{self, BufWriter, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 
@@ -8,6 +7,7 @@ use muster_proto::Digest;
 use muster_proto::task::{FileAttributes, FileRef};
 use muster_store::archive::ArchiveWriter;
 use muster_store::content::ContentStore;
+use muster_store::sparse::{HOLE_BYTES_MIN, SparseWriter};
 use rustix::fs::{AtFlags, Mode, OFlags};
 
 use super::collect_outputs;
@@ -16,7 +16,7 @@ use super::remove_tree;
 /// An archive of outputs, written in the directory of a slot.
 pub(super) struct OutputPack<'a> {
     slot: BorrowedFd<'a>,
-    archive: Option<ArchiveWriter<BufWriter<File>>>,
+    archive: Option<ArchiveWriter<BufWriter<SparseWriter>>>,
 }
 
 impl<'a> OutputPack<'a> {
@@ -55,7 +55,8 @@ impl<'a> OutputPack<'a> {
             return Ok(None);
         };
         let file = archive.finish()?;
-        drop(file.into_inner().map_err(io::IntoInnerError::into_error)?);
+        let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
+        drop(file.finish()?);
         let found = rustix::fs::statat(self.slot, PACK_FILE, AtFlags::SYMLINK_NOFOLLOW)?;
         let digest: Digest =
             collect_outputs::adopt(store, self.slot, PACK_FILE.as_bytes(), &found)?;
@@ -63,12 +64,13 @@ impl<'a> OutputPack<'a> {
         Ok(Some(FileRef { digest, bytes }))
     }
 
-    fn archive(&mut self) -> io::Result<&mut ArchiveWriter<BufWriter<File>>> {
+    fn archive(&mut self) -> io::Result<&mut ArchiveWriter<BufWriter<SparseWriter>>> {
         if self.archive.is_none() {
             remove_tree::remove_at(self.slot.as_fd(), PACK_FILE_C)?;
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let file = rustix::fs::openat(self.slot, PACK_FILE, flags, Mode::RUSR | Mode::WUSR)?;
-            self.archive = Some(ArchiveWriter::new(BufWriter::new(file.into())));
+            let file = BufWriter::with_capacity(2 * HOLE_BYTES_MIN, SparseWriter::new(file.into()));
+            self.archive = Some(ArchiveWriter::new(file));
         }
         self.archive
             .as_mut()

@@ -18,10 +18,13 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode};
 use rustix::io::Errno;
 
 use super::collect_outputs;
+use super::input_tree::InputTree;
+use super::layer::Layered;
 use super::message::{ExitReason, RunSpec};
 use super::private_copies::PrivateCopies;
 use super::remove_tree;
 use super::sandbox::Sandbox;
+use super::slot_trees::TreePlaces;
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
 
 /// Begins the names of the inputs of a call that only its server reads, and that it never writes to.
@@ -90,15 +93,22 @@ impl Sandbox {
         self.staged.clear();
         let levels = run.inputs.iter().map(|input| input.name.levels_up()).max();
         let levels = levels.unwrap_or(0);
-        self.mount_layer(store, run, levels)
-            .and_then(|()| self.enter(levels))
-            .map_err(|error| staging_failure(&run.inputs[0].name, &error))?;
+        let layered = self.mount_layer(store, run, levels)?;
+        (self.enter(levels)).map_err(|error| staging_failure(&run.inputs[0].name, &error))?;
+        let trees = InputTree::find_all(run);
+        let is_own = |input: &&InputFile| !trees.iter().any(|tree| tree.has(input));
+        let inputs = run.inputs.iter().filter(is_own);
         let is_archive = |input: &&InputFile| input.kind == InputKind::Archive;
-        for input in run.inputs.iter().filter(|input| !is_archive(input)) {
+        for input in inputs.clone().filter(|input| !is_archive(input)) {
             let placed = self.create_parents(&input.name);
             placed
-                .and_then(|()| self.place_input(store, run, input))
+                .and_then(|()| self.place_input(store, run, input, layered))
                 .map_err(|error| staging_failure(&input.name, &error))?;
+        }
+        let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
+        for tree in trees.iter().filter(|_| !layered.has_trees) {
+            let places = TreePlaces { slot, work };
+            (self.slot_trees).place(store, run, tree, places, &mut self.staged)?;
         }
         // Archives come last: they may contain links, through which no other input may be placed.
         let mut unpacked = Vec::new();
@@ -107,7 +117,7 @@ impl Sandbox {
                 .iter()
                 .any(|made| name.below(&made.name).is_some())
         };
-        for input in run.inputs.iter().filter(is_archive) {
+        for input in inputs.clone().filter(is_archive) {
             unpacked.push(
                 self.unpack_archive(store, run, input, &|name| (!is_made(&name)).then_some(name))?,
             );
@@ -125,7 +135,7 @@ impl Sandbox {
             self.create_parents(&super::glob::name_to_prepare(output))
                 .map_err(|error| staging_failure(&output.name, &error))?;
         }
-        let names = run.inputs.iter().map(|input| &input.name);
+        let names = inputs.map(|input| &input.name);
         for name in names.chain(unpacked.iter().flat_map(|unpacked| &unpacked.names)) {
             self.staged.record(self.work.as_fd(), &name.as_bytes());
         }
@@ -166,15 +176,7 @@ impl Sandbox {
         input: &InputFile,
         select: Selection<'_>,
     ) -> Result<Unpacked, ExitReason> {
-        let digest = input.file.digest;
-        let contents = store.open_object(digest);
-        let contents = contents.map_err(|error| ExitReason::StagingFailed {
-            name: input.name.clone(),
-            reason: error.to_string(),
-        })?;
-        let unpacker = Unpacker::new(self.work.as_fd(), &input.name, run).selecting(select);
-        let unpacked = unpacker.unpack(contents, digest);
-        unpacked.map_err(|error| unpacking_failure(store, input, error))
+        unpack_archive(store, run, self.work.as_fd(), input, select)
     }
 
     /// Finds inputs that were written to since they were staged at `staged_ms`, a wall time. The store removes those
@@ -228,6 +230,7 @@ impl Sandbox {
         store: &ContentStore,
         run: &RunSpec,
         input: &InputFile,
+        layered: Layered,
     ) -> io::Result<()> {
         let FileRef { digest, bytes } = input.file;
         let usage = usage_of(input.kind);
@@ -236,7 +239,7 @@ impl Sandbox {
         let placed = match input.kind {
             _ if is_small => store.checkout(digest, &name, CheckoutMode::Copy, usage),
             // It is there.
-            InputKind::File(_) if self.has_layer() => {
+            InputKind::File(_) if layered.has_files => {
                 let stamp = store.stamp(digest, usage);
                 self.store_links.linked.insert((digest, usage), stamp);
                 return Ok(());
@@ -315,29 +318,52 @@ impl Sandbox {
         copies.map_or(Ok(()), |copies| copies.place_copy(store, work, input))
     }
 
-    /// Creates the directories that a name needs. Stops at a symbolic link, which an archive may
-    /// have brought, and which may lead out of the sandbox.
+    /// Creates the directories that a name in the working directory needs.
     pub(super) fn create_parents(&self, name: &RelPath) -> io::Result<()> {
-        let name = name.as_bytes();
-        for (slash, _) in name.iter().enumerate().filter(|(_, byte)| **byte == b'/') {
-            let directory = &name[..slash];
-            if directory.rsplit(|byte| *byte == b'/').next() == Some(b"..") {
-                continue;
-            }
-            match rustix::fs::mkdirat(&self.work, directory, Mode::from_raw_mode(0o755)) {
-                Ok(()) => {}
-                Err(Errno::EXIST) => {
-                    let found =
-                        rustix::fs::statat(&self.work, directory, AtFlags::SYMLINK_NOFOLLOW)?;
-                    if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
-                        break;
-                    }
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
+        create_parents(self.work.as_fd(), name)
     }
+}
+
+/// Creates the directories that a name needs. Stops at a symbolic link, which an archive may
+/// have brought, and which may lead out of the sandbox.
+pub(super) fn create_parents(dir: BorrowedFd<'_>, name: &RelPath) -> io::Result<()> {
+    let name = name.as_bytes();
+    for (slash, _) in name.iter().enumerate().filter(|(_, byte)| **byte == b'/') {
+        let directory = &name[..slash];
+        if directory.rsplit(|byte| *byte == b'/').next() == Some(b"..") {
+            continue;
+        }
+        match rustix::fs::mkdirat(dir, directory, Mode::from_raw_mode(0o755)) {
+            Ok(()) => {}
+            Err(Errno::EXIST) => {
+                let found = rustix::fs::statat(dir, directory, AtFlags::SYMLINK_NOFOLLOW)?;
+                if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
+                    break;
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Unpacks the selected entries of an archive below `dir`.
+pub(super) fn unpack_archive(
+    store: &ContentStore,
+    run: &RunSpec,
+    dir: BorrowedFd<'_>,
+    input: &InputFile,
+    select: Selection<'_>,
+) -> Result<Unpacked, ExitReason> {
+    let digest = input.file.digest;
+    let contents = store.open_object(digest);
+    let contents = contents.map_err(|error| ExitReason::StagingFailed {
+        name: input.name.clone(),
+        reason: error.to_string(),
+    })?;
+    let unpacker = Unpacker::new(dir, &input.name, run).selecting(select);
+    let unpacked = unpacker.unpack(contents, digest);
+    unpacked.map_err(|error| unpacking_failure(store, input, error))
 }
 
 impl DirectoryAttributes {

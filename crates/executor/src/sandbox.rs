@@ -7,6 +7,7 @@
 //!         tmp/       TMPDIR
 //!         out  err   standard output and standard error
 //!         copies/    private copies of large inputs, kept for later runs
+//!         trees/     copies of input directories, kept for later runs
 //!         layer/     links to large inputs that the sandbox shows; see `layer.rs`
 //! ```
 
@@ -14,25 +15,30 @@ use std::ffi::{CStr, CString};
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt as _;
 
+use muster_proto::RelPath;
 use muster_store::content::ContentStore;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, StatVfs};
 use rustix::io::Errno;
 use rustix::path::Arg;
 
 use super::clean_mark::CleanMark;
-use super::layer::{self, Mounts};
-use super::message::RunSpec;
-use super::place_inputs::StoreLinks;
+use super::input_tree::InputTree;
+use super::layer::{self, Layered, Mounts};
+use super::message::{ExitReason, RunSpec};
+use super::place_inputs::{StoreLinks, staging_failure};
 use super::private_copies::{COPIES_DIR, PrivateCopies};
 use super::remove_tree;
-use super::staged_files::StagedFiles;
+use super::shared_trees::SharedTrees;
+use super::slot_trees::{SLOT_TREES_DIR, SlotTrees, TreePlaces};
+use super::staged_files::{LowerTree, StagedFiles};
 use super::streams::{STDERR_FILE, STDOUT_FILE};
 
 /// The sandbox of a slot. Its working directory is also the supervisor's, which programs inherit.
 pub(super) struct Sandbox {
     /// The directory of the slot, which holds the sandbox and the streams.
-    slot: OwnedFd,
+    pub(super) slot: OwnedFd,
     top: OwnedFd,
     /// The top without the layer that is mounted on it.
     below_layer: Option<OwnedFd>,
@@ -53,6 +59,10 @@ pub(super) struct Sandbox {
     pub(super) is_root: bool,
     /// Private copies of large inputs; none before the first.
     pub(super) private_copies: Option<PrivateCopies>,
+    shared_trees: SharedTrees,
+    pub(super) slot_trees: SlotTrees,
+    /// The size of the worker's cache, which also limits what stays of trees.
+    pub(super) cache_bytes_max: u64,
     pub(super) store_links: StoreLinks,
     /// The files of the current run as they were when its program started.
     pub(super) staged: StagedFiles,
@@ -66,7 +76,7 @@ impl Sandbox {
     ///
     /// # Errors
     /// The disk; the directory of the slots is a link.
-    pub fn create(slot_path: &str, mounts: Mounts) -> io::Result<Self> {
+    pub fn create(slot_path: &str, mounts: Mounts, cache_bytes_max: u64) -> io::Result<Self> {
         let (slots, name) = slot_path.rsplit_once('/').unwrap_or((".", slot_path));
         let slots = open_directory(CWD, slots)?;
         remove_tree::remove_at(slots.as_fd(), &CString::new(name)?)?;
@@ -86,6 +96,9 @@ impl Sandbox {
             clean_temp: CleanMark::default(),
             is_root: rustix::process::geteuid().is_root(),
             private_copies: None,
+            shared_trees: SharedTrees::new(slot_path.as_ref(), cache_bytes_max),
+            slot_trees: SlotTrees::default(),
+            cache_bytes_max,
             store_links: StoreLinks::default(),
             staged: StagedFiles::default(),
             buffer: vec![MaybeUninit::uninit(); remove_tree::BUFFER_BYTES],
@@ -105,10 +118,11 @@ impl Sandbox {
         self.work.as_fd()
     }
 
-    /// The directories that count towards the limits of a task's disk.
+    /// The directories that count towards the limits of a task's disk. Nothing of an overlay's lower
+    /// layers is in them.
     pub fn measured_dirs(&self) -> io::Result<[OwnedFd; 2]> {
         Ok([
-            open_directory(self.top.as_fd(), c".")?,
+            open_directory(self.below_layer.as_ref().unwrap_or(&self.top).as_fd(), c".")?,
             open_directory(self.slot.as_fd(), TEMP_DIR)?,
         ])
     }
@@ -137,35 +151,64 @@ impl Sandbox {
         Ok(rustix::process::fchdir(&self.work)?)
     }
 
-    /// Whether a layer of large inputs is mounted on the sandbox.
-    pub(super) fn has_layer(&self) -> bool {
-        self.below_layer.is_some()
+    /// Returns the length of the input that the overlay has at `path` from the top.
+    pub(super) fn lower_bytes(&self, path: &[u8]) -> Option<u64> {
+        self.below_layer.as_ref()?;
+        let found = self.staged.find_in_trees(path);
+        let found = found.or_else(|| layer::find_file(self.slot.as_fd(), path))?;
+        Some(found.st_size as u64)
     }
 
-    /// Mounts a layer with the large inputs of a run, if that works here. The sandbox is empty.
+    /// Mounts a layer with the large files and the trees of a run, if that works here. The sandbox is
+    /// empty.
     pub(super) fn mount_layer(
         &mut self,
         store: &ContentStore,
         run: &RunSpec,
         levels: usize,
-    ) -> io::Result<()> {
+    ) -> Result<Layered, ExitReason> {
         if self.mounts == Mounts::None {
-            return Ok(());
+            return Ok(Layered::default());
         }
-        let files = layer::choose_files(store, run, levels);
-        if files.is_empty() {
-            return Ok(());
+        let trees = run.shareable_trees();
+        let mut lower = Vec::new();
+        for tree in &trees {
+            let place = layer::path_below_top(tree.name, levels);
+            let place = place.and_then(|it| RelPath::of_bytes(it.as_os_str().as_bytes()).ok());
+            if let Some(place) = place
+                && let Some(dir) = self.shared_trees.open(store, run, tree, &place)?
+            {
+                let [place, name] = [&place, tree.name].map(|it| it.as_bytes().into_owned());
+                lower.push(LowerTree { dir, place, name });
+            }
         }
-        self.enter(0)?;
-        match layer::mount_layer(self.slot.as_fd(), self.top.as_fd(), &files, self.mounts) {
+        if lower.len() < trees.len() {
+            return Ok(Layered::default());
+        }
+        // Without an overlay for them, the slot copies trees with their large files.
+        let files = layer::choose_files(store, run, &InputTree::find_all(run), levels);
+        let layered = Layered {
+            has_files: !files.is_empty(),
+            has_trees: !lower.is_empty(),
+        };
+        if !layered.has_files && !layered.has_trees {
+            return Ok(layered);
+        }
+        let failed = |error| staging_failure(&run.inputs[0].name, &error);
+        self.enter(0).map_err(failed)?;
+        let (slot, top) = (self.slot.as_fd(), self.top.as_fd());
+        match layer::mount_layer(slot, top, &files, &lower, self.mounts) {
             Ok(merged) => {
                 self.below_layer = Some(std::mem::replace(&mut self.top, merged));
-                self.enter_top()
+                self.staged.set_trees(lower);
+                self.enter_top().map(|()| layered).map_err(failed)
             }
             Err(error) => {
                 tracing::debug!(%error, "large inputs are copied: no overlay can be mounted");
                 self.mounts = Mounts::None;
-                Ok(())
+                drop(lower);
+                self.shared_trees.remove_idle();
+                Ok(Layered::default())
             }
         }
     }
@@ -176,7 +219,9 @@ impl Sandbox {
         };
         let merged = std::mem::replace(&mut self.top, top);
         self.enter_top()?;
-        layer::unmount_layer(self.slot.as_fd(), &merged)
+        layer::unmount_layer(self.slot.as_fd(), &merged)?;
+        self.staged.set_trees(Vec::new());
+        Ok(())
     }
 
     fn enter_top(&mut self) -> io::Result<()> {
@@ -184,11 +229,13 @@ impl Sandbox {
         Ok(rustix::process::fchdir(&self.work)?)
     }
 
-    /// Removes private copies that the current run does not use.
+    /// Removes the private copies and the trees that no run uses.
     ///
     /// # Errors
     /// The disk.
     pub fn drop_idle_copies(&mut self) -> io::Result<()> {
+        self.shared_trees.remove_idle();
+        self.slot_trees.drop_idle(self.slot.as_fd())?;
         self.private_copies
             .iter_mut()
             .try_for_each(PrivateCopies::drop_idle)
@@ -226,6 +273,7 @@ impl Sandbox {
 
     fn is_surely_clean(&self) -> bool {
         self.private_copies.is_none()
+            && self.slot_trees.is_empty()
             && self.is_surely_empty()
             && self.clean_slot.holds(self.slot.as_fd(), c"")
             && self.clean_temp.holds(self.slot.as_fd(), TEMP_DIR)
@@ -257,6 +305,8 @@ impl Sandbox {
             self.store_links.release();
             return Ok(());
         }
+        let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
+        (self.slot_trees).reclaim(TreePlaces { slot, work }, self.cache_bytes_max / IDLE_SHARE)?;
         self.unmount_layer()?;
         self.enter(0)?;
         if self.is_root {
@@ -311,10 +361,12 @@ impl Sandbox {
     /// Removes what the task has left beside its sandbox.
     fn remove_foreign_entries(&mut self) -> io::Result<()> {
         let has_copies = self.private_copies.is_some();
+        let has_trees = !self.slot_trees.is_empty();
         let mut foreign = Vec::new();
         remove_tree::read_entries(self.slot.as_fd(), &mut self.buffer, |name, _| {
             let is_own = [SANDBOX_DIR, TEMP_DIR, STDOUT_FILE, STDERR_FILE].contains(&name)
-                || (name == COPIES_DIR && has_copies);
+                || (name == COPIES_DIR && has_copies)
+                || (name == SLOT_TREES_DIR && has_trees);
             if !is_own {
                 foreign.push(name.to_owned());
             }
@@ -353,6 +405,8 @@ fn lacks_files(disk: &StatVfs) -> bool {
     disk.f_files > 0 && disk.f_favail < FREE_FILES_MIN
 }
 
+/// The part of the cache's size that the trees of one slot's earlier runs may take.
+const IDLE_SHARE: u64 = 8;
 /// Files that can be created on a disk that is not full: the sandbox and streams of a few slots.
 const FREE_FILES_MIN: u64 = 64;
 /// Free bytes of an idle disk, or a tenth of a small one, without which hosts are not expected to run tasks.

@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::limits::LINGER;
+use muster_proto::outcome::CapturedStream;
 use muster_proto::outcome::{Interruption, Resource};
 use muster_proto::{Span, Time};
 use muster_store::content::ContentStore;
@@ -157,7 +158,7 @@ impl<'a> SlotSupervisor<'a> {
         // Comes before the rest: what is opened earlier belongs to the former namespace.
         let mounts = sys::enter_mount_namespace(confinement);
         let store = ContentStore::open(request.store_dir.as_ref())?;
-        let sandbox = Sandbox::create(&request.slot_dir, mounts)?;
+        let sandbox = Sandbox::create(&request.slot_dir, mounts, request.cache_bytes_max)?;
         // Comes last: from here on, this process's own messages go to the task's files.
         let streams = Streams::create(sandbox.slot()?)?;
         Ok(Self {
@@ -252,7 +253,7 @@ impl<'a> SlotSupervisor<'a> {
         }
         let staged_ms = wall_ms();
         let staged = self.sandbox.stage_inputs(&self.store, run);
-        let quota = DiskQuota::new(run, self.sandbox.dir(), self.clock.now());
+        let quota = DiskQuota::new(run, &self.sandbox, self.clock.now());
         let mut upkeep = Upkeep::Quota(quota);
         let software = match staged {
             Ok(()) => self.prepare_software(run)?,
@@ -460,7 +461,11 @@ impl<'a> SlotSupervisor<'a> {
 
     /// Creates the slot anew at its path, when a task has moved or replaced it.
     fn recreate_slot(&mut self) -> io::Result<()> {
-        let new_sandbox = Sandbox::create(self.slot_dir, self.sandbox.mounts)?;
+        let new_sandbox = Sandbox::create(
+            self.slot_dir,
+            self.sandbox.mounts,
+            self.sandbox.cache_bytes_max,
+        )?;
         self.streams = Streams::create(new_sandbox.slot()?)?;
         std::mem::replace(&mut self.sandbox, new_sandbox).remove_slot()
     }
@@ -553,7 +558,13 @@ impl<'a> SlotSupervisor<'a> {
         [finished.read_bytes, finished.written_bytes] = self.io.take();
         match self.streams.collect(&self.store, run)? {
             Ok((stdout, stderr)) => {
-                if stdout.bytes.max(stderr.bytes) > run.stream_bytes_max {
+                let streams = [&stdout, &stderr];
+                let is_cut =
+                    |it: &&CapturedStream| it.file.is_none() && it.bytes > it.tail.len() as u64;
+                if streams
+                    .iter()
+                    .any(|it| is_cut(it) || it.bytes > run.stream_bytes_max)
+                {
                     finished.reason = ExitReason::TooMuchOutput;
                 }
                 (finished.stdout, finished.stderr) = (stdout, stderr);

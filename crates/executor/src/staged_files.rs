@@ -1,7 +1,7 @@
 //! Remembers the files of a sandbox as they were when its program started, to tell later which ones it has written.
 
 use std::collections::{HashMap, HashSet};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 
 use muster_proto::RelPath;
 use rustix::fs::{AtFlags, FileType, Stat};
@@ -13,10 +13,32 @@ pub(super) struct StagedFiles {
     inputs: HashMap<Vec<u8>, FileStamp>,
     /// The names that a checkpoint has written or deleted afterwards.
     restored: HashSet<Vec<u8>>,
+    /// The trees below the overlay. Their entries are looked up there, and cost a run nothing.
+    trees: Vec<LowerTree>,
+}
+
+/// A tree that an overlay shows. It stays while this value exists.
+#[derive(Debug)]
+pub(super) struct LowerTree {
+    /// The lower directory.
+    pub dir: OwnedFd,
+    /// The tree's path in it, and from the top of the sandbox.
+    pub place: Vec<u8>,
+    /// Its name from the working directory.
+    pub name: Vec<u8>,
+}
+
+impl LowerTree {
+    /// Returns the attributes of `path`, if that is `top` or below it. `top` stands for the tree.
+    fn find(&self, top: &[u8], path: &[u8]) -> Option<Stat> {
+        let rest = path.strip_prefix(top)?;
+        let path = matches!(rest, [] | [b'/', ..]).then(|| [&self.place, rest].concat())?;
+        rustix::fs::statat(&self.dir, path, AtFlags::SYMLINK_NOFOLLOW).ok()
+    }
 }
 
 /// Attributes that change when a file is written, replaced or made executable.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct FileStamp {
     inode: (u64, u64),
     mode: u32,
@@ -38,6 +60,19 @@ impl FileStamp {
             changed: (found.st_nlink == 1).then_some(changed),
         }
     }
+
+    /// Returns a stamp with the change time, however many names the file has.
+    pub fn exact(found: &Stat) -> Self {
+        Self {
+            changed: Some((found.st_ctime, found.st_ctime_nsec as i64)),
+            ..Self::of(found)
+        }
+    }
+
+    /// Returns whether it is that of a directory.
+    pub fn is_directory(&self) -> bool {
+        FileType::from_raw_mode(self.mode) == FileType::Directory
+    }
 }
 
 impl PartialEq for FileStamp {
@@ -53,6 +88,37 @@ impl StagedFiles {
     pub fn clear(&mut self) {
         self.inputs.clear();
         self.restored.clear();
+        self.trees.clear();
+    }
+
+    /// Records an entry whose stamp is known.
+    pub fn insert(&mut self, name: &[u8], stamp: FileStamp) {
+        self.inputs.insert(name.to_vec(), stamp);
+    }
+
+    /// Records the trees of the overlay, or that there are none any more.
+    pub fn set_trees(&mut self, trees: Vec<LowerTree>) {
+        self.trees = trees;
+    }
+
+    /// Returns the lengths of the recorded entries, by their inodes.
+    pub fn lengths(&self) -> HashMap<u64, u64> {
+        let stamps = self.inputs.values();
+        stamps.map(|it| (it.inode.1, it.bytes as u64)).collect()
+    }
+
+    /// Returns the number of recorded entries.
+    pub fn count(&self) -> u64 {
+        self.inputs.len() as u64
+    }
+
+    /// Returns the attributes that the entry at `path` from the top of the sandbox has in its tree.
+    pub fn find_in_trees(&self, path: &[u8]) -> Option<Stat> {
+        self.trees.iter().find_map(|it| it.find(&it.place, path))
+    }
+
+    fn find_by_name(&self, name: &[u8]) -> Option<Stat> {
+        self.trees.iter().find_map(|it| it.find(&it.name, name))
     }
 
     /// Records the entry `name` below `dir`. One that cannot be read counts as written later.
@@ -104,15 +170,20 @@ impl StagedFiles {
 
     /// Returns whether an entry of this name was staged.
     pub fn contains(&self, name: &[u8]) -> bool {
-        self.inputs.contains_key(name)
+        self.inputs.contains_key(name) || self.find_by_name(name).is_some()
     }
 
     /// Returns whether the entry `name`, which has these attributes now, is as it was staged.
     pub fn is_unchanged(&self, name: &[u8], found: &Stat) -> bool {
-        !self.is_restored(name)
-            && self
-                .inputs
-                .get(name)
-                .is_some_and(|staged| *staged == FileStamp::of(found))
+        let now = FileStamp::of(found);
+        if let Some(staged) = self.inputs.get(name) {
+            return !self.is_restored(name) && *staged == now;
+        }
+        // An overlay has a device of its own. A write gives the file a new change time.
+        let inode = now.inode;
+        (self.find_by_name(name)).is_some_and(|lower| {
+            let lower = FileStamp::of(&lower);
+            now == FileStamp { inode, ..lower }
+        })
     }
 }

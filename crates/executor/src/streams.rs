@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
+use muster_proto::limits::STREAM_BYTES_MAX;
 use muster_proto::outcome::CapturedStream;
 use muster_proto::task::{Checkpoint, InputFile};
 use muster_proto::{Digest, RelPath};
@@ -15,6 +16,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, Stat};
 use super::collect_outputs;
 use super::message::{ExitReason, RunSpec};
 use super::remove_tree;
+use super::sandbox::free_bytes;
 use super::sys::{self, StandardStream};
 
 /// The files behind this process's standard streams, which tasks inherit.
@@ -94,7 +96,8 @@ impl Streams {
 
     /// Returns whether one of them exceeds the limit of `run`.
     pub fn exceed_limit(&self, run: &RunSpec) -> io::Result<bool> {
-        Ok(self.out.bytes()?.max(self.err.bytes()?) > run.stream_bytes_max)
+        let bytes = self.out.bytes()?.max(self.err.bytes()?);
+        is_too_long(bytes, run, self.out.file.as_fd())
     }
 
     /// Returns whether output of programs that were started before the last [`Streams::collect`] is lost.
@@ -147,6 +150,12 @@ struct CollectedStream {
     is_replaced: bool,
 }
 
+/// Returns whether a stream exceeds the limit of its run, or has taken more than half of the space on
+/// the disk of `near`. So a task that prints without end leaves room for the others.
+fn is_too_long(bytes: u64, run: &RunSpec, near: BorrowedFd<'_>) -> io::Result<bool> {
+    Ok(bytes > run.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(near)?)
+}
+
 impl StreamFile {
     fn create(slot: BorrowedFd<'_>, name: &'static CStr) -> io::Result<Self> {
         remove_tree::remove_at(slot, name)?;
@@ -188,7 +197,7 @@ impl StreamFile {
         let mut tail = vec![0; bytes.min(run.tail_bytes_max as u64) as usize];
         let head_bytes = bytes - tail.len() as u64;
         self.file.read_exact_at(&mut tail, head_bytes)?;
-        let is_excessive = bytes > run.stream_bytes_max;
+        let is_excessive = is_too_long(bytes, run, slot)?;
         let file = if head_bytes == 0 || is_excessive {
             // A stream over the limit is not read. If it is sparse, that could take for ever.
             Ok(None)

@@ -31,6 +31,7 @@ mod placement;
 mod running;
 mod servers;
 mod software;
+mod trees;
 mod unpack;
 
 /// Not a test: the process that tests start as their fork server.
@@ -118,6 +119,7 @@ impl World {
             store_dir: root.join("store"),
             confinement,
             user_namespace,
+            cache_bytes_max: 1 << 30,
         };
         let store = ContentStore::open(&config.store_dir).expect("a store");
         let fork_server = ForkServer::start(fork_server, config).expect("a fork server");
@@ -131,7 +133,7 @@ impl World {
     fn supervisor(&self, slot: u32) -> Supervisor {
         Supervisor::new(
             self.fork_server
-                .start_supervisor(slot)
+                .start_supervisor(slot, UserNamespace::AsConfigured)
                 .expect("a supervisor"),
         )
     }

@@ -1,4 +1,4 @@
-//! Unpacks input archives into the sandbox, within the disk quota.
+//! Unpacks input archives into the sandbox.
 //!
 //! The `tar` crate iterates over the archive. What its entries mean is decided here, because that crate reads long
 //! names and extensions without a limit. Every name is resolved from the sandbox, component by component, and no link
@@ -14,6 +14,7 @@ use muster_proto::outcome::{ArchiveFault, Resource};
 use muster_proto::task::FileAttributes;
 use muster_proto::{Digest, HERE, RelPath, os_text};
 use muster_store::archive;
+use muster_store::sparse::SparseWriter;
 use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -74,8 +75,6 @@ pub(super) struct Unpacker<'a> {
     sandbox: BorrowedFd<'a>,
     name: &'a RelPath,
     select: Selection<'a>,
-    bytes: u64,
-    bytes_max: u64,
     files: u64,
     files_max: u64,
     /// The directory of the last entry, which the next one often shares.
@@ -89,8 +88,6 @@ impl<'a> Unpacker<'a> {
             sandbox,
             name,
             select: &Some,
-            bytes: 0,
-            bytes_max: run.disk_bytes_max.unwrap_or(u64::MAX),
             files: 0,
             files_max: run.files_max,
             last: None,
@@ -279,12 +276,11 @@ impl<'a> Unpacker<'a> {
         attributes: FileAttributes,
     ) -> Result<(), UnpackError> {
         let size = entry.header().entry_size().map_err(malformed)?;
-        self.charge_bytes(size)?;
         let (parent, last) = self.prepare_entry(name)?;
         let flags =
             OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = rustix::fs::openat(parent, &*last, flags, Mode::RUSR | Mode::WUSR)?;
-        let mut file = std::fs::File::from(file);
+        let mut file = SparseWriter::new(file.into());
         let mut buffer = vec![0; BUFFER_BYTES.min(size as usize)];
         let mut left = size;
         while left > 0 {
@@ -299,22 +295,11 @@ impl<'a> Unpacker<'a> {
                 .map_err(UnpackError::Disk)?;
             left -= count as u64;
         }
+        let file = file.finish().map_err(UnpackError::Disk)?;
         let mode = Mode::from_raw_mode(u32::from(attributes.mode));
         rustix::fs::fchmod(&file, mode)?;
         rustix::fs::futimens(&file, &times_of(attributes.modified_ns))?;
         Ok(())
-    }
-
-    fn charge_bytes(&mut self, bytes: u64) -> Result<(), UnpackError> {
-        self.bytes = self.bytes.saturating_add(bytes);
-        if self.bytes <= self.bytes_max {
-            return Ok(());
-        }
-        Err(UnpackError::Exhausted {
-            resource: Resource::Disk,
-            measured: self.bytes,
-            limit: self.bytes_max,
-        })
     }
 
     /// Creates a symbolic link. It never replaces a directory, so the paths of earlier entries

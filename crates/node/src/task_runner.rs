@@ -7,6 +7,7 @@
 mod free_numbers;
 mod gpus;
 mod left_results;
+mod overlay;
 mod parallel_programs;
 mod protected_tasks;
 mod slot;
@@ -32,6 +33,7 @@ pub use gpus::Gpus;
 pub(crate) use left_results::RESULTS_DIR;
 pub use left_results::read_left_results;
 pub use muster_executor::file_access;
+pub use overlay::{Overlay, OverlayRule};
 pub use protected_tasks::TaskProtection;
 pub use translate::{BaseEnv, EnvSource};
 
@@ -48,6 +50,7 @@ pub struct TaskRunner {
     fork_server: Arc<ForkServer>,
     base_env: BaseEnv,
     protection: Option<TaskProtection>,
+    overlay: OverlayRule,
     gpus: Gpus,
     /// Processors that no run has; none at all if runs may use any.
     processors: FreeNumbers,
@@ -101,6 +104,7 @@ impl TaskRunner {
             fork_server: Arc::new(fork_server),
             base_env,
             protection: None,
+            overlay: OverlayRule::NEVER,
             gpus,
             processors: FreeNumbers::new(processors),
             shared: VecDeque::new(),
@@ -118,6 +122,12 @@ impl TaskRunner {
     #[must_use]
     pub fn with_protection(self, protection: Option<TaskProtection>) -> Self {
         Self { protection, ..self }
+    }
+
+    /// Lets runs with large inputs have an overlay, also without root.
+    #[must_use]
+    pub fn with_overlay(self, overlay: OverlayRule) -> Self {
+        Self { overlay, ..self }
     }
 
     fn start(&mut self, start: &StartRun) {
@@ -228,6 +238,8 @@ impl TaskRunner {
             free: self.free.clone(),
             ended: self.ended.clone(),
             shares_signals: self.base_env.belongs_to_site(),
+            overlay: self.overlay,
+            confinements: overlay::KnownConfinements::default(),
         };
         self.tasks.spawn("slot", slot.serve());
         self.slots.push(SlotHandle {

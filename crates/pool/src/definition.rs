@@ -22,6 +22,9 @@ pub struct Definition {
     /// The options of `muster worker` that limit the files which tasks can reach.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub protection: Vec<String>,
+    /// The option of `muster worker` that says when tasks get an overlay, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlay: Option<String>,
     /// What tasks may need of its workers besides resources.
     #[serde(default)]
     pub features: Vec<String>,
@@ -157,6 +160,7 @@ impl Definition {
             system,
             person: None,
             protection: Vec::new(),
+            overlay: None,
             features: Vec::new(),
             counted: Counted::NONE,
             nodes: None,

@@ -119,6 +119,7 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     );
     options.extend(files.hidden.iter().map(|path| format!("--hide={path}")));
     options.extend_from_slice(&definition.protection);
+    options.extend(definition.overlay.clone());
     options.extend(
         definition
             .features

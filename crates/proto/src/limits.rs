@@ -27,6 +27,11 @@ pub const TEXT_BYTES_MAX: usize = 32 << 10;
 pub const FILES_PER_TASK_MAX: usize = 4_096;
 /// Outputs that are returned by themselves. Where there are more, small ones are packed.
 pub const SEPARATE_FILES_MAX: usize = 256;
+/// Large inputs, or outputs, that a task lists by name. More travel in archives, which need the
+/// rest of [`FILES_PER_TASK_MAX`].
+pub const LISTED_FILES_MAX: usize = 3_072;
+/// Bytes of their names together. With their digests they leave room in [`BODY_BYTES_MAX`].
+pub const LISTED_BYTES_MAX: usize = 256 << 10;
 /// Environment entries of one template.
 pub const ENVIRONMENT_MAX: usize = 1_024;
 /// Limits of resources that a program in the user's directory inherits; Linux has 16.
@@ -37,7 +42,8 @@ pub const PREFERRED_MAX: usize = 64;
 pub const TAIL_BYTES_MAX: usize = 4 << 10;
 /// Names of killed processes in one result.
 pub const KILLED_PROCESSES_MAX: usize = 4;
-/// Bytes of stdout or stderr after which a task is ended.
+/// Bytes of stdout or stderr after which a task is ended if less than as much is free on the disk.
+/// Workers of earlier releases end it in any case.
 pub const STREAM_BYTES_MAX: u64 = 1 << 30;
 /// Bytes of outputs after which an attempt fails.
 pub const OUTPUT_BYTES_MAX: u64 = 1 << 40;

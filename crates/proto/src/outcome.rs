@@ -92,6 +92,8 @@ pub struct RunResult {
     pub moves: u8,
     /// Whether it has failed at a host where tasks of its kind work.
     pub kind_works_here: bool,
+    /// Whether it has failed in a user namespace that it had only for an overlay of its inputs.
+    pub failed_in_user_namespace: bool,
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
@@ -107,7 +109,10 @@ tagged_fields!(RunResult {
         outputs + [dropped_files, lower_limits, list_layout] via output_list
     ],
     required: [interruption],
-    ignorable: [site, basis, ran_in_bash, killed_processes, moves, kind_works_here],
+    ignorable: [
+        site, basis, ran_in_bash, killed_processes, moves, kind_works_here,
+        failed_in_user_namespace
+    ],
 });
 
 impl RunResult {
@@ -130,6 +135,7 @@ impl RunResult {
             killed_processes: ThinVec::new(),
             moves: 0,
             kind_works_here: false,
+            failed_in_user_namespace: false,
         }
     }
 

@@ -19,6 +19,7 @@ pub mod journal;
 pub mod lock;
 mod private_dir;
 pub mod publish;
+pub mod sparse;
 
 pub use content::{
     CheckoutMode, ContentError, ContentStore, FileUse, HashCache, Stamp, StoredFile, Writer,

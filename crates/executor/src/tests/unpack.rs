@@ -48,7 +48,7 @@ fn gzipped(bytes: &[u8]) -> Vec<u8> {
     packed
 }
 
-fn archive(world: &World, name: &str, contents: &[u8]) -> InputFile {
+pub(super) fn archive(world: &World, name: &str, contents: &[u8]) -> InputFile {
     let mut writer = world.store.writer(contents.len() as u64).expect("a writer");
     writer.write_all(contents).expect("space");
     let (digest, bytes) = writer.finish(None).expect("space");
@@ -325,7 +325,7 @@ fn malformed() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
-fn an_archive_that_exceeds_the_quota_is_refused() {
+fn an_archive_counts_against_the_limit_of_files_and_not_against_that_of_the_disk() {
     let world = World::new("unpack-bombs");
     let mut supervisor = world.supervisor(0);
     let large = Pack::new()
@@ -338,20 +338,18 @@ fn an_archive_that_exceeds_the_quota_is_refused() {
     liar.set_size(u64::MAX >> 1);
     liar.set_mode(0o644);
     liar.set_cksum();
-    let exhausted = |contents: &[u8], supervisor: &mut Supervisor| {
+    let mut end_with = |contents: &[u8]| {
         let mut run = sh("true");
         run.disk_bytes_max = Some(1 << 20);
         run.files_max = 500;
         run.inputs = vec![archive(&world, "dir", contents)];
-        let reason = supervisor.run(&run).reason;
-        let ExitReason::Exhausted { resource, .. } = reason else {
-            panic!("{reason:?}")
-        };
-        resource
+        supervisor.run(&run).reason
     };
-    assert_eq!(exhausted(&gzipped(&large), &mut supervisor), Resource::Disk);
-    assert_eq!(exhausted(&many.done(), &mut supervisor), Resource::Files);
-    assert_eq!(exhausted(liar.as_bytes(), &mut supervisor), Resource::Disk);
+    assert_eq!(end_with(&gzipped(&large)), ExitReason::Exited(0));
+    let (many, liar) = (end_with(&many.done()), end_with(liar.as_bytes()));
+    let resource = Resource::Files;
+    assert!(matches!(many, ExitReason::Exhausted { resource: it, .. } if it == resource));
+    assert!(matches!(liar, ExitReason::BadArchive { .. }), "{liar:?}");
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();
 }

@@ -13,7 +13,7 @@ use muster_proto::{Resources, Span};
 use muster_transport::clock::wall_ms;
 
 use super::values::{parse_cores, parse_memory, parse_name, parse_span};
-use super::{PersonArgs, counted_resources};
+use super::{OverlayName, PersonArgs, counted_resources};
 use crate::task_protection::ProtectionArgs;
 
 /// Options that describe the jobs and workers of a pool.
@@ -79,6 +79,9 @@ pub struct PoolOptions {
     /// Addresses at which workers reach the foreman, with commas between them [default: this host's]
     #[arg(long, value_name = "HOST[:PORT]")]
     address: Option<String>,
+    /// When tasks share one copy of their large inputs, in a user namespace where setuid programs fail [default: auto; for `muster up`, always]
+    #[arg(long, value_name = "WHEN", value_enum)]
+    overlay: Option<OverlayName>,
     #[command(flatten)]
     person: PersonArgs,
     #[command(flatten)]
@@ -137,6 +140,7 @@ impl PoolOptions {
             }),
             parent: self.address.clone(),
             protection: self.protection.to_options(),
+            overlay: self.overlay.and_then(OverlayName::worker_option),
             person: self.person.person(keys)?,
             ..usual
         };
@@ -165,6 +169,11 @@ impl PoolOptions {
         } else {
             definition.check_options()
         }
+    }
+
+    /// Whether `--overlay` is given.
+    pub fn has_overlay(&self) -> bool {
+        self.overlay.is_some()
     }
 
     /// Whether options for the batch system follow `--`.

@@ -21,8 +21,8 @@ use muster_store::FileSystem;
 use self::batch_system::SystemName;
 use self::daemons::Daemons;
 use self::pool_change::PoolChange;
-use crate::args::PoolOptions;
 use crate::args::values::parse_name;
+use crate::args::{OverlayName, PoolOptions};
 use crate::output::print;
 use crate::pool_site::{PoolError, Site, check_with_batch_system, note_loopback};
 use crate::services::Manager;
@@ -52,7 +52,10 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let dir = PoolDir::new(&site.pools(), name);
     let earlier = dir.exists().then(|| dir.definition()).transpose()?;
     let system = args.system(earlier.as_ref())?;
-    let wanted = args.pool.definition(name, system, &dirs::keys()?)?;
+    let mut wanted = args.pool.definition(name, system, &dirs::keys()?)?;
+    if !args.pool.has_overlay() {
+        wanted.overlay = OverlayName::Always.worker_option();
+    }
     args.pool.check(&wanted).map_err(PoolError::BadOption)?;
     let change = PoolChange::new(earlier, wanted);
     if change.has_other_jobs() {

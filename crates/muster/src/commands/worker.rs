@@ -38,7 +38,7 @@ use muster_transport::keys::block_on;
 
 use crate::args::values::{parse_cores, parse_memory, parse_name, parse_size, parse_span};
 use crate::args::{
-    CatalogAddressArgs, DaemonArgs, LinkArgs, NoParent, PersonArgs, counted_resources,
+    CatalogAddressArgs, DaemonArgs, LinkArgs, NoParent, OverlayName, PersonArgs, counted_resources,
 };
 use crate::defaults::KEPT_SANDBOXES;
 use crate::task_protection::ProtectionArgs;
@@ -123,8 +123,10 @@ pub struct WorkerArgs {
     /// Exit within this time, such as 4h, and take no task that would last longer [default: the rest of a Slurm job's time]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
-    /// Run tasks in a user namespace: large inputs take no copy, and from Linux 6.12 on a task can
-    /// signal only its own processes; setuid programs do not work there
+    /// When tasks share one copy of their large inputs. Without root that needs a user namespace, in which setuid programs fail
+    #[arg(long, value_name = "WHEN", value_enum, default_value = "auto")]
+    overlay: OverlayName,
+    /// Run all tasks in a user namespace: from Linux 6.12 on, a task can then signal only its own processes
     #[arg(long)]
     user_namespace: bool,
     /// Keep the state in a new directory below this one, until the worker exits
@@ -194,6 +196,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
             banned: Vec::new(),
         },
         user_namespace: args.user_namespace,
+        overlay: args.overlay.when(),
         env_source: match (args.inherit_environment, args.clean_env) {
             (true, _) => EnvSource::Command,
             (false, true) => EnvSource::Clean,

@@ -223,6 +223,7 @@ pub(super) mod tests {
             ran_in_bash: false,
             moves: 0,
             kind_works_here: false,
+            failed_in_user_namespace: false,
             killed_processes: muster_proto::task::ThinVec::new(),
             dropped_files: muster_proto::task::ThinVec::new(),
             lower_limits: muster_proto::task::ThinVec::new(),

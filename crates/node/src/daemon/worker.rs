@@ -25,7 +25,9 @@ use crate::catalog::NamePattern;
 use crate::driver::{
     self, DriverConfig, DriverError, GivenAddress, Observer, Parent, Parents, listen_for_shutdown,
 };
-use crate::task_runner::{BaseEnv, EnvSource, Gpus, RESULTS_DIR, TaskProtection, TaskRunner};
+use crate::task_runner::{
+    BaseEnv, EnvSource, Gpus, Overlay, OverlayRule, RESULTS_DIR, TaskProtection, TaskRunner,
+};
 use muster_executor::{Confinement, ForkServer, ForkServerConfig};
 use muster_transfer::{SitePeers, StoreHandle};
 use muster_transport::clock::Clock;
@@ -72,6 +74,8 @@ pub struct WorkerOptions {
     pub features: BTreeSet<String>,
     /// Whether tasks may run in a user namespace, where this process is not allowed to make other ones.
     pub user_namespace: bool,
+    /// When other tasks get a user namespace, so that their large inputs take no copy.
+    pub overlay: Overlay,
     /// The limits of its tasks' access to files; none for a worker of one command.
     pub protection: Option<TaskProtection>,
     /// The environment variables that tasks inherit from it.
@@ -83,6 +87,21 @@ pub struct WorkerOptions {
 }
 
 impl WorkerOptions {
+    fn overlay_rule(&self) -> OverlayRule {
+        let disk = rustix::fs::statvfs(&self.common.state_dir);
+        let free = disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        OverlayRule {
+            // With --user-namespace, each task has one anyway.
+            when: if self.user_namespace {
+                Overlay::Never
+            } else {
+                self.overlay
+            },
+            copies_bytes_max: self.cache_bytes_max.min(free / 2),
+            cores_milli: self.shape.cores_milli,
+        }
+    }
+
     /// The processors that are given to tasks; none if these may use any.
     fn processors(&self) -> Vec<u32> {
         let usable = if self.is_pinned {
@@ -211,6 +230,7 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
         kept_dir: options.kept_dir.clone(),
         confinement: Confinement::MountNamespace,
         user_namespace: options.user_namespace,
+        cache_bytes_max: options.cache_bytes_max,
     };
     let command = &options.fork_server_command;
     let mut again = Command::new(command.get_program());
@@ -337,7 +357,8 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
                 Tasks::new(),
                 results,
             )
-            .with_protection(options.protection.clone()),
+            .with_protection(options.protection.clone())
+            .with_overlay(options.overlay_rule()),
             local_inputs,
             shutdown,
             is_drained: Worker::is_drained,

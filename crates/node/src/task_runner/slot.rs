@@ -14,9 +14,13 @@ use tokio::net::UnixStream;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
+use super::overlay::{KnownConfinements, OverlayRule};
 use super::translate::run_end;
 use crate::driver::ENDING_SIGNALS;
-use muster_executor::{Decoder, ForkServer, FromSupervisor, SharedSpec, ToSupervisor, encode};
+use muster_executor::{
+    Confinement, Decoder, ForkServer, FromSupervisor, SharedSpec, ToSupervisor, UserNamespace,
+    encode,
+};
 use muster_transfer::store_handle::blocking;
 
 /// Bytes read from a supervisor at once. An ordinary result takes a few hundred.
@@ -31,6 +35,8 @@ pub(super) struct SlotTask {
     pub(super) ended: mpsc::Sender<RunnerEvent>,
     /// Whether a signal that has ended a run may have been meant for the whole batch job of this worker.
     pub(super) shares_signals: bool,
+    pub(super) overlay: OverlayRule,
+    pub(super) confinements: KnownConfinements,
 }
 
 /// The connection to the supervisor of a slot.
@@ -38,6 +44,11 @@ struct SupervisorConnection {
     stream: UnixStream,
     /// The fork server that has started the supervisor.
     server: u32,
+    confinement: Confinement,
+    /// Whether it has a user namespace only for the sake of an overlay.
+    is_for_overlay: bool,
+    /// A run for which it has to be replaced.
+    unsuited: Option<ToSupervisor>,
     decoder: Decoder,
     buffer: Vec<u8>,
     /// Buffer for encoded requests.
@@ -62,9 +73,14 @@ impl SlotTask {
     pub(super) async fn serve(mut self) {
         let mut supervisor: Option<SupervisorConnection> = None;
         loop {
-            let result = match &mut supervisor {
-                Some(connection) => self.exchange(connection).await,
-                None => match self.requests.recv().await {
+            let unsuited = supervisor.as_mut().and_then(|it| it.unsuited.take());
+            let result = match (&mut supervisor, unsuited) {
+                (_, Some(request)) => {
+                    supervisor = None;
+                    self.start_supervisor(&mut supervisor, request).await
+                }
+                (Some(connection), None) => self.exchange(connection).await,
+                (None, None) => match self.requests.recv().await {
                     Some(ToSupervisor::Run(run)) => {
                         self.start_supervisor(&mut supervisor, ToSupervisor::Run(run))
                             .await
@@ -105,11 +121,18 @@ impl SlotTask {
         supervisor: &mut Option<SupervisorConnection>,
         request: ToSupervisor,
     ) -> io::Result<Result<(), RunnerGone>> {
-        match self.connect().await {
-            Ok((stream, server)) => {
+        let namespace = self.namespace_for(&request);
+        let namespace = namespace.unwrap_or(UserNamespace::AsConfigured);
+        match self.connect(namespace).await {
+            Ok((stream, server, confinement)) => {
+                self.confinements.note(namespace, confinement);
                 let connection = supervisor.insert(SupervisorConnection {
                     stream,
                     server,
+                    confinement,
+                    is_for_overlay: namespace == UserNamespace::ForOverlay
+                        && confinement == Confinement::UserNamespace,
+                    unsuited: None,
                     decoder: Decoder::default(),
                     buffer: vec![0; READ_BYTES],
                     frame: Vec::new(),
@@ -152,6 +175,11 @@ impl SlotTask {
             }
             request = self.requests.recv() => {
                 let Some(request) = request else { return Ok(Err(RunnerGone)) };
+                let is_unsuited = connection.runs.is_empty() && self.needs_other(connection, &request);
+                if is_unsuited {
+                    connection.unsuited = Some(request);
+                    return Ok(Ok(()));
+                }
                 return connection.send(request).await.map(Ok);
             }
         }
@@ -167,7 +195,13 @@ impl SlotTask {
                             "the slot supervisor reported the end of an unknown run",
                         ));
                     };
-                    let (end, missing_inputs) = run_end(*finished, &assigned.inputs);
+                    let (mut end, missing_inputs) = run_end(*finished, &assigned.inputs);
+                    if let Some(AttemptEnd::Ran(ran)) = &mut end
+                        && connection.is_for_overlay
+                        && ran.result.is_err()
+                    {
+                        Arc::make_mut(ran).failed_in_user_namespace = true;
+                    }
                     if self.shares_signals
                         && let Some(spread) = signal_spread(end.as_ref())
                     {
@@ -227,11 +261,31 @@ impl SlotTask {
         }
     }
 
-    async fn connect(&self) -> io::Result<(UnixStream, u32)> {
+    fn namespace_for(&self, request: &ToSupervisor) -> Option<UserNamespace> {
+        let ToSupervisor::Run(run) = request else {
+            return None;
+        };
+        Some(self.overlay.namespace_for(run))
+    }
+
+    /// Returns whether a run needs a supervisor with a user namespace and has none, or the reverse.
+    fn needs_other(&mut self, connection: &SupervisorConnection, request: &ToSupervisor) -> bool {
+        let present = connection.confinement;
+        (self.namespace_for(request)).is_some_and(|it| self.confinements.needs_other(it, present))
+    }
+
+    async fn connect(
+        &self,
+        namespace: UserNamespace,
+    ) -> io::Result<(UnixStream, u32, Confinement)> {
         let (fork_server, number) = (Arc::clone(&self.fork_server), self.number);
-        let link = blocking(move || fork_server.start_supervisor(number)).await?;
+        let link = blocking(move || fork_server.start_supervisor(number, namespace)).await?;
         link.stream.set_nonblocking(true)?;
-        Ok((UnixStream::from_std(link.stream)?, link.server))
+        Ok((
+            UnixStream::from_std(link.stream)?,
+            link.server,
+            link.confinement,
+        ))
     }
 }
 

@@ -286,6 +286,7 @@ impl From<RunResult> for Arc<model::RunResult> {
             killed_processes: crate::task::ThinVec::new(),
             moves: 0,
             kind_works_here: false,
+            failed_in_user_namespace: false,
         })
     }
 }

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use crate::limits::{FILES_PER_TASK_MAX, OUTPUT_BYTES_MAX, STREAM_BYTES_MAX};
+use crate::limits::{FILES_PER_TASK_MAX, OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, STREAM_BYTES_MAX};
 use crate::os_text;
 use crate::outcome::{ArchiveFault, Failure, Resource, RunResult};
 use crate::path::RelPath;
@@ -21,13 +21,37 @@ pub fn describe_failure(failure: &Failure) -> String {
 /// Like [`describe_failure`], with what only the result of the run tells, such as the worker.
 pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     let streams = [("output", &ran.stdout), ("error", &ran.stderr)];
-    let too_long = streams.iter().find(|(_, it)| it.bytes > STREAM_BYTES_MAX);
+    let too_long =
+        (streams.iter()).find(|(_, it)| it.bytes > STREAM_BYTES_MAX && it.file.is_none());
     let cause = match (failure, too_long) {
         (Failure::TooMuchOutput, Some((name, stream))) => describe_long_stream(name, stream.bytes),
         _ => describe_cause(failure),
     };
     let worker = escape_control(&ran.worker);
-    with_advice(format!("{cause} (on {worker})"), failure)
+    let text = with_advice(format!("{cause} (on {worker})"), failure);
+    if ran.failed_in_user_namespace && lacks_privileges(&ran.stderr.tail) {
+        return format!(
+            "{text}; it ran in a user namespace, where setuid programs fail: give its worker or \
+             pool --overlay never"
+        );
+    }
+    text
+}
+
+/// Returns whether a program complains as it does when setuid has no effect.
+fn lacks_privileges(stderr: &[u8]) -> bool {
+    let stderr = String::from_utf8_lossy(stderr).to_lowercase();
+    let words = [
+        "suid",
+        "setuid",
+        "uid 0",
+        "root",
+        "privilege",
+        "not permitted",
+        "permission denied",
+        "namespace",
+    ];
+    words.iter().any(|word| stderr.contains(word))
 }
 
 /// Describes why a task failed, without advice.
@@ -68,9 +92,8 @@ pub fn describe_cause(failure: &Failure) -> String {
             "could not start: the worker has no interpreter {line}, which the script's #! line names"
         ),
         Failure::TooMuchOutput => format!(
-            "exceeded a limit on output: {} for each stream, {} of files, or {FILES_PER_TASK_MAX} \
-             file names",
-            binary_bytes(STREAM_BYTES_MAX),
+            "exceeded a limit on output: {} of files, {SANDBOX_FILES_MAX} files, or \
+             {FILES_PER_TASK_MAX} files that stay at a site or are missing",
             binary_bytes(OUTPUT_BYTES_MAX)
         ),
         Failure::Exhausted {
@@ -160,14 +183,11 @@ fn has_windows_line_end(line: &str) -> bool {
 }
 
 fn describe_long_stream(name: &str, bytes: u64) -> String {
-    let limit = binary_bytes(STREAM_BYTES_MAX);
-    match binary_bytes(bytes) {
-        // A task is killed soon after it passes the limit, so both may round to the same number.
-        written if written == limit => {
-            format!("wrote more than the limit of {limit} to standard {name}")
-        }
-        written => format!("wrote {written} to standard {name}; the limit is {limit}"),
-    }
+    let (written, limit) = (binary_bytes(bytes), binary_bytes(STREAM_BYTES_MAX));
+    format!(
+        "wrote {written} to standard {name}; the limit is half of the free disk of its worker, and \
+         {limit} for earlier releases"
+    )
 }
 
 fn describe_archive(fault: ArchiveFault) -> &'static str {
@@ -238,11 +258,8 @@ mod tests {
     fn a_long_stream_is_named_with_its_size_and_the_limit() {
         assert_eq!(
             describe_long_stream("output", 1_200 << 20),
-            "wrote 1200 MiB to standard output; the limit is 1024 MiB"
-        );
-        assert_eq!(
-            describe_long_stream("error", STREAM_BYTES_MAX + 1),
-            "wrote more than the limit of 1024 MiB to standard error"
+            "wrote 1200 MiB to standard output; the limit is half of the free disk of its worker, \
+             and 1024 MiB for earlier releases"
         );
     }
 

@@ -396,6 +396,7 @@ impl Draw {
             ran_in_bash: self.number().is_multiple_of(2),
             moves: self.of(&[0, 1, 2]),
             kind_works_here: self.flag(),
+            failed_in_user_namespace: self.flag(),
             killed_processes: self.some(|_| "sleep".to_owned()).into_iter().collect(),
             basis: muster_proto::task::Basis(self.number()),
             result,

@@ -651,6 +651,7 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
         killed_processes: muster_proto::task::ThinVec::new(),
         moves: 0,
         kind_works_here: false,
+        failed_in_user_namespace: false,
         dropped_files: muster_proto::task::ThinVec::new(),
         lower_limits: muster_proto::task::ThinVec::new(),
         list_layout: muster_proto::legacy::outputs::ListLayout::default(),

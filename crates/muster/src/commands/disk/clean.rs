@@ -86,9 +86,9 @@ fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Empties the cache, the sandboxes and the unpacked software of a worker. Its identity stays.
+/// Empties the cache, the sandboxes, and the unpacked software and directories of a worker. Its identity stays.
 fn clean_stopped_worker(dir: &Path) -> io::Result<()> {
-    let mut contents = [STORE_DIR, "slots", "software"]
+    let mut contents = [STORE_DIR, "slots", "software", muster_executor::TREES_DIR]
         .into_iter()
         .flat_map(|name| entries(&dir.join(name)));
     contents.try_for_each(|path| remove_tree(&path))

@@ -1,0 +1,167 @@
+//! The trees of a worker, each unpacked once and shown to tasks as the lower layer of an overlay.
+//!
+//! ```text
+//! trees/BYTES-DIGEST/       a complete tree; locked shared by each slot that has it mounted
+//!       BYTES-DIGEST.new/   one that is being built; locked exclusively by that slot
+//!       BYTES-DIGEST.old/   one that is being removed
+//! ```
+//!
+//! The locks are on the directories themselves, and end with their processes. No tree is synced, so
+//! a worker removes all when it starts.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use muster_proto::RelPath;
+use muster_store::content::ContentStore;
+use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, flock};
+
+use super::input_tree::{InputTree, LargeFiles};
+use super::message::{ExitReason, RunSpec};
+use super::place_inputs::staging_failure;
+use super::remove_tree::{remove_contents, remove_tree};
+
+/// Name of the directory of the trees, within a worker's state directory.
+pub const TREES_DIR: &str = "trees";
+
+/// The trees of a worker, as one of its slots uses them.
+#[derive(Clone, Debug)]
+pub(super) struct SharedTrees {
+    dir: PathBuf,
+    /// The bytes of the trees that stay while no run uses them.
+    idle_bytes_max: u64,
+}
+
+impl SharedTrees {
+    /// Returns the trees of the worker that has the slot in `slot_dir`.
+    pub fn new(slot_dir: &Path, idle_bytes_max: u64) -> Self {
+        let worker = slot_dir.parent().and_then(Path::parent);
+        Self {
+            dir: worker.unwrap_or(slot_dir).join(TREES_DIR),
+            idle_bytes_max,
+        }
+    }
+
+    /// Returns a directory that has `tree` under the name `place`, and stays until it is closed.
+    /// Builds it first, or waits for the slot that does. Returns none if the disk has no locks.
+    pub fn open(
+        &self,
+        store: &ContentStore,
+        run: &RunSpec,
+        tree: &InputTree<'_>,
+        place: &RelPath,
+    ) -> Result<Option<OwnedFd>, ExitReason> {
+        let path = (self.dir).join(format!("{}-{}", tree.bytes(), tree.digest(place)));
+        let new = path.with_extension("new");
+        for _ in 0..TRIES_MAX {
+            if let Some(complete) = lock(&path, FlockOperation::LockShared) {
+                // The time only orders the removals.
+                rustix::fs::futimens(&complete, &MODIFIED_NOW).ok();
+                return Ok(Some(complete.into()));
+            }
+            fs::create_dir_all(&new).map_err(|error| staging_failure(tree.name, &error))?;
+            let Some(dir) = lock(&new, FlockOperation::LockExclusive) else {
+                continue;
+            };
+            if path.exists() {
+                // Another slot was faster. It has left this directory empty.
+                fs::remove_dir(&new).ok();
+                continue;
+            }
+            self.remove_idle_beyond(self.idle_bytes_max.saturating_sub(tree.bytes()));
+            let build = || {
+                // A slot may have died while it built.
+                remove_contents(dir.as_fd()).map_err(|it| staging_failure(tree.name, &it))?;
+                tree.build(store, run, dir.as_fd(), place, LargeFiles::Linked)
+            };
+            let mut built = build();
+            if built == Err(ExitReason::NoSpace) && self.remove_idle() {
+                built = build();
+            }
+            if let Err(reason) = built {
+                // The next build removes what is left.
+                remove_tree(&new).ok();
+                return Err(reason);
+            }
+            fs::rename(&new, &path).map_err(|error| staging_failure(tree.name, &error))?;
+        }
+        Ok(None)
+    }
+
+    /// Removes all trees that no run uses. Returns whether there was one.
+    pub fn remove_idle(&self) -> bool {
+        self.remove_idle_beyond(0)
+    }
+
+    /// Removes idle trees, but for the latest ones that fit into `bytes_max`.
+    fn remove_idle_beyond(&self, bytes_max: u64) -> bool {
+        let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+        let mut trees = Vec::from_iter(entries.filter_map(|entry| KnownTree::of(entry.path())));
+        trees.sort_by_key(|tree| std::cmp::Reverse(tree.used));
+        let (mut room, mut kept, mut has_removed) = (bytes_max, 0, false);
+        for tree in trees {
+            let Some(_lock) = lock(&tree.path, FlockOperation::NonBlockingLockExclusive) else {
+                continue;
+            };
+            if tree.bytes <= room && kept < IDLE_MAX && tree.path.extension().is_none() {
+                (room, kept) = (room - tree.bytes, kept + 1);
+                continue;
+            }
+            // Without its name no slot takes a part of it for the whole.
+            let old = tree.path.with_extension("old");
+            has_removed |= fs::rename(&tree.path, &old)
+                .and_then(|()| remove_tree(&old))
+                .is_ok();
+        }
+        has_removed
+    }
+}
+
+/// An entry of the directory of trees.
+struct KnownTree {
+    path: PathBuf,
+    bytes: u64,
+    used: SystemTime,
+}
+
+impl KnownTree {
+    fn of(path: PathBuf) -> Option<Self> {
+        let (bytes, _) = path.file_name()?.to_str()?.split_once('-')?;
+        let bytes = bytes.parse().ok()?;
+        let used = fs::symlink_metadata(&path).ok()?.modified().ok()?;
+        Some(Self { path, bytes, used })
+    }
+}
+
+/// Opens and locks a directory. Returns none unless it still has this name afterwards.
+fn lock(path: &Path, operation: FlockOperation) -> Option<File> {
+    let dir = File::open(path).ok()?;
+    loop {
+        match flock(&dir, operation).map_err(io::Error::from) {
+            Ok(()) => break,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(_) => return None,
+        }
+    }
+    let (own, named) = (dir.metadata().ok()?, fs::symlink_metadata(path).ok()?);
+    (own.dev() == named.dev() && own.ino() == named.ino()).then_some(dir)
+}
+
+const MODIFIED_NOW: Timestamps = Timestamps {
+    last_access: Timespec {
+        tv_sec: 0,
+        tv_nsec: UTIME_OMIT,
+    },
+    last_modification: Timespec {
+        tv_sec: 0,
+        tv_nsec: UTIME_NOW,
+    },
+};
+/// Another slot may remove a tree between its build and its use. Then the slot makes its own copy.
+const TRIES_MAX: usize = 5;
+/// Idle trees that stay. Most tasks with directories of their own never use one again.
+const IDLE_MAX: usize = 16;

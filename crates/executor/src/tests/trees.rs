@@ -1,0 +1,159 @@
+//! Tests of input directories that are placed once. The oracle is a run whose directory is too
+//! small to be a tree, and so is unpacked anew.
+
+use muster_proto::outcome::Resource;
+use muster_proto::rng::Rng;
+use muster_store::archive::ArchiveWriter;
+
+use super::unpack::archive;
+use super::*;
+
+/// What tasks do to their directory `data`, some of it in ways that leave lengths and times alone.
+const CHANGES: [&str; 14] = [
+    "true",
+    "cat data/a/f1 > /dev/null",
+    "echo more >> data/a/f1",
+    "touch -r data/b/f2 t; echo XXXX | dd of=data/b/f2 conv=notrunc status=none; touch -r t data/b/f2; rm t",
+    "touch -r data/a t; echo new > data/a/new; touch -r t data/a; rm t",
+    "rm data/b/f3",
+    "chmod 600 data/a/f0",
+    "mv data/a/f2 data/b/moved",
+    "rm -r data/b; ln -s a data/b",
+    "mv data gone",
+    "rm -r data; mkdir data; echo other > data/other",
+    "echo more >> data/large",
+    "chmod 555 data data/a",
+    "ln data/a/f3 second; echo more >> second",
+];
+
+const LISTING: &str = "find data -printf '%p %y %m %T@ %l\\n' | sort | cksum; \
+    find data -type f | sort | xargs cat | cksum";
+
+#[test]
+fn each_run_sees_and_returns_what_it_would_with_a_directory_that_is_unpacked_anew() {
+    for confinement in all_confinements() {
+        let world = World::confined(&format!("trees-{confinement:?}"), confinement);
+        let mut supervisors = [0, 1].map(|slot| world.supervisor(slot));
+        let mut oracle = world.supervisor(2);
+        let mut rng = Rng::new(7);
+        for _ in 0..60 {
+            let change = *rng.pick(&CHANGES);
+            let mut run = outputs(
+                sh(&format!("{LISTING}; {change}")),
+                &["data/*/*", "data/l*e"],
+            );
+            (run.outputs.iter_mut()).for_each(|it| it.need = OutputNeed::Optional);
+            run.outputs.truncate(rng.below(2) as usize * 2);
+            let with_padding = |padding| RunSpec {
+                inputs: directory(&world, padding),
+                ..run.clone()
+            };
+
+            let wanted = oracle.run(&with_padding(0));
+            let found = supervisors[rng.below(2) as usize].run(&with_padding(TREE_PADDING));
+
+            let seen = |it: &FinishedRun| {
+                let files = it.outputs.iter().map(|it| (it.name.clone(), it.file.bytes));
+                let files = Vec::from_iter(files);
+                (it.reason.clone(), text(&it.stdout).to_owned(), files)
+            };
+            assert_eq!(seen(&found), seen(&wanted), "{confinement:?}: {change}");
+        }
+        world.close();
+    }
+}
+
+#[test]
+fn a_directory_is_unpacked_once_for_a_worker_with_an_overlay_and_once_for_a_slot_without() {
+    for confinement in all_confinements() {
+        let world = World::confined(&format!("trees-once-{confinement:?}"), confinement);
+        let mut supervisors = [0, 1].map(|slot| world.supervisor(slot));
+        let mut run =
+            sh("stat -c '%i %.Z' data/a/f1; grep -c '^muster .* overlay ' /proc/self/mounts");
+        run.inputs = directory(&world, TREE_PADDING);
+
+        let said = [0, 1, 0, 1].map(|slot| text(&supervisors[slot].run(&run).stdout).to_owned());
+
+        let has_overlay = said[0].ends_with("\n1\n");
+        if confinement != Confinement::Subreaper && !has_overlay {
+            muster_testkit::skip("layer", "no overlay can be mounted here");
+        }
+        assert_eq!(
+            [&said[0], &said[1]],
+            [&said[2], &said[3]],
+            "{confinement:?}"
+        );
+        assert_eq!(said[0] == said[1], has_overlay, "{confinement:?}: {said:?}");
+        for supervisor in &mut supervisors {
+            supervisor.send(&ToSupervisor::DropIdleCopies);
+            // The answer shows that the request was read.
+            supervisor.sh("true");
+        }
+        for dir in ["trees", "slots/0/trees", "slots/1/trees"] {
+            let left = fs::read_dir(world.root.join(dir)).into_iter().flatten();
+            assert_eq!(left.count(), 0, "{confinement:?}: {dir}");
+        }
+        world.close();
+    }
+}
+
+#[test]
+fn only_what_a_task_adds_to_a_directory_counts_against_its_disk() {
+    for confinement in all_confinements() {
+        let world = World::confined(&format!("trees-disk-{confinement:?}"), confinement);
+        let mut supervisor = world.supervisor(0);
+        let mut end_of = |script: &str| {
+            let mut run = sh(script);
+            (run.inputs, run.disk_bytes_max) = (directory(&world, TREE_PADDING), Some(32 << 10));
+            supervisor.run(&run).reason
+        };
+
+        let small = end_of("for file in data/*/f* data/large; do echo >> $file; done");
+        let large = end_of("head -c 100000 /dev/urandom >> data/a/f0");
+
+        assert_eq!(small, ExitReason::Exited(0), "{confinement:?}");
+        let is_disk = matches!(
+            large,
+            ExitReason::Exhausted {
+                resource: Resource::Disk,
+                ..
+            }
+        );
+        assert!(is_disk, "{confinement:?}: {large:?}");
+        world.close();
+    }
+}
+
+/// Returns the inputs of the directory `data`. Zeros behind its archive's end make that longer.
+fn directory(world: &World, padding: usize) -> Vec<InputFile> {
+    let attributes = |mode| FileAttributes {
+        mode,
+        modified_ns: 1_500_000_000_123_456_789,
+    };
+    let mut packed = ArchiveWriter::new(Vec::new());
+    for name in ["./", "a", "b"] {
+        let added = packed.add_directory(name.as_bytes(), attributes(0o750));
+        added.expect("memory");
+    }
+    for number in 0..8 {
+        let name = format!("{}/f{}", ["a", "b"][number / 4], number % 4);
+        let contents = name.repeat(3_000);
+        let bytes = contents.len() as u64;
+        let added = packed.add_file(
+            name.as_bytes(),
+            attributes(0o644),
+            bytes,
+            contents.as_bytes(),
+        );
+        added.expect("memory");
+    }
+    (packed.add_link(b"link", b"a/f0", attributes(0o777))).expect("memory");
+    let packed = [packed.finish().expect("memory"), vec![0; padding]].concat();
+    let large = InputFile {
+        kind: InputKind::File(attributes(0o640)),
+        ..world.input("data/large", &"0123456789".repeat(110_000))
+    };
+    vec![large, archive(world, "data", &packed)]
+}
+
+const TREE_PADDING: usize = 1 << 20;

@@ -1,0 +1,79 @@
+//! Decides which runs of an ordinary user's worker get an overlay for their large inputs.
+//!
+//! Only root can mount one by itself. Others need a user namespace, in which setuid programs fail.
+
+use muster_executor::{Confinement, RunSpec, UserNamespace};
+
+/// When a run gets a user namespace so that its large inputs take no copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Overlay {
+    /// Never.
+    Never,
+    /// If a copy in each slot would exceed the cache, or half of the free disk.
+    #[default]
+    Auto,
+    /// Whenever it has large inputs.
+    Always,
+}
+
+/// The rule of one worker.
+#[derive(Clone, Copy, Debug)]
+pub struct OverlayRule {
+    /// The choice of its operator.
+    pub when: Overlay,
+    /// The bytes that the copies of all slots may take.
+    pub copies_bytes_max: u64,
+    /// The worker's cores, in thousandths.
+    pub cores_milli: u32,
+}
+
+impl OverlayRule {
+    /// The rule of a worker that never makes a user namespace for an overlay.
+    pub const NEVER: Self = Self {
+        when: Overlay::Never,
+        copies_bytes_max: 0,
+        cores_milli: 0,
+    };
+
+    /// Returns what the supervisor of a run may have.
+    pub(super) fn namespace_for(&self, run: &RunSpec) -> UserNamespace {
+        let slots = self.cores_milli / run.shared.cores_milli.max(1);
+        let copies = || run.overlay_bytes().saturating_mul(slots.max(1).into());
+        let is_wanted = match self.when {
+            Overlay::Never => false,
+            Overlay::Auto => copies() > self.copies_bytes_max,
+            Overlay::Always => copies() > 0,
+        };
+        if is_wanted {
+            UserNamespace::ForOverlay
+        } else {
+            UserNamespace::AsConfigured
+        }
+    }
+}
+
+/// What the supervisors of a slot have got, by what they were allowed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct KnownConfinements {
+    as_configured: Option<Confinement>,
+    for_overlay: Option<Confinement>,
+}
+
+impl KnownConfinements {
+    /// Notes what a new supervisor has got.
+    pub fn note(&mut self, namespace: UserNamespace, confinement: Confinement) {
+        *self.of(namespace) = Some(confinement);
+    }
+
+    /// Returns whether a supervisor with `present` must be replaced for a run that wants `namespace`.
+    pub fn needs_other(&mut self, namespace: UserNamespace, present: Confinement) -> bool {
+        present != Confinement::MountNamespace && *self.of(namespace) != Some(present)
+    }
+
+    fn of(&mut self, namespace: UserNamespace) -> &mut Option<Confinement> {
+        match namespace {
+            UserNamespace::AsConfigured => &mut self.as_configured,
+            UserNamespace::ForOverlay => &mut self.for_overlay,
+        }
+    }
+}
