@@ -76,6 +76,8 @@ mod made_inputs;
 #[cfg(test)]
 mod manual;
 #[cfg(test)]
+mod many_files;
+#[cfg(test)]
 mod members;
 #[cfg(test)]
 mod net;

@@ -17,6 +17,7 @@ mod live_output;
 mod new_task;
 mod outcome;
 mod own_master;
+mod packed_directories;
 mod remote_master;
 mod session;
 mod state;

@@ -5,6 +5,7 @@
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::limits::LISTED_FILES_MAX;
 use muster_workflow::makeflow::log::fingerprint;
 use muster_workflow::makeflow::{Action, RuleFile};
 
@@ -53,11 +54,13 @@ impl Engine<'_> {
         let rule = &self.makeflow.rules[number as usize];
         let is_nested = matches!(rule.action, Action::Workflow { .. });
         let mut inputs = rule.inputs.iter();
+        // A rule with more predecessors gets their files from here, in archives.
+        let may_follow = inputs.len() <= PREDECESSORS_MAX;
         let is_new = self.schedule.is_waiting(number)
             && !self.is_at_project[number as usize]
             && !rule.is_local
             && !is_nested
-            && inputs.all(|input| self.is_here(input) || self.is_coming(input));
+            && inputs.all(|input| self.is_here(input) || may_follow && self.is_coming(input));
         self.is_at_project[number as usize] |= is_new;
         is_new
     }
@@ -142,3 +145,6 @@ impl Engine<'_> {
 /// Inputs of a rule that is submitted with a later one that it follows. One with more waits until
 /// it is ready, because they would be looked at once for each of them.
 const FOLLOWER_INPUTS_MAX: usize = 64;
+/// Inputs of a rule that is submitted before those that make them have ended. The master adds the
+/// name and digest of each to its task, which has to fit a frame.
+const PREDECESSORS_MAX: usize = LISTED_FILES_MAX;

@@ -51,6 +51,7 @@ mod receive_files;
 mod send_files;
 mod session;
 mod submits;
+pub mod task_limits;
 mod task_states;
 pub(crate) mod write_files;
 

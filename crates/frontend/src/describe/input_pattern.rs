@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::path::Path;
 
 use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
-use muster_proto::limits::FILES_PER_TASK_MAX;
+use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
 
 use crate::describe::sandbox_path::{is_pattern, local_path};
@@ -26,7 +26,7 @@ pub fn matching_paths(text: &str) -> io::Result<Vec<(String, String)>> {
     let (mut found, mut steps) = (Vec::new(), SEARCH_STEPS_MAX);
     let visit = |path: Vec<u8>| {
         found.push(os_text::encode(&path).into_owned());
-        if found.len() > FILES_PER_TASK_MAX {
+        if found.len() as u64 > SANDBOX_FILES_MAX {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
@@ -40,10 +40,10 @@ pub fn matching_paths(text: &str) -> io::Result<Vec<(String, String)>> {
                 "no file matches this pattern",
             ));
         }
-        Ok(()) if found.len() <= FILES_PER_TASK_MAX => {}
+        Ok(()) if found.len() as u64 <= SANDBOX_FILES_MAX => {}
         Ok(()) | Err(SearchError::TooLarge) => {
             return Err(io::Error::other(format!(
-                "more than {FILES_PER_TASK_MAX} files match, or the search is too long; name their directory"
+                "more than {SANDBOX_FILES_MAX} files match, or the search is too long"
             )));
         }
     }

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_proto::limits::{BODY_BYTES_MAX, FILES_PER_TASK_MAX};
+use muster_proto::limits::{FILES_PER_TASK_MAX, SANDBOX_FILES_MAX};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
 use muster_proto::{Role, TaskId};
@@ -19,6 +19,7 @@ use super::{
     QueueConnection, QueueOptions, QueueRequest, QueueState, RemoteMaster, ReplySender,
     WatchedOutput, check_template, parse_command, parse_name,
 };
+use crate::connect::client::task_limits::check_limits;
 use crate::connect::find_master::RECONNECT_TIMEOUT;
 use crate::local::local_sites::{LocalSites, LocalSitesPlan, StopMode};
 use crate::local::own_workers::{OwnWorkers, check_own_workers};
@@ -297,11 +298,9 @@ impl QueueHandle {
             dependencies: task.dependencies.into(),
             ..files
         };
-        if body.weight() + template.weight() > BODY_BYTES_MAX {
+        if let Err(exceeded) = check_limits(template, &body) {
             self.inputs.release_buffers(buffers);
-            return Err(CallError::invalid(format!(
-                "the task is larger than {BODY_BYTES_MAX} bytes; give it files instead of long arguments"
-            )));
+            return Err(CallError::invalid(exceeded.to_string()));
         }
         let files = local
             .into_iter()
@@ -405,9 +404,10 @@ impl Drop for QueueHandle {
 }
 
 fn check_counts(task: &NewTask) -> Result<(), CallError> {
-    if task.inputs.len() > FILES_PER_TASK_MAX {
+    if task.inputs.len() as u64 > SANDBOX_FILES_MAX {
         return Err(CallError::invalid(format!(
-            "a task may have at most {FILES_PER_TASK_MAX} inputs; pack them into an archive"
+            "a task has {} inputs; the limit is {SANDBOX_FILES_MAX}",
+            task.inputs.len()
         )));
     }
     // Consecutive numbers need not have consecutive ids, so each task counts.

@@ -10,8 +10,11 @@ use muster_proto::{Digest, os_text};
 use muster_store::{DiskHashCache, HashCache, Stamp};
 use muster_transport::clock::wall_ms;
 
+use super::packed_directories::{KnownArchive, PackedDirectories, stamp_of};
 use crate::connect::client::buffer_name;
-use crate::describe::ensemble::directory_files::{DirectoryFiles, attributes_of, list_directory};
+use crate::describe::ensemble::directory_files::{
+    ArchiveEntry, DirectoryFiles, attributes_of, list_directory,
+};
 use crate::describe::ensemble::generated_files::{copy_piece, write_archive};
 
 /// The inputs of a queue.
@@ -22,6 +25,8 @@ pub struct QueueInputs {
     dir: PathBuf,
     /// Number of tasks that are not submitted yet and need each content from memory.
     buffers: BTreeMap<Digest, u32>,
+    /// Each of their archives counts as one such task.
+    directories: PackedDirectories,
 }
 
 /// An input of a task.
@@ -44,6 +49,7 @@ impl QueueInputs {
             hashes: HashCache::new(HASHED_FILES_MAX),
             dir,
             buffers: BTreeMap::new(),
+            directories: PackedDirectories::default(),
         }
     }
 
@@ -87,19 +93,51 @@ impl QueueInputs {
     pub fn add_directory(&mut self, path: &Path) -> io::Result<Vec<(String, QueueInput)>> {
         let DirectoryFiles { separate, archived } = list_directory(path)?;
         let mut inputs = Vec::new();
-        for (path, name) in separate {
-            let name = os_text::encode_except(&name, char::is_control).into_owned();
-            inputs.push((name, self.add_file(&path)?));
+        for file in separate {
+            let name = os_text::encode_except(&file.name, char::is_control).into_owned();
+            inputs.push((name, self.add_file(&file.path)?));
         }
-        for entries in archived {
-            let archive = write_archive(&entries, Vec::new())?;
-            let input = QueueInput {
-                kind: InputKind::Archive,
-                ..self.add_bytes(&archive)?
+        let (earlier, mut archives) = (self.directories.take(path), Vec::new());
+        let packed = archived.iter().try_for_each(|entries| {
+            let stamp = stamp_of(entries)?;
+            let file = match earlier
+                .iter()
+                .find(|it| stamp.is_some() && it.stamp == stamp)
+            {
+                Some(known) => self.share_archive(known.file).file,
+                None => self.add_archive(entries)?.file,
             };
-            inputs.push((String::new(), input));
+            archives.push(KnownArchive { stamp, file });
+            io::Result::Ok(())
+        });
+        if packed.is_ok() {
+            let shared = archives.iter().map(|it| self.share_archive(it.file));
+            inputs.extend(shared.map(|input| (String::new(), input)));
         }
-        Ok(inputs)
+        let dropped = self.directories.insert(path, archives);
+        self.release_buffers(earlier.iter().chain(&dropped).map(|it| it.file.digest));
+        packed.map(|()| inputs)
+    }
+
+    /// Adds an archive of entries. It is released as contents from memory.
+    pub(super) fn add_archive(&mut self, entries: &[ArchiveEntry]) -> io::Result<QueueInput> {
+        let archive = tempfile::NamedTempFile::new_in(&self.dir)?;
+        write_archive(entries, archive.reopen()?)?;
+        Ok(QueueInput {
+            kind: InputKind::Archive,
+            ..self.add_written(archive)?
+        })
+    }
+
+    /// Returns an archive that is a buffer already, for one more task.
+    fn share_archive(&mut self, file: FileRef) -> QueueInput {
+        *self.buffers.entry(file.digest).or_default() += 1;
+        QueueInput {
+            file,
+            path: self.buffer_path(file.digest),
+            kind: InputKind::Archive,
+            is_buffer: true,
+        }
     }
 
     /// Adds contents from memory.
@@ -133,6 +171,10 @@ impl QueueInputs {
     pub fn add_piece(&mut self, path: &Path, first: u64, last: u64) -> io::Result<QueueInput> {
         let mut copy = tempfile::NamedTempFile::new_in(&self.dir)?;
         copy_piece(path, first, last, copy.as_file_mut())?;
+        self.add_written(copy)
+    }
+
+    fn add_written(&mut self, copy: tempfile::NamedTempFile) -> io::Result<QueueInput> {
         let mut hasher = blake3::Hasher::new();
         hasher.update_reader(copy.reopen()?)?;
         let (digest, bytes) = (Digest(*hasher.finalize().as_bytes()), hasher.count());

@@ -1,15 +1,17 @@
 //! Turns the inputs that a program names into the input files of a task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX};
 use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody};
-use muster_proto::{Digest, RelPath};
+use muster_proto::{Digest, HERE, RelPath};
 
 use super::{CallError, InputSource, NewInput, QueueInput, QueueInputs, parse_name};
 use crate::FileError;
+use crate::describe::ensemble::directory_files::{ArchiveEntry, DirectoryFiles, LocalFile};
 use crate::describe::sandbox_name::relative_name;
 use crate::describe::url_inputs::{UrlInputs, parse_url};
 use crate::local::scratch::Scratch;
@@ -52,6 +54,7 @@ impl TaskInputs {
                 *path = fetched.map_err(|error| FileError::new(&*path, error))?.path;
             }
         }
+        let archived = take_archived(&mut task_inputs);
         let mut inputs = self.lock();
         let mut files = Vec::with_capacity(task_inputs.len());
         let mut body = TaskBody::default();
@@ -80,6 +83,15 @@ impl TaskInputs {
             }
             Ok(())
         });
+        let added = added.and_then(|()| {
+            archived.iter().try_for_each(|entries| {
+                let (name, archive) = (parse_here(), inputs.add_archive(entries)?);
+                let (file, kind) = (archive.file, archive.kind);
+                files.push(InputFile { name, file, kind });
+                local.push(archive);
+                Ok(())
+            })
+        });
         let checked = added.and_then(|()| check_names(&mut files));
         if let Err(error) = checked {
             inputs.release_buffers(buffers(&local));
@@ -103,6 +115,48 @@ impl TaskInputs {
 pub fn buffers(inputs: &[QueueInput]) -> Vec<Digest> {
     let buffers = inputs.iter().filter(|input| input.is_buffer);
     buffers.map(|input| input.file.digest).collect()
+}
+
+/// Removes the files that are too many for a task to list, and returns them in groups.
+fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
+    let name_bytes: usize = inputs.iter().map(|it| it.name.len()).sum();
+    if inputs.len() <= LISTED_FILES_MAX && name_bytes <= LISTED_BYTES_MAX {
+        return Vec::new();
+    }
+    // Inputs of one name stay, and are compared by their contents.
+    let mut by_name: BTreeMap<Vec<u8>, Option<LocalFile>> = BTreeMap::new();
+    let name_bytes = |input: &NewInput| Some(name_of(input).ok()?.as_bytes().into_owned());
+    for input in inputs.iter() {
+        let Some(name) = name_bytes(input) else {
+            continue;
+        };
+        let file = local_file(input, &name);
+        by_name
+            .entry(name)
+            .and_modify(|it| *it = None)
+            .or_insert(file);
+    }
+    let archived = DirectoryFiles::of_many(by_name.into_values().flatten().collect()).archived;
+    let packed = BTreeSet::from_iter(archived.iter().flatten().map(ArchiveEntry::name));
+    inputs.retain(|input| !name_bytes(input).is_some_and(|name| packed.contains(&name[..])));
+    archived
+}
+
+/// Returns an input that is a plain file of this host, and goes to the working directory or below.
+fn local_file(input: &NewInput, name: &[u8]) -> Option<LocalFile> {
+    let (InputSource::Path(path) | InputSource::Named(path)) = &input.source else {
+        return None;
+    };
+    let found = path.metadata().ok()?;
+    (found.is_file() && input.kind.is_none() && !name.starts_with(b"../")).then(|| LocalFile {
+        name: name.to_vec(),
+        path: path.clone(),
+        bytes: found.len(),
+    })
+}
+
+fn parse_here() -> RelPath {
+    RelPath::new(HERE).expect("the directory itself is a path")
 }
 
 /// Adds what is below a directory.

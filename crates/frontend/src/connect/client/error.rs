@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
-use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::wire::SubmitRefusal;
 use muster_proto::{Capabilities, Digest, Peer, TaskId};
 use muster_transport::endpoint::{CloseReason, DialError};
+
+use super::task_limits::ExceededLimit;
 
 /// The reason why a request to a master failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -87,15 +88,9 @@ pub enum ClientError {
         /// The task.
         task: TaskId,
     },
-    /// A task and its template exceed a frame. Long arguments belong into files.
-    #[error(
-        "a task's command, variables and file names take {bytes} bytes; the limit is \
-         {BODY_BYTES_MAX}. Pass long arguments in a file"
-    )]
-    TooLarge {
-        /// Size of task and template.
-        bytes: usize,
-    },
+    /// A task exceeds a limit of the protocol.
+    #[error(transparent)]
+    TooLarge(#[from] ExceededLimit),
     /// A local file could not be read or written.
     #[error("{}: {source}", path.display())]
     File {

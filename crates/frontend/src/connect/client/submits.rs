@@ -12,6 +12,7 @@ use muster_proto::{Capabilities, TaskId};
 use crate::describe::task_options::identity_of;
 
 use super::session::ReplySender;
+use super::task_limits::check_limits;
 use super::{Client, ClientError, TaskRange};
 
 /// Tasks of one template, with what the master keeps of their submit.
@@ -250,11 +251,7 @@ fn split_into_frames(
     let (mut rows, mut amends) = (tasks.rows.into_iter(), tasks.amends.into_iter());
     for task in tasks.bodies {
         let weight = task.weight();
-        if base + weight > BODY_BYTES_MAX {
-            return Err(ClientError::TooLarge {
-                bytes: base + weight,
-            });
-        }
+        check_limits(template, &task)?;
         bytes += weight + ROWS_BYTES;
         if frames
             .last()

@@ -1,21 +1,31 @@
-//! Lists an input directory: files that are sent by themselves, and archives of small files, links and directories.
+//! Lists an input directory: files that are sent by themselves, and archives of all else.
 
+use std::cmp::Reverse;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use muster_proto::limits::{FILES_PER_TASK_MAX, SANDBOX_FILES_MAX};
+use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX, SANDBOX_FILES_MAX};
 use muster_proto::task::FileAttributes;
 
 /// The contents of an input directory. Names are relative to it, as the file system has them.
 #[derive(Debug, Default)]
 pub(crate) struct DirectoryFiles {
     /// Files that are sent separately.
-    pub(crate) separate: Vec<(PathBuf, Vec<u8>)>,
+    pub(crate) separate: Vec<LocalFile>,
     /// Groups of other entries. Each group is sent as an archive.
     pub(crate) archived: Vec<Vec<ArchiveEntry>>,
+}
+
+/// A regular file of this host.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LocalFile {
+    /// Its name at the worker.
+    pub name: Vec<u8>,
+    pub path: PathBuf,
+    pub bytes: u64,
 }
 
 /// An entry of an archive.
@@ -102,7 +112,8 @@ pub(crate) fn list_directory(path: &Path) -> io::Result<DirectoryFiles> {
                 });
                 pending.push((path, name));
             } else if found.is_file() {
-                files.push((path, name, found.len()));
+                let bytes = found.len();
+                files.push(LocalFile { name, path, bytes });
             }
             // The limit also ends loops through links.
             if (files.len() + others.len()) as u64 > SANDBOX_FILES_MAX {
@@ -114,25 +125,41 @@ pub(crate) fn list_directory(path: &Path) -> io::Result<DirectoryFiles> {
     }
     files.sort();
     others.sort_by(|a, b| a.name().cmp(b.name()));
-    let is_large = files.len() > SEPARATE_FILES_MAX;
-    let (archived, separate): (Vec<_>, Vec<_>) = files
-        .into_iter()
-        .partition(|(_, _, bytes)| is_large && *bytes <= ARCHIVED_FILE_BYTES_MAX);
-    if separate.len() > FILES_PER_TASK_MAX {
-        return Err(io::Error::other(format!(
-            "the directory has more than {FILES_PER_TASK_MAX} large files; pack them into an \
-             archive, and send that with --unpack"
-        )));
+    let mut listed = if files.len() > SEPARATE_FILES_MAX {
+        DirectoryFiles::of_many(files)
+    } else {
+        DirectoryFiles {
+            separate: files,
+            archived: Vec::new(),
+        }
+    };
+    listed.archived.push(others);
+    Ok(listed)
+}
+
+impl DirectoryFiles {
+    /// Divides ordered files. The largest are sent by themselves, as many as a task can list.
+    pub(crate) fn of_many(files: Vec<LocalFile>) -> DirectoryFiles {
+        let mut large = Vec::from_iter(files.iter().enumerate());
+        large.retain(|(_, file)| file.bytes > ARCHIVED_FILE_BYTES_MAX);
+        large.sort_by_key(|(_, file)| Reverse(file.bytes));
+        let (mut is_separate, mut name_bytes) = (vec![false; files.len()], 0);
+        for (at, file) in large.into_iter().take(LISTED_FILES_MAX) {
+            name_bytes += file.name.len();
+            is_separate[at] = name_bytes <= LISTED_BYTES_MAX;
+        }
+        let (mut separate, mut archived) = (Vec::new(), Vec::new());
+        for (file, is_separate) in files.into_iter().zip(is_separate) {
+            if is_separate {
+                separate.push(file);
+            } else {
+                let LocalFile { name, path, .. } = file;
+                archived.push(ArchiveEntry::File { path, name });
+            }
+        }
+        let archived = group_into_archives(&archived);
+        DirectoryFiles { separate, archived }
     }
-    let archived = archived.into_iter();
-    let archived = archived.map(|(path, name, _)| ArchiveEntry::File { path, name });
-    let mut archived = group_into_archives(&archived.collect::<Vec<_>>());
-    archived.push(others);
-    let separate = separate.into_iter();
-    Ok(DirectoryFiles {
-        separate: separate.map(|(path, name, _)| (path, name)).collect(),
-        archived,
-    })
 }
 
 /// Returns whether a link below a directory stays in it, by its text.
@@ -151,7 +178,7 @@ fn stays_inside(name: &[u8], target: &[u8]) -> bool {
 
 /// Divides ordered entries among archives. Only the names decide where an archive ends. A changed, added or removed file so
 /// changes one archive, and only that is sent again.
-pub(crate) fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
+fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
     // With a power of two, a directory that doubles keeps every second boundary.
     let mean = (entries.len() / ARCHIVES_MEAN_MAX)
         .next_power_of_two()

@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use muster_store::archive::ArchiveWriter;
+use muster_store::sparse::{HOLE_BYTES_MIN, SparseWriter};
 use tempfile::{NamedTempFile, TempDir};
 
 use super::directory_files::{ArchiveEntry, attributes_of};
@@ -74,15 +75,14 @@ impl GeneratedFiles {
     /// Writes an archive. The same entries give the same contents.
     pub fn write_archive(&mut self, entries: &[ArchiveEntry]) -> io::Result<PathBuf> {
         let (file, archive_path) = self.create_file()?;
-        write_archive(entries, BufWriter::new(file))?
-            .into_inner()
-            .map_err(io::IntoInnerError::into_error)?;
+        write_archive(entries, file)?;
         Ok(archive_path)
     }
 }
 
-/// Writes an archive to `out`, and returns that. The same entries give the same contents.
-pub(crate) fn write_archive<W: Write>(entries: &[ArchiveEntry], out: W) -> io::Result<W> {
+/// Writes an archive to an empty file. The same entries give the same contents.
+pub(crate) fn write_archive(entries: &[ArchiveEntry], file: File) -> io::Result<()> {
+    let out = BufWriter::with_capacity(2 * HOLE_BYTES_MIN, SparseWriter::new(file));
     let mut archive = ArchiveWriter::new(out);
     for entry in entries {
         match entry {
@@ -101,7 +101,10 @@ pub(crate) fn write_archive<W: Write>(entries: &[ArchiveEntry], out: W) -> io::R
             } => archive.add_link(name, target, *attributes)?,
         }
     }
-    archive.finish()
+    let out = archive.finish()?.into_inner();
+    out.map_err(io::IntoInnerError::into_error)?
+        .finish()
+        .map(drop)
 }
 
 /// Adds the name of a file to an error about an archive.

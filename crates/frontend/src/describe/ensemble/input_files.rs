@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use muster_proto::peer::is_name;
 use muster_proto::task::{FileAttributes, FileRef};
@@ -11,7 +12,7 @@ use muster_proto::{Digest, SourceUrl};
 use muster_store::{DiskHashCache, Stamp};
 
 use super::EnsembleError;
-use super::directory_files::{ArchiveEntry, attributes_of};
+use super::directory_files::{ArchiveEntry, LocalFile, attributes_of, list_directory};
 use super::generated_files::GeneratedFiles;
 use crate::connect::client::DataFinder;
 use crate::describe::url_inputs::UrlInputs;
@@ -23,6 +24,10 @@ use crate::records::dirs;
 pub struct InputFiles {
     digests: DiskHashCache,
     hashed: BTreeMap<PathBuf, HashedFile>,
+    /// Each directory is read once, however many tasks name it.
+    directories: BTreeMap<PathBuf, Arc<PackedDirectory>>,
+    /// The number of files that these list.
+    listed_count: usize,
     handed_out: BTreeSet<Digest>,
     files: Vec<(Digest, PathBuf)>,
     /// Files fetched from URLs, in a directory of `generated`.
@@ -35,6 +40,15 @@ pub struct InputFiles {
     at_sites: BTreeMap<String, FileRef>,
     /// Archives, pieces and copies, kept until they are sent.
     generated: GeneratedFiles,
+}
+
+/// A directory whose archives are written.
+#[derive(Debug)]
+pub(super) struct PackedDirectory {
+    /// The files that are sent by themselves.
+    pub separate: Vec<LocalFile>,
+    pub archives: Vec<FileRef>,
+    archive_paths: Vec<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -133,6 +147,33 @@ impl InputFiles {
         self.hashed
             .insert(path.to_owned(), HashedFile { stamp, file });
         Ok(file)
+    }
+
+    /// Adds the archives of a directory. It is listed and packed when the first task names it.
+    pub(super) fn add_directory(&mut self, path: &Path) -> io::Result<Arc<PackedDirectory>> {
+        if let Some(known) = self.directories.get(path).cloned() {
+            for (file, path) in known.archives.iter().zip(&known.archive_paths) {
+                self.hand_out(*file, path);
+            }
+            return Ok(known);
+        }
+        let listed = list_directory(path)?;
+        let paths = (listed.archived.iter()).map(|group| self.generated.write_archive(group));
+        let archive_paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
+        let archives = archive_paths.iter().map(|path| self.add_generated(path));
+        let packed = Arc::new(PackedDirectory {
+            archives: archives.collect::<io::Result<_>>()?,
+            separate: listed.separate,
+            archive_paths,
+        });
+        if self.listed_count >= HASHED_FILES_MAX {
+            self.directories.clear();
+            self.listed_count = 0;
+        }
+        self.listed_count += packed.separate.len() + packed.archives.len();
+        self.directories
+            .insert(path.to_owned(), Arc::clone(&packed));
+        Ok(packed)
     }
 
     /// Adds an archive. The same entries give the same contents.

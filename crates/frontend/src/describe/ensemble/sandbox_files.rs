@@ -1,14 +1,13 @@
 //! The files that a task finds in its sandbox when it starts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_proto::task::{FileRef, InputFile, InputKind};
 use muster_proto::{HERE, RelPath, os_text};
 
-use super::directory_files::{ArchiveEntry, DirectoryFiles, group_into_archives, list_directory};
+use super::directory_files::{ArchiveEntry, DirectoryFiles, LocalFile};
 use super::{EnsembleError, InputFiles};
 
 /// The input files of one task by their names.
@@ -102,16 +101,15 @@ impl SandboxFiles {
             self.added.push(name.clone());
             return self.add_file(input_files, name.clone(), path);
         }
-        let DirectoryFiles { separate, archived } = list_directory(path).map_err(failed)?;
-        for (path, below) in separate {
-            let below = os_text::encode_except(&below, char::is_control);
+        let packed = input_files.add_directory(path).map_err(failed)?;
+        for file in &packed.separate {
+            let below = os_text::encode_except(&file.name, char::is_control);
             let name = format!("{name}/{below}");
             let name =
                 RelPath::new(&name).map_err(|source| EnsembleError::Name { name, source })?;
-            self.add_file(input_files, name, &path)?;
+            self.add_file(input_files, name, &file.path)?;
         }
-        let archives = archived.iter().map(|group| input_files.add_archive(group));
-        let archives = archives.collect::<io::Result<_>>().map_err(failed)?;
+        let archives = packed.archives.clone();
         self.insert(
             input_files,
             name.clone(),
@@ -186,22 +184,16 @@ impl SandboxFiles {
         )
     }
 
-    /// Reads the files. Many small ones go along in archives.
+    /// Reads the files. Many go along in archives, the small ones first.
     pub(super) fn into_inputs(
-        self,
+        mut self,
         input_files: &mut InputFiles,
     ) -> Result<Vec<InputFile>, EnsembleError> {
-        let is_many = self.files.len() > SEPARATE_FILES_MAX;
+        let archived = self.take_archived();
         let mut inputs = Vec::new();
-        let mut packed = Vec::new();
         for (name, SandboxFile { path, contents }) in self.files {
             let (files, kind) = match contents {
                 Contents::Stored(files, kind) => (files, kind),
-                Contents::Local if is_many && name.levels_up() == 0 && is_small(&path) => {
-                    let name = name.as_bytes().into_owned();
-                    packed.push(ArchiveEntry::File { path, name });
-                    continue;
-                }
                 Contents::Local => {
                     let (file, attributes) = input_files.add_file(&path)?;
                     (vec![file], InputKind::File(attributes))
@@ -214,7 +206,7 @@ impl SandboxFiles {
             };
             inputs.extend(files.into_iter().map(input));
         }
-        for group in group_into_archives(&packed) {
+        for group in archived {
             let archive = input_files.add_archive(&group);
             let file = archive.map_err(|source| EnsembleError::file(Path::new("."), source))?;
             inputs.push(InputFile {
@@ -224,6 +216,24 @@ impl SandboxFiles {
             });
         }
         Ok(inputs)
+    }
+
+    /// Removes the files that are too many to be sent one by one, and returns them in groups.
+    fn take_archived(&mut self) -> Vec<Vec<ArchiveEntry>> {
+        if self.files.len() <= SEPARATE_FILES_MAX {
+            return Vec::new();
+        }
+        let local = self.files.iter().filter_map(|(name, file)| {
+            let may_pack = matches!(file.contents, Contents::Local) && name.levels_up() == 0;
+            let bytes = may_pack.then(|| fs::metadata(&file.path).ok())??.len();
+            let (name, path) = (name.as_bytes().into_owned(), file.path.clone());
+            Some(LocalFile { name, path, bytes })
+        });
+        let DirectoryFiles { archived, .. } = DirectoryFiles::of_many(local.collect());
+        let packed = BTreeSet::from_iter(archived.iter().flatten().map(ArchiveEntry::name));
+        self.files
+            .retain(|name, _| !packed.contains(&*name.as_bytes()));
+        archived
     }
 
     fn same_name(&self, name: RelPath, other: &Path) -> EnsembleError {
@@ -237,11 +247,5 @@ impl SandboxFiles {
     }
 }
 
-fn is_small(path: &Path) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.len() <= PACKED_BYTES_MAX)
-}
-
 /// Files of one task that are sent one by one.
 const SEPARATE_FILES_MAX: usize = 1_024;
-/// Length up to which files are packed where there are more.
-const PACKED_BYTES_MAX: u64 = 1 << 20;

@@ -1,0 +1,98 @@
+//! The archives of the directories that a queue's tasks have named, kept while these are unchanged.
+//!
+//! A task gets its inputs as they are when it is submitted. So a directory is listed for each task,
+//! but its files are read again only if an attribute has changed.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use muster_proto::task::FileRef;
+use muster_store::content::SETTLED_NS;
+use muster_transport::clock::wall_ms;
+
+use crate::describe::ensemble::directory_files::ArchiveEntry;
+
+/// The archives of the latest directories. Each is a buffer of the queue.
+#[derive(Debug, Default)]
+pub(super) struct PackedDirectories {
+    /// The last used one is at the end.
+    known: VecDeque<KnownDirectory>,
+}
+
+#[derive(Debug)]
+struct KnownDirectory {
+    path: PathBuf,
+    archives: Vec<KnownArchive>,
+}
+
+/// An archive, and the attributes that its entries had before it was written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KnownArchive {
+    /// None if an entry was too recent: a write in the same tick would leave the same attributes.
+    pub stamp: Option<blake3::Hash>,
+    pub file: FileRef,
+}
+
+impl PackedDirectories {
+    /// Removes a directory, and returns its archives.
+    pub fn take(&mut self, path: &Path) -> Vec<KnownArchive> {
+        let at = self.known.iter().rposition(|it| it.path == path);
+        let known = at.and_then(|at| self.known.remove(at));
+        known.map(|it| it.archives).unwrap_or_default()
+    }
+
+    /// Adds a directory. Returns the archives of the earlier ones for which there is no room then.
+    pub fn insert(&mut self, path: &Path, archives: Vec<KnownArchive>) -> Vec<KnownArchive> {
+        let mut dropped = Vec::new();
+        while self.known.len() >= DIRECTORIES_MAX || self.bytes() > EARLIER_BYTES_MAX {
+            dropped.extend(
+                self.known
+                    .pop_front()
+                    .into_iter()
+                    .flat_map(|it| it.archives),
+            );
+        }
+        let path = path.to_owned();
+        self.known.push_back(KnownDirectory { path, archives });
+        dropped
+    }
+
+    fn bytes(&self) -> u64 {
+        let archives = self.known.iter().flat_map(|it| &it.archives);
+        archives.map(|it| it.file.bytes).sum()
+    }
+}
+
+/// Returns a digest of the attributes of entries; none if one has changed a moment ago.
+pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Hash>> {
+    let settled_ns = i128::from(wall_ms()) * 1_000_000 - SETTLED_NS;
+    let mut hasher = blake3::Hasher::new();
+    for entry in entries {
+        let ArchiveEntry::File { path, name } = entry else {
+            // These have all that the archive gets of them.
+            hasher.update(format!("{entry:?}").as_bytes());
+            continue;
+        };
+        let found = fs::metadata(path)?;
+        let changed_ns = i128::from(found.ctime()) * 1_000_000_000 + i128::from(found.ctime_nsec());
+        if changed_ns > settled_ns {
+            return Ok(None);
+        }
+        hasher
+            .update(name)
+            .update(&[0])
+            .update(&changed_ns.to_le_bytes());
+        for number in [found.dev(), found.ino(), found.len()] {
+            hasher.update(&number.to_le_bytes());
+        }
+    }
+    Ok(Some(hasher.finalize()))
+}
+
+/// Directories that are remembered.
+const DIRECTORIES_MAX: usize = 64;
+/// The disk space of all archives but those of the last directory.
+const EARLIER_BYTES_MAX: u64 = 1 << 30;
