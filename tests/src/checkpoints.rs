@@ -517,18 +517,21 @@ fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
     let mark = fixture.work().join("mark");
     let program = format!(
         "[ -e state ] && exit; [ -e {0} ] && exec echo line; touch {0}; trap '' PIPE; trap 'touch state; echo line; exit' TERM; \
-         sleep 2; kill -TERM $1 0; sleep 60",
+         sleep 2; echo $1 -$(cut -d' ' -f5 /proc/$$/stat) > {0}; sleep 60",
         mark.display()
     );
     fixture.write("program", program);
     let script = sh("sh program $PPID | cat >> log");
+    let line = format!("submit --input program --checkpoint state --output log -- {script}");
+    fixture.run(line, SOON).ended_with(0);
 
-    fixture
-        .run(
-            format!("submit --wait --input program --checkpoint state --output log -- {script}"),
-            SOON,
-        )
-        .ended_with(0);
+    // A batch system signals the supervisor and the task's group. The task itself may not do that.
+    let processes = || std::fs::read_to_string(&mark).unwrap_or_default();
+    until_true("the task has named its processes", SOON, || processes().ends_with('\n'));
+    let mut kill = std::process::Command::new("sh");
+    let killed = kill.args(["-c", &format!("kill -TERM {}", processes())]).status();
+    assert!(killed.expect("a shell").success());
+    fixture.run("wait all", SOON).ended_with(0);
 
     assert_eq!(fixture.read("log"), "line\n");
 }

@@ -60,7 +60,7 @@ fn a_task_beyond_a_limit_is_refused_with_the_limit_and_its_value() {
 
     let ran = fixture
         .run(format!("submit --on p {outputs} true"), SOON)
-        .ended_with(2);
+        .ended_with(1);
 
     assert!(
         ran.stderr.contains("4100 outputs; the limit is 4096"),

@@ -27,7 +27,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::limits::LINGER;
-use muster_proto::outcome::CapturedStream;
 use muster_proto::outcome::{Interruption, Resource};
 use muster_proto::{Span, Time};
 use muster_store::content::ContentStore;
@@ -61,7 +60,7 @@ use super::sandbox::Sandbox;
 use super::software::{Software, SoftwareDir};
 use super::space_watch::SpaceWatch;
 use super::start_program::{ProgramStarter, WorkPlace};
-use super::streams::Streams;
+use super::streams::{Streams, is_cut_short};
 use super::sys;
 use super::usage_watch::UsageWatch;
 
@@ -558,13 +557,7 @@ impl<'a> SlotSupervisor<'a> {
         [finished.read_bytes, finished.written_bytes] = self.io.take();
         match self.streams.collect(&self.store, run)? {
             Ok((stdout, stderr)) => {
-                let streams = [&stdout, &stderr];
-                let is_cut =
-                    |it: &&CapturedStream| it.file.is_none() && it.bytes > it.tail.len() as u64;
-                if streams
-                    .iter()
-                    .any(|it| is_cut(it) || it.bytes > run.stream_bytes_max)
-                {
+                if is_cut_short(&stdout, run) || is_cut_short(&stderr, run) {
                     finished.reason = ExitReason::TooMuchOutput;
                 }
                 (finished.stdout, finished.stderr) = (stdout, stderr);

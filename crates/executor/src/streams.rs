@@ -150,6 +150,12 @@ struct CollectedStream {
     is_replaced: bool,
 }
 
+/// Returns whether a collected stream was too long, so that at most its end is left.
+pub(super) fn is_cut_short(stream: &CapturedStream, run: &RunSpec) -> bool {
+    stream.bytes > run.stream_bytes_max
+        || stream.file.is_none() && stream.bytes > stream.tail.len() as u64
+}
+
 /// Returns whether a stream exceeds the limit of its run, or has taken more than half of the space on
 /// the disk of `near`. So a task that prints without end leaves room for the others.
 fn is_too_long(bytes: u64, run: &RunSpec, near: BorrowedFd<'_>) -> io::Result<bool> {

@@ -255,7 +255,7 @@ catalog watch
 up
     muster up lab
     muster up lab -- --partition long --account bio
-    muster up lab --max-workers 50 --time-limit 4h --prolog 'module load gcc'
+    muster up lab --max-workers 50 --time-limit 4h --cores 8
 down
     muster down
     muster down lab

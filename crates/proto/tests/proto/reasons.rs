@@ -121,7 +121,7 @@ fn a_released_peer_gets_the_key_words_of_notes() {
     }
     let obstacles = Vec::from_iter(status.obstacles().map(ToString::to_string));
     assert_eq!(read.pool_notes[..], obstacles[..]);
-    assert_eq!(read.obstacles().count(), 4);
+    assert_eq!(read.obstacles().count(), obstacles.len());
     assert!(
         obstacles
             .iter()

@@ -47,7 +47,7 @@ fn chaos_runs_break_no_promise_and_reach_every_feature_and_pair() {
     assert_eq!(
         FeaturePair::all()
             .filter(reached)
-            .find_map(FeaturePair::exclusion),
+            .find(|pair| pair.exclusion().is_some()),
         None,
         "an excluded pair was reached"
     );
@@ -91,7 +91,7 @@ fn an_unknown_profile_is_refused_with_the_names_of_those_there_are() {
     let sentence = refused.expect_err("there is none").to_string();
     assert_eq!(
         sentence,
-        "there is no profile \"mild\": choose one of default, crashes, network, disks, large, fair, catalog, standby"
+        "there is no profile \"mild\": choose one of default, crashes, network, disks, large, fair, sites, catalog, standby"
     );
 }
 
