@@ -527,9 +527,13 @@ fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
 
     // A batch system signals the supervisor and the task's group. The task itself may not do that.
     let processes = || std::fs::read_to_string(&mark).unwrap_or_default();
-    until_true("the task has named its processes", SOON, || processes().ends_with('\n'));
+    until_true("the task has named its processes", SOON, || {
+        processes().ends_with('\n')
+    });
     let mut kill = std::process::Command::new("sh");
-    let killed = kill.args(["-c", &format!("kill -TERM {}", processes())]).status();
+    let killed = kill
+        .args(["-c", &format!("kill -TERM {}", processes())])
+        .status();
     assert!(killed.expect("a shell").success());
     fixture.run("wait all", SOON).ended_with(0);
 

@@ -41,16 +41,11 @@ fn chaos_runs_break_no_promise_and_reach_every_feature_and_pair() {
             &Profile::default(),
         ));
         assert!(report.failures.is_empty(), "{}", told(&report));
+        let reached = |pair: &FeaturePair| report.coverage.contains(Scope::Task, *pair);
+        let excluded = (FeaturePair::all().filter(reached)).find(|it| it.exclusion().is_some());
+        assert_eq!(excluded, None, "seed {} reaches it", report.seeds - 1);
     }
     assert_eq!(missing(&report), [], "not reached");
-    let reached = |pair: &FeaturePair| report.coverage.contains(Scope::Task, *pair);
-    assert_eq!(
-        FeaturePair::all()
-            .filter(reached)
-            .find(|pair| pair.exclusion().is_some()),
-        None,
-        "an excluded pair was reached"
-    );
     println!("all reached after {} seeds", report.seeds);
 }
 

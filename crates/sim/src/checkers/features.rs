@@ -29,6 +29,8 @@ pub struct FeatureTracker {
     compacted: BTreeMap<ActorId, Vec<TaskKey>>,
     /// Attempts that a parent has vacated.
     vacated: BTreeSet<AttemptId>,
+    /// Attempts that were leased with open predecessors. A restore makes others look so.
+    leased_ahead: BTreeSet<AttemptId>,
 }
 
 impl FeatureTracker {
@@ -69,6 +71,15 @@ impl FeatureTracker {
         rules: &RuleChecker,
         observation: &Observation<'_>,
     ) {
+        if let Observation::FrameSent {
+            frame: Frame::Assign(assign),
+            ..
+        } = observation
+        {
+            let ahead = (assign.tasks.iter()).filter(|it| !it.body.dependencies.is_empty());
+            (self.leased_ahead)
+                .extend(ahead.map(|it| AttemptId::new(assign.master, it.task, it.attempt_no)));
+        }
         match *observation {
             Observation::RunStarted { actor, run } => self.run_started(now, facts, actor, run),
             Observation::RunEnded {
@@ -215,8 +226,11 @@ impl FeatureTracker {
             .into_iter()
             .chain(of_settings(facts, entry, run))
             .chain(of_history(facts, entry, run));
+        let is_ahead = self.leased_ahead.contains(&run.attempt);
         for (feature, _) in features.filter(|(_, has_effect)| *has_effect) {
-            self.add(facts, key, feature);
+            if feature != Feature::LeaseAhead || is_ahead {
+                self.add(facts, key, feature);
+            }
         }
     }
 
