@@ -420,7 +420,7 @@ impl Job {
                 && idle_ms >= Some(definition.idle_ms);
         }
         let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
-        self.is_queued() && !self.failure.is_empty()
+        (self.is_queued() || !self.connect_error.is_empty()) && !self.failure.is_empty()
             || is_instance && idle_ms >= Some(definition.parent_timeout_ms() + INSTANCE_START_MS)
     }
 }

@@ -122,6 +122,14 @@ impl Pool {
             self.avoided_hosts.clear();
             self.last_failure.clear();
             self.failed_starts = 0;
+            // Workers that cannot connect keep the address that the user may have corrected.
+            for job in self
+                .jobs
+                .values_mut()
+                .filter(|it| !it.connect_error.is_empty())
+            {
+                job.failure.clone_from(&job.connect_error);
+            }
         }
     }
 

@@ -35,6 +35,42 @@ fn a_refusal_beside_working_jobs_is_a_ceiling_in_any_words() {
 }
 
 #[test]
+fn a_full_pool_has_room_for_a_larger_worker_in_the_place_of_an_idle_one() {
+    let mut site = Site::new(BatchSystem::Slurm);
+    site.pass(60);
+    assert_eq!(site.pool.room(site.now, &site.definition), 0);
+
+    (site.is_busy, site.tasks.resources) = (false, Resources::cores(2));
+    site.pass(10);
+
+    // Without room, masters would not tell it of the task.
+    assert_eq!(site.pool.room(site.now, &site.definition), 1);
+    let cancelled = site
+        .pool
+        .jobs
+        .values()
+        .filter(|it| it.cancelled_ms.is_some());
+    assert_eq!(cancelled.count(), 1);
+}
+
+#[test]
+fn a_resumed_pool_cancels_the_jobs_that_cannot_connect() {
+    let mut site = Site::new(BatchSystem::Slurm);
+    site.pass(60);
+    let listing = site.listing();
+    site.pool
+        .observe(site.now, &site.definition, &BTreeMap::new());
+    (site.pool).listed(site.now, &site.definition, Ok(listing));
+    "no answer".clone_into(&mut site.pool.jobs.get_mut(&1).expect("a job").connect_error);
+    let cancel = |site: &mut Site| site.pool.plan(site.now, &site.definition, &[]).cancel;
+    assert_eq!(cancel(&mut site), [0; 0]);
+
+    site.definition.resumed += 1;
+
+    assert_eq!(cancel(&mut site), [1]);
+}
+
+#[test]
 fn a_pool_waits_for_the_other_jobs_of_its_user_without_stopping() {
     let mut site = Site::new(BatchSystem::Slurm);
     (site.jobs_max, site.refusal) = (0, "sbatch: error: QOSMaxSubmitJobPerUserLimit");

@@ -44,6 +44,11 @@ impl DemandShares {
             .collect()
     }
 
+    /// Returns whether the pools behind a link have room, and name no obstacle.
+    pub fn is_ready(&self, link: LinkId) -> bool {
+        self.rooms.get(&link).is_some_and(|room| *room > 0) && !self.notes.contains_key(&link)
+    }
+
     /// Removes a lost link. Returns whether it had pools.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
         self.notes.remove(&link);

@@ -31,6 +31,11 @@ impl PoolTracker {
         self.update_notes();
     }
 
+    /// Returns whether the pools behind a link would start a worker for any waiting task.
+    pub fn is_ready(&self, link: LinkId) -> bool {
+        self.shares.is_ready(link)
+    }
+
     /// Returns how many workers all pools can still start.
     pub fn total_room(&self) -> u32 {
         self.shares.total()

@@ -9,7 +9,7 @@ use crate::Effect;
 /// Answers with a share of the waiting tasks. A site that is drained gets none, and others its share.
 pub(crate) fn answer_demand(
     pools: &mut PoolTracker,
-    sched: &Scheduler,
+    sched: &mut Scheduler,
     children: &ChildRegistry,
     link: LinkId,
     workers: u32,
@@ -21,6 +21,9 @@ pub(crate) fn answer_demand(
     let is_drained = site.is_some_and(|peer| drained.contains(&peer.site));
     let room = if is_drained { 0 } else { workers };
     pools.set_room(link, room);
+    if let Some(child) = child {
+        sched.set_has_pool(child, pools.is_ready(link));
+    }
     let waiting = sched.waiting_tasks();
     let demand = pools.demand(link, &waiting, children, sched);
     out.push(send_now(link, demand));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_proto::outcome::{AttemptEnd, Failure};
-use muster_proto::wire::Offer;
+use muster_proto::wire::{Frame, Offer, PoolCapacity};
 use muster_proto::{LinkId, Span};
 use muster_testkit::samples;
 
@@ -31,6 +31,39 @@ fn a_host_where_a_kind_only_fails_at_once_loses_its_tasks_to_one_where_it_works(
 
     assert_eq!(count_done(&harness), 200);
     assert!(runs[0] < 15, "{runs:?}");
+}
+
+#[test]
+fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
+    for (tasks, room) in [(200, 2), (1, 2), (200, 0)] {
+        let mut harness = Harness::new();
+        let south = harness.connect(&samples::peer(muster_proto::Role::Foreman, "south"));
+        harness.list_held(south, &[]);
+        harness.receive(south, PoolCapacity { workers: room });
+
+        let runs = run_all(&mut harness, tasks, &[("bad", Err(Failure::NotFound))]);
+
+        if room == 0 {
+            assert_eq!((harness.outcomes().len(), runs[0]), (tasks, tasks));
+            continue;
+        }
+        assert_eq!(harness.outcomes().len(), 0);
+        assert!(notes_of(&mut harness).contains("fails on bad"));
+        harness.take_frames(south);
+        harness.receive(south, PoolCapacity { workers: room });
+        let frames = harness.take_frames(south);
+        let Some(Frame::Demand(demand)) = frames.last() else {
+            panic!("{frames:?}");
+        };
+        assert_eq!(demand.tasks[0].count, tasks as u64);
+        assert_eq!(demand.tasks[0].excluded, ["bad"]);
+        harness.offer(south, 200);
+        harness.advance(ROUND);
+        for attempt in harness.take_assigned(south) {
+            harness.succeed(south, attempt);
+        }
+        assert_eq!(count_done(&harness), tasks);
+    }
 }
 
 #[test]

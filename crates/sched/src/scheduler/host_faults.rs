@@ -92,6 +92,8 @@ pub(super) struct HostFaults {
     moved: BTreeMap<TaskKey, MovedTask>,
     /// The end of each exclusion, with its child and class. Some may be over already.
     exclusions: BTreeSet<(Time, ChildId, u32)>,
+    /// The sites whose pools have room, and no obstacle. Some may have left.
+    pool_sites: BTreeSet<ChildId>,
     /// Whether an exclusion has ended since the last look.
     has_lifted: bool,
     /// The latest failures, oldest first. They outlive their classes, for `muster status`.
@@ -157,7 +159,7 @@ impl Scheduler {
         };
         let (place, submit) = (Place { class, child }, run.template.submit);
         let symptom = self.symptom_of(class, run);
-        if run.ran.result.is_err() && self.moves_of(key) > 0 {
+        if symptom != Symptom::Works && self.moves_of(key) > 0 {
             // A retry keeps away from this host, too.
             self.note_tried(key, child);
         }
@@ -223,14 +225,45 @@ impl Scheduler {
         child.host_records.get(class)?.excluded_until
     }
 
-    /// Returns the children that are excluded because a class fails there.
+    /// Notes whether the pools of a site would start workers for waiting tasks.
+    pub fn set_has_pool(&mut self, child: ChildId, has_pool: bool) {
+        if has_pool {
+            self.host_faults.pool_sites.insert(child);
+        } else {
+            self.host_faults.pool_sites.remove(&child);
+        }
+    }
+
+    /// Whether a site without workers, at which a class has not failed, can start some for it.
+    fn awaits_site(&self, class: u32) -> bool {
+        let numbers = (self.host_faults.pool_sites.iter()).filter_map(|id| self.children.find(*id));
+        numbers.map(|it| self.children.get(it)).any(|site| {
+            site.shapes.is_empty()
+                && !site.is_paused
+                && site
+                    .host_records
+                    .get(class)
+                    .is_none_or(|it| it.failures == 0)
+                && !site.has_name_among(&self.classes.get(class).spec.excluded)
+        })
+    }
+
+    /// Returns the children at which no worker should start for a class, because it fails there.
     pub(super) fn failing_children(&self, class: u32) -> impl Iterator<Item = &Child> {
+        // Also after few failures, or else no pool might hear of the tasks that avoid them.
+        let has_failed = move |child: &&Child| {
+            let record = child.host_records.get(class);
+            record.is_some_and(|it| it.failures > 0 && it.works_for.is_none())
+        };
+        let is_awaited = self.has_moved_tasks() && self.awaits_site(class);
+        let avoided = is_awaited.then(|| self.children.iter().filter(has_failed));
         let exclusions = self.host_faults.exclusions.iter();
         let of_class = exclusions.filter(move |(.., known)| *known == class);
-        of_class.filter_map(move |(until, child, _)| {
+        let excluded = of_class.filter_map(move |(until, child, _)| {
             let child = self.children.get(self.children.find(*child)?);
             (Self::failing_until(class, child) == Some(*until)).then_some(child)
-        })
+        });
+        excluded.chain(avoided.into_iter().flatten())
     }
 
     /// Whether a task keeps away from a child, because it was moved and there is a better one.
@@ -243,6 +276,9 @@ impl Scheduler {
         // An untested host is worth a try while the task has another move.
         if prospect == Prospect::Good || prospect == Prospect::Untested && moved.moves < MOVES_MAX {
             return false;
+        }
+        if prospect > Prospect::Untested && self.awaits_site(known.class) {
+            return true;
         }
         self.children.iter().any(|other| {
             prospect_of(known.class, other, moved) < prospect
@@ -332,6 +368,7 @@ impl Scheduler {
         if is_failing {
             self.exclude_host(now, place);
         }
+        let awaits_site = symptom == Symptom::CannotStart && self.awaits_site(place.class);
         let moves = self.moves_of(key);
         let may_move = match run.scope {
             MoveScope::None => false,
@@ -340,8 +377,11 @@ impl Scheduler {
             }
             MoveScope::Site | MoveScope::Project => moves < MOVES_MAX || must_move,
         };
-        if !may_move || !must_move && !self.has_untried_host(key, place) {
+        if !may_move || !must_move && !awaits_site && !self.has_untried_host(key, place) {
             return false;
+        }
+        if awaits_site {
+            self.show_report(place);
         }
         self.moved_task(key).moves = moves.saturating_add(1);
         self.note_tried(key, place.child);
@@ -382,6 +422,9 @@ impl Scheduler {
         let class = place.class;
         if now < self.classes.get(class).fails_everywhere_until {
             return false;
+        }
+        if symptom == Symptom::CannotStart && self.awaits_site(class) {
+            return true;
         }
         let own = self.children.get(place.child).host_id;
         let record_of = |child: &Child| child.host_records.get(class).copied().unwrap_or_default();

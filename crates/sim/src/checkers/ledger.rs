@@ -26,6 +26,8 @@ pub struct OutcomeChecker {
     acknowledged_runs: BTreeMap<AttemptId, Time>,
     /// Acknowledgements that reached the worker.
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
+    /// Attempts that may run again although they were acknowledged.
+    movable: BTreeSet<AttemptId>,
     /// Every output that travels to a user; others may stay at their sites.
     result_files: BTreeSet<Digest>,
     /// Those others. A snapshot may hold them too.
@@ -133,15 +135,14 @@ impl OutcomeChecker {
         }
     }
 
-    /// Forgets that failed runs were acknowledged below a foreman, which may move them (S2).
+    /// Notes the failed runs that a foreman has heard of, and may move under the same number (S2).
     fn allow_moves(&mut self, facts: Facts<'_>, receiver: ActorId, frame: &Reports) {
         for report in &frame.reports {
             if matches!(&report.end, AttemptEnd::Ran(ran) if ran.result.is_err())
                 && facts.actors.foremen.contains(&receiver)
             {
                 let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
-                self.acknowledged_runs.remove(&attempt);
-                self.acknowledged_to_worker.retain(|(_, it)| *it != attempt);
+                self.movable.insert(attempt);
             }
         }
     }
@@ -235,7 +236,9 @@ impl OutcomeChecker {
         findings: &mut Findings<'_>,
     ) {
         let (attempt, uid) = (run.attempt, ChaosTask::from_argv(&run.argv).task_uid);
-        if self.acknowledged_to_worker.contains(&(worker, attempt)) {
+        if self.acknowledged_to_worker.contains(&(worker, attempt))
+            && !self.movable.contains(&attempt)
+        {
             let what = format!(
                 "{attempt} was acknowledged to worker {} and runs there again",
                 worker.0
@@ -269,6 +272,7 @@ impl OutcomeChecker {
             let may_speculate =
                 (book.get(attempt.key)).is_some_and(|it| it.description.template.speculation);
             if !may_speculate
+                && !self.movable.contains(&attempt)
                 && self
                     .acknowledged_runs
                     .get(&attempt)
