@@ -122,7 +122,7 @@ impl<'a> Daemon<'a> {
         daemon
     }
 
-    fn new(fixture: &'a Fixture, name: &str, line: impl CommandLine) -> Daemon<'a> {
+    pub fn new(fixture: &'a Fixture, name: &str, line: impl CommandLine) -> Daemon<'a> {
         Daemon {
             fixture,
             name: name.to_owned(),

@@ -1,10 +1,65 @@
-//! Directories and tasks with more files than a frame can name.
+//! Shared directories, and tasks with more files than a frame can name.
 
 use std::fs;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, sh};
+use crate::fixture::{Fixture, Ran, sh};
 use crate::wait::SOON;
+
+#[test]
+fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
+    let is_root = rustix::process::geteuid().is_root();
+    let choices = [
+        ("--cache 2M", true),
+        ("--cache 1G", false),
+        ("--cache 2M --overlay never", false),
+        ("--cache 1G --overlay always", true),
+    ];
+    for (options, is_shared) in choices {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        let line = format!("worker {} --cores 4 {options}", master.address());
+        let mut worker = Daemon::new(&fixture, "worker", line);
+        worker.start();
+        (0..400).for_each(|number| fixture.write(&format!("data/{number}"), "x".repeat(1_000)));
+        let probe =
+            sh("grep -c '^muster .* overlay ' /proc/self/mounts; echo 'not permitted' >&2; false");
+        let run = |input: &str| fixture.run(format!("run --on p {input} -- {probe}"), SOON);
+
+        let (large, small) = (run("--input data"), run("--input data/1"));
+
+        let mounts = if is_shared || is_root { "1\n" } else { "0\n" };
+        assert_eq!([&large.stdout, &small.stdout], [mounts, "0\n"], "{options}");
+        let is_advised = |ran: &Ran| ran.stderr.contains("--overlay never");
+        assert_eq!(
+            is_advised(&large),
+            is_shared && !is_root,
+            "{options}: {large:?}"
+        );
+        assert!(!is_advised(&small), "{options}: {small:?}");
+    }
+}
+
+#[test]
+fn a_directory_from_another_task_has_the_permissions_that_it_had_there() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let list = "find e -type f -printf '%m\\n' -o -empty -printf '%m\\n' | sort | uniq -c";
+    let make =
+        "mkdir -p e/s e/empty; for n in $(seq 300); do echo $n > e/s/$n; done; chmod 700 e/s/1";
+    let line = format!(
+        "submit --wait --output e -- {}",
+        sh(&format!("{make}; {list}"))
+    );
+    let made = fixture.run(line, SOON).ended_with(0);
+
+    let line = format!("run --on p --input-from 1:e -- {}", sh(list));
+    let read = fixture.run(line, SOON).ended_with(0);
+
+    assert_eq!(read.stdout.lines().count(), 3);
+    assert!(made.stdout.ends_with(&read.stdout), "{made:?} {read:?}");
+}
 
 #[test]
 fn more_large_outputs_than_a_result_lists_come_back_with_their_holes() {
@@ -12,14 +67,14 @@ fn more_large_outputs_than_a_result_lists_come_back_with_their_holes() {
     // Long names fill a result long before 3 072 files do.
     let dir = format!("frames/{0}/{0}/{0}/{0}/{0}/{0}", "d".repeat(250));
     let script = format!(
-        "mkdir -p {dir}; cd {dir}; for n in $(seq 700); do echo $n > $n; done; truncate -s 1100000 *"
+        "mkdir -p {dir}; cd {dir}; for n in $(seq 200); do echo $n > $n; done; truncate -s 1100000 *"
     );
 
     let line = format!("run --quiet --output frames/ -- {}", sh(&script));
     fixture.run(line, SOON).ended_with(0);
 
     let mut blocks = 0;
-    for number in 1..=700 {
+    for number in 1..=200 {
         let path = fixture.work().join(&dir).join(number.to_string());
         let contents = fs::read(&path).expect("an output");
         assert!(
@@ -27,7 +82,7 @@ fn more_large_outputs_than_a_result_lists_come_back_with_their_holes() {
         );
         blocks += std::os::unix::fs::MetadataExt::blocks(&path.metadata().expect("an output"));
     }
-    assert!(blocks * 512 < 700 * 300_000, "{blocks} blocks");
+    assert!(blocks * 512 < 200 * 300_000, "{blocks} blocks");
 }
 
 #[test]

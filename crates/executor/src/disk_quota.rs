@@ -109,9 +109,13 @@ impl DiskQuota {
             let path = |end: &[u8]| Some([level.path.as_deref()?, name.to_bytes(), end].concat());
             if kind != FileType::Directory {
                 match rustix::fs::statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW) {
+                    // An overlay marks a removed input so. It copies one that is renamed.
+                    Ok(found) if kind_of(&found) == FileType::CharacterDevice => {
+                        used.removed += path(b"").map_or(0, |it| sandbox.lower_bytes(&it));
+                    }
                     Ok(found) => {
                         // An input of an overlay is copied here when it is opened for writing.
-                        let copied = || sandbox.lower_bytes(&path(b"")?);
+                        let copied = || Some(sandbox.lower_bytes(&path(b"")?));
                         let input = self.inputs.get(&found.st_ino).copied().or_else(copied);
                         used.add(&found, input.unwrap_or(0));
                     }
@@ -125,6 +129,7 @@ impl DiskQuota {
                 levels.push(below);
             }
         }
+        used.bytes = used.bytes.saturating_sub(used.removed);
         Ok(used)
     }
 }
@@ -134,6 +139,8 @@ impl DiskQuota {
 struct DiskUsage {
     bytes: u64,
     files: u64,
+    /// The bytes of the inputs that are gone from an overlay.
+    removed: u64,
     /// Files with several names that have been counted.
     linked: BTreeSet<FileId>,
 }
@@ -176,6 +183,10 @@ impl OpenDirectory {
 fn open(dir: BorrowedFd<'_>, name: &std::ffi::CStr) -> io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     Ok(rustix::fs::openat(dir, name, flags, Mode::empty())?)
+}
+
+fn kind_of(found: &Stat) -> FileType {
+    FileType::from_raw_mode(found.st_mode)
 }
 
 fn file_id(found: &Stat) -> FileId {

@@ -11,9 +11,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use muster_proto::RelPath;
+use muster_proto::limits::DISK_BLOCK_BYTES;
 use muster_proto::task::{InputFile, InputKind};
 use muster_store::content::{COPIED_BYTES_MAX, ContentStore};
-use rustix::fs::{AtFlags, CWD, Mode, Stat};
+use rustix::fs::{AtFlags, CWD, Mode};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags};
 
@@ -151,10 +152,32 @@ fn create_parents(lower: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the attributes of the large input at `path` from the top.
-pub(super) fn find_file(slot: BorrowedFd<'_>, path: &[u8]) -> Option<Stat> {
-    let path = [LAYER_DIR.to_bytes(), b"/", path].concat();
-    rustix::fs::statat(slot, path, AtFlags::SYMLINK_NOFOLLOW).ok()
+/// Returns the disk space that copies would take of the inputs at or below `path` from the top.
+pub(super) fn bytes_below(slot: BorrowedFd<'_>, trees: &[LowerTree], path: &[u8]) -> u64 {
+    let path_of = |fd: BorrowedFd<'_>| PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()));
+    let files = path_of(slot).join(OsStr::from_bytes(LAYER_DIR.to_bytes()));
+    let lowers = trees
+        .iter()
+        .map(|it| path_of(it.dir.as_fd()))
+        .chain([files]);
+    let mut pending = Vec::from_iter(lowers.map(|it| it.join(OsStr::from_bytes(path))));
+    let mut bytes = 0;
+    while let Some(path) = pending.pop() {
+        match path.symlink_metadata() {
+            Ok(found) if found.is_dir() => {
+                pending.extend(
+                    path.read_dir()
+                        .into_iter()
+                        .flatten()
+                        .flatten()
+                        .map(|it| it.path()),
+                );
+            }
+            Ok(found) => bytes += found.len().next_multiple_of(DISK_BLOCK_BYTES),
+            Err(_) => {}
+        }
+    }
+    bytes
 }
 
 /// Takes the layer off the sandbox, whose directory with it is `merged`.

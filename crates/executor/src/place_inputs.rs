@@ -1,5 +1,6 @@
 //! Places the inputs of a run in its sandbox, and finds those that the run has damaged.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::io;
@@ -85,7 +86,14 @@ pub(super) fn unpacking_failure(
 
 impl Sandbox {
     /// Places the inputs of `run`, and creates the directories in the names of its inputs and outputs.
-    pub fn stage_inputs(&mut self, store: &ContentStore, run: &RunSpec) -> Result<(), ExitReason> {
+    /// `umask` is that of its program.
+    pub fn stage_inputs(
+        &mut self,
+        store: &ContentStore,
+        run: &RunSpec,
+        umask: Mode,
+    ) -> Result<(), ExitReason> {
+        let run = &*with_usual_modes(run, umask);
         self.private_copies
             .iter_mut()
             .for_each(PrivateCopies::begin_run);
@@ -123,7 +131,7 @@ impl Sandbox {
             );
         }
         for made in &run.made_inputs {
-            unpacked.extend(self.unpack_made(store, run, made)?);
+            unpacked.extend(self.unpack_made(store, run, made, umask)?);
         }
         for made in &run.made_inputs {
             // A link may lead to an output that this run does not get.
@@ -158,6 +166,7 @@ impl Sandbox {
         store: &ContentStore,
         run: &RunSpec,
         made: &MadeInput,
+        umask: Mode,
     ) -> Result<Option<Unpacked>, ExitReason> {
         let Some(pack) = &made.pack else {
             return Ok(None);
@@ -166,7 +175,8 @@ impl Sandbox {
             name.moved(&made.output, &made.name)
                 .filter(|it| it.levels_up() == 0)
         };
-        self.unpack_archive(store, run, pack, &select).map(Some)
+        let unpacker = Unpacker::new(self.work.as_fd(), &pack.name, run).selecting(&select);
+        unpack_with(store, unpacker.masking(umask), pack).map(Some)
     }
 
     pub(super) fn unpack_archive(
@@ -324,6 +334,40 @@ impl Sandbox {
     }
 }
 
+/// Returns a run whose files from other tasks have the permissions that they had there.
+fn with_usual_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
+    if run.made_inputs.is_empty() {
+        return Cow::Borrowed(run);
+    }
+    let mut run = run.clone();
+    let made = run.made_inputs.iter().flat_map(|made| &made.files);
+    let made = BTreeSet::from_iter(made.map(|it| &it.name));
+    for input in run.inputs.iter_mut().filter(|it| made.contains(&it.name)) {
+        if let InputKind::File(attributes) = &mut input.kind {
+            attributes.mode = usual_mode(attributes.mode, umask);
+        }
+    }
+    Cow::Owned(run)
+}
+
+/// Applies `umask` to the mode of an output. Default permissions are returned without one.
+pub(super) fn usual_mode(mode: u16, umask: Mode) -> u16 {
+    if matches!(mode, 0o666 | 0o777) {
+        mode & !(umask.as_raw_mode() as u16)
+    } else {
+        mode
+    }
+}
+
+/// Creates a directory that others may enter, although a supervisor's umask says otherwise.
+pub(super) fn create_directory(dir: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno> {
+    let mode = Mode::from_raw_mode(0o755);
+    rustix::fs::mkdirat(dir, name, mode)?;
+    // Some file systems have no permissions.
+    rustix::fs::chmodat(dir, name, mode, AtFlags::empty()).ok();
+    Ok(())
+}
+
 /// Creates the directories that a name needs. Stops at a symbolic link, which an archive may
 /// have brought, and which may lead out of the sandbox.
 pub(super) fn create_parents(dir: BorrowedFd<'_>, name: &RelPath) -> io::Result<()> {
@@ -333,7 +377,7 @@ pub(super) fn create_parents(dir: BorrowedFd<'_>, name: &RelPath) -> io::Result<
         if directory.rsplit(|byte| *byte == b'/').next() == Some(b"..") {
             continue;
         }
-        match rustix::fs::mkdirat(dir, directory, Mode::from_raw_mode(0o755)) {
+        match create_directory(dir, directory) {
             Ok(()) => {}
             Err(Errno::EXIST) => {
                 let found = rustix::fs::statat(dir, directory, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -355,13 +399,24 @@ pub(super) fn unpack_archive(
     input: &InputFile,
     select: Selection<'_>,
 ) -> Result<Unpacked, ExitReason> {
+    unpack_with(
+        store,
+        Unpacker::new(dir, &input.name, run).selecting(select),
+        input,
+    )
+}
+
+fn unpack_with(
+    store: &ContentStore,
+    unpacker: Unpacker<'_>,
+    input: &InputFile,
+) -> Result<Unpacked, ExitReason> {
     let digest = input.file.digest;
     let contents = store.open_object(digest);
     let contents = contents.map_err(|error| ExitReason::StagingFailed {
         name: input.name.clone(),
         reason: error.to_string(),
     })?;
-    let unpacker = Unpacker::new(dir, &input.name, run).selecting(select);
     let unpacked = unpacker.unpack(contents, digest);
     unpacked.map_err(|error| unpacking_failure(store, input, error))
 }

@@ -151,12 +151,12 @@ impl Sandbox {
         Ok(rustix::process::fchdir(&self.work)?)
     }
 
-    /// Returns the length of the input that the overlay has at `path` from the top.
-    pub(super) fn lower_bytes(&self, path: &[u8]) -> Option<u64> {
-        self.below_layer.as_ref()?;
-        let found = self.staged.find_in_trees(path);
-        let found = found.or_else(|| layer::find_file(self.slot.as_fd(), path))?;
-        Some(found.st_size as u64)
+    /// Returns the bytes of the inputs that the overlay has at or below `path` from the top.
+    pub(super) fn lower_bytes(&self, path: &[u8]) -> u64 {
+        if self.below_layer.is_none() {
+            return 0;
+        }
+        layer::bytes_below(self.slot.as_fd(), self.staged.trees(), path)
     }
 
     /// Mounts a layer with the large files and the trees of a run, if that works here. The sandbox is

@@ -251,7 +251,7 @@ impl<'a> SlotSupervisor<'a> {
             return self.execute_in_place(run, in_place, is_enforced);
         }
         let staged_ms = wall_ms();
-        let staged = self.sandbox.stage_inputs(&self.store, run);
+        let staged = self.sandbox.stage_inputs(&self.store, run, self.umask);
         let quota = DiskQuota::new(run, &self.sandbox, self.clock.now());
         let mut upkeep = Upkeep::Quota(quota);
         let software = match staged {

@@ -29,9 +29,9 @@ pub(super) struct LowerTree {
 }
 
 impl LowerTree {
-    /// Returns the attributes of `path`, if that is `top` or below it. `top` stands for the tree.
-    fn find(&self, top: &[u8], path: &[u8]) -> Option<Stat> {
-        let rest = path.strip_prefix(top)?;
+    /// Returns the attributes of the entry `name`, if that is in this tree.
+    fn find(&self, name: &[u8]) -> Option<Stat> {
+        let rest = name.strip_prefix(&self.name[..])?;
         let path = matches!(rest, [] | [b'/', ..]).then(|| [&self.place, rest].concat())?;
         rustix::fs::statat(&self.dir, path, AtFlags::SYMLINK_NOFOLLOW).ok()
     }
@@ -112,13 +112,13 @@ impl StagedFiles {
         self.inputs.len() as u64
     }
 
-    /// Returns the attributes that the entry at `path` from the top of the sandbox has in its tree.
-    pub fn find_in_trees(&self, path: &[u8]) -> Option<Stat> {
-        self.trees.iter().find_map(|it| it.find(&it.place, path))
+    /// Returns the trees of the overlay.
+    pub fn trees(&self) -> &[LowerTree] {
+        &self.trees
     }
 
     fn find_by_name(&self, name: &[u8]) -> Option<Stat> {
-        self.trees.iter().find_map(|it| it.find(&it.name, name))
+        self.trees.iter().find_map(|it| it.find(name))
     }
 
     /// Records the entry `name` below `dir`. One that cannot be read counts as written later.

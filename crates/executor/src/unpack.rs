@@ -19,6 +19,7 @@ use rustix::fs::{AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::message::RunSpec;
+use super::place_inputs::{create_directory, usual_mode};
 use super::sandbox::open_directory;
 use muster_store::content::times_of;
 
@@ -75,6 +76,7 @@ pub(super) struct Unpacker<'a> {
     sandbox: BorrowedFd<'a>,
     name: &'a RelPath,
     select: Selection<'a>,
+    umask: Mode,
     files: u64,
     files_max: u64,
     /// The directory of the last entry, which the next one often shares.
@@ -88,6 +90,7 @@ impl<'a> Unpacker<'a> {
             sandbox,
             name,
             select: &Some,
+            umask: Mode::empty(),
             files: 0,
             files_max: run.files_max,
             last: None,
@@ -98,6 +101,11 @@ impl<'a> Unpacker<'a> {
     /// Unpacks only the selected entries.
     pub fn selecting(self, select: Selection<'a>) -> Self {
         Self { select, ..self }
+    }
+
+    /// Applies `umask` to entries with default permissions, as those of outputs have.
+    pub fn masking(self, umask: Mode) -> Self {
+        Self { umask, ..self }
     }
 
     /// Unpacks the archive in `contents`, which must have this digest.
@@ -145,7 +153,10 @@ impl<'a> Unpacker<'a> {
                 let seconds = header.mtime().map_err(malformed)?;
                 let seconds = i64::try_from(seconds).unwrap_or(0);
                 let attributes = FileAttributes {
-                    mode: (header.mode().map_err(malformed)? & 0o777) as u16,
+                    mode: usual_mode(
+                        (header.mode().map_err(malformed)? & 0o777) as u16,
+                        self.umask,
+                    ),
                     modified_ns: modified_ns.unwrap_or(seconds.saturating_mul(1_000_000_000)),
                 };
                 let name = name.unwrap_or_else(|| header.path_bytes().into_owned());
@@ -232,7 +243,7 @@ impl<'a> Unpacker<'a> {
         let mut dir = open_directory(self.sandbox, ".").map_err(UnpackError::Disk)?;
         for part in name.split('/').filter(|part| !part.is_empty()) {
             let part = &*os_text::decode(part);
-            match rustix::fs::mkdirat(&dir, part, Mode::from_raw_mode(0o755)) {
+            match create_directory(dir.as_fd(), part) {
                 Ok(()) => self.count_file()?,
                 Err(Errno::EXIST) => {}
                 Err(errno) => return Err(errno.into()),

@@ -109,9 +109,14 @@ fn only_what_a_task_adds_to_a_directory_counts_against_its_disk() {
         };
 
         let small = end_of("for file in data/*/f* data/large; do echo >> $file; done");
+        let moved = end_of("mv data/large large; mv data moved");
         let large = end_of("head -c 100000 /dev/urandom >> data/a/f0");
 
-        assert_eq!(small, ExitReason::Exited(0), "{confinement:?}");
+        assert_eq!(
+            [small, moved],
+            [ExitReason::Exited(0), ExitReason::Exited(0)],
+            "{confinement:?}"
+        );
         let is_disk = matches!(
             large,
             ExitReason::Exhausted {
