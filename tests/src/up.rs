@@ -55,6 +55,25 @@ fn down_keeps_the_queue_and_up_continues_it() {
 }
 
 #[test]
+fn a_run_that_is_told_to_end_does_not_wait_for_a_master_that_is_down() {
+    let host = host(&[("crontab", CRONTAB)]);
+    host.run("up lab --pool local").ended_with(0);
+    let started = host.fixture.path("started");
+    let script = format!("touch {}; sleep 600", started.display());
+    let mut command = (host.fixture).muster(&["run", "--on", "lab", "--", "sh", "-c", &script]);
+    let mut run = command.spawn().expect("it starts");
+    until_true("the task runs", SOON, || started.exists());
+    host.run("down").ended_with(0);
+
+    kill_process(Pid::from_child(&run), Signal::TERM).expect("it waits");
+
+    until_true("the run has ended", SOON, || {
+        run.try_wait().is_ok_and(|it| it.is_some())
+    });
+    assert!(!run.wait().expect("its status").success());
+}
+
+#[test]
 fn up_again_starts_only_what_has_ended() {
     let host = host(&[]);
     host.run("up lab --pool local").ended_with(0);

@@ -292,7 +292,9 @@ fn main() -> process::ExitCode {
             // It would become a word of the command.
             error.remove(ContextKind::Suggested);
             let option = error.get(ContextKind::InvalidArg).map(ToString::to_string);
-            if let Some(advice) = option.as_deref().and_then(unknown_option::advice) {
+            let command = env::args_os().nth(1).unwrap_or_default();
+            let advise = |option| unknown_option::advice(&command.to_string_lossy(), option);
+            if let Some(advice) = option.as_deref().and_then(advise) {
                 error.remove(ContextKind::SuggestedArg);
                 let advice = ContextValue::StyledStrs(vec![advice.into()]);
                 error.insert(ContextKind::Suggested, advice);

@@ -1,7 +1,10 @@
 //! What to write instead of options of GNU parallel, xargs and sbatch that Muster does not have.
 
-/// Returns the advice for an option, such as `--wd`.
-pub fn advice(option: &str) -> Option<&'static str> {
+/// Returns the advice for an option of `command`, such as `--wd`.
+pub fn advice(command: &str, option: &str) -> Option<&'static str> {
+    if matches!(command, "up" | "pool") {
+        return Some("options of the batch system follow `--`, as in `muster up lab -- -p long`");
+    }
     let name = option.split('=').next().unwrap_or(option);
     let known = ADVICE.iter().find(|(names, _)| names.contains(&name));
     known.map(|(_, advice)| *advice)

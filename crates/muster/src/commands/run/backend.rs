@@ -11,7 +11,7 @@ use muster_report::amounts::counted;
 
 use super::RunArgs;
 use super::all_nodes::{NodeWorkers, NodesError};
-use super::execution::Completion;
+use super::execution::{Completion, SILENCE_TIMEOUT};
 use crate::allocation::Allocation;
 use crate::allocation::node_plan::is_same_on_all_nodes;
 use crate::args::RECONNECT_TIMEOUT;
@@ -140,6 +140,12 @@ impl Backend {
             (Backend::AllNodes(federation, workers), _) => {
                 workers.stop().await;
                 federation.kill().await;
+            }
+            (Backend::RunningMaster(client), Ok(Completion::Interrupted)) => {
+                // A master that is gone would keep the client trying.
+                tokio::time::timeout(SILENCE_TIMEOUT, client.close())
+                    .await
+                    .ok();
             }
             (Backend::RunningMaster(client), _) => client.close().await,
         }

@@ -205,13 +205,26 @@ impl Execution<'_> {
                 () = interrupt.received() => {}
             }
         }
-        let hint = exit_hint(&self.progress);
+        self.cancel_until_interrupt(interrupt).await?;
+        end
+    }
+
+    /// Cancels the remaining tasks and waits for them, unless the user or the master is gone.
+    async fn cancel_until_interrupt(
+        &mut self,
+        interrupt: &mut Interrupt,
+    ) -> Result<(), CommandError> {
+        let (hint, client) = (exit_hint(&self.progress), self.client);
+        let is_shared = self.master_use == MasterUse::Shared;
         tokio::select! {
             result = self.cancel_rest() => result?,
+            () = wait_for_silence(client), if is_shared => {
+                eprintln!(" the master does not answer, so the tasks of this run stay in its queue");
+            }
             () = interrupt.received() => {}
             () = hint => {}
         }
-        end
+        Ok(())
     }
 
     /// Adapts the window to the limits of a running master.
@@ -565,6 +578,16 @@ pub fn lock(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
     recorder.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Completes when the master has not answered for some seconds.
+async fn wait_for_silence(client: &Client) {
+    loop {
+        sleep(EXIT_HINT_DELAY).await;
+        if timeout(SILENCE_TIMEOUT, client.status()).await.is_err() {
+            return;
+        }
+    }
+}
+
 /// Says after a moment that running tasks are waited for. Never completes.
 fn exit_hint(progress: &ProgressPrinter) -> impl Future<Output = ()> + use<> {
     let is_silent = progress.is_silent();
@@ -579,6 +602,8 @@ fn exit_hint(progress: &ProgressPrinter) -> impl Future<Output = ()> + use<> {
 
 /// Time limit for a status, for which the master asks its foremen as well (`FAN_OUT_TIMEOUT`).
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
+/// The time for which an interrupted run waits for a master that does not answer.
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time without an outcome after which the reason is printed.
 const HINT_DELAY: Span = Span::secs(5);
 /// The time after which a message says that running tasks are waited for.
