@@ -102,7 +102,14 @@ impl Foreman {
         self.spool_complete(now, out);
         // Each end may orphan leases ahead, which must not be passed on to a foreman below.
         leases_ahead::return_orphaned(&mut self.leases, &mut self.cache, &mut self.links);
-        leases_ahead::forward_waiting(&mut self.leases, &mut self.links, &mut self.journal, out);
+        if self.policy.is_open() {
+            leases_ahead::forward_waiting(
+                &mut self.leases,
+                &mut self.links,
+                &mut self.journal,
+                out,
+            );
+        }
     }
 
     fn send_frames(&mut self, out: &mut Vec<Effect>) {

@@ -187,7 +187,11 @@ impl FaultInjector {
         let siblings: Vec<(ActorId, ActorId)> = siblings.take(SIBLINGS_MAX).collect();
         if !siblings.is_empty() {
             let (one, other) = *self.rng.pick(&siblings);
-            world.share_name(one, other);
+            // Tasks may exclude the last worker by its name, and need the one that would take it.
+            let is_later = |it: ActorId| it > other && world.identity(it).role == Role::Worker;
+            if world.actors().any(is_later) {
+                world.share_name(one, other);
+            }
         }
     }
 
