@@ -156,6 +156,19 @@ impl Outbox {
             && self.retentions.is_empty()
     }
 
+    /// Sends the cancellations ahead of the end of the turn, so that they precede its assignments.
+    pub fn flush_cancels<E, C>(&mut self, gates: Gates, out: &mut Vec<Output<E, C>>) {
+        for ((link, master), attempts) in std::mem::take(&mut self.cancels) {
+            for attempts in cut(attempts, |_| 0) {
+                out.push(send_after(
+                    gates.assigned,
+                    link,
+                    Cancel { master, attempts },
+                ));
+            }
+        }
+    }
+
     /// Sends all messages, cut into frames.
     pub fn flush<E, C>(&mut self, gates: Gates, out: &mut Vec<Output<E, C>>) {
         let Gates { recorded, assigned } = gates;
@@ -180,11 +193,8 @@ impl Outbox {
                 send(link, Frame::from(Started { master, attempts }), Lsn(0));
             }
         }
-        for ((link, master), attempts) in std::mem::take(&mut self.cancels) {
-            for attempts in cut(attempts, |_| 0) {
-                send(link, Frame::from(Cancel { master, attempts }), assigned);
-            }
-        }
+        self.flush_cancels(gates, out);
+        let mut send = |link, frame, lsn| out.push(send_after(lsn, link, frame));
         for ((link, master), attempts) in std::mem::take(&mut self.stops) {
             for attempts in cut(attempts, |_| 0) {
                 send(link, Frame::from(Stop { master, attempts }), assigned);

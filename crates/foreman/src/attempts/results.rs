@@ -8,9 +8,9 @@ use muster_proto::limits::RESULTS_HELD_MAX;
 use muster_proto::machine::Urgency;
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss, RunResult};
 use muster_proto::task::FileRef;
-use muster_proto::wire::{Cancel, Reports};
+use muster_proto::wire::Reports;
 use muster_proto::{AttemptId, Digest, LinkId, Role, Span, TaskKey, Time};
-use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler, send_after};
+use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
 use crate::attempts::host_faults::LeasedRun;
@@ -59,10 +59,9 @@ impl Foreman {
             if let AttemptEnd::Ran(ran) = &mut report.end
                 && self.is_moved(now, child, LeasedRun { attempt, ran })
             {
-                // Not by the outbox: the attempt may return to this child later in the same turn.
-                let (master, attempts) = (frame.master, vec![(report.task, report.attempt_no)]);
-                let after = self.journal.assign_after();
-                out.push(send_after(after, link, Cancel { master, attempts }));
+                // The attempt may go to this child, or to that of its other run, in the same turn.
+                self.links.outbox.cancel(link, attempt);
+                self.links.outbox.flush_cancels(self.journal.gates(), out);
                 continue;
             }
             match report.end {
