@@ -439,7 +439,7 @@ fn add_violation(
 pub const RECOVERY_MAX: Span = Span::secs(600);
 
 /// The time after the last fault until graces, quarantines and drain windows are over.
-const CALMING_TIME: Span = Span::secs(180);
+const CALMING_TIME: Span = Span::secs(300);
 /// The time between two looks for the end. Users ask at whole seconds, and must not be in step.
 const FINISH_POLL_INTERVAL: Span = Span::millis(4_321);
 /// The least time between two replays of all journals, which cost more than all else.
