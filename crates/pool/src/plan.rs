@@ -53,7 +53,7 @@ impl Pool {
         if definition.desired == Desired::Running && !self.hold.is_on(now) {
             self.submit_jobs(now, definition, waiting, &mut plan);
         }
-        plan.list = self.is_list_due(now, definition);
+        plan.list = self.is_list_due(now, definition, displaced);
         if plan.list {
             self.asked_ms = now;
         }
@@ -368,7 +368,7 @@ impl Pool {
         Some(Job::new(now, proposal.request, Some(chosen.to_owned())))
     }
 
-    fn is_list_due(&self, now: WallMs, definition: &Definition) -> bool {
+    fn is_list_due(&self, now: WallMs, definition: &Definition, displaced: Option<u64>) -> bool {
         let usual = definition.system.list_interval_ms();
         let in_doubt = self.jobs.values().any(|job| {
             // A job is cancelled only after a list has shown it.
@@ -380,7 +380,7 @@ impl Pool {
         let is_leaving = definition.desired == Desired::Removed;
         let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none());
         let interval = match (
-            in_doubt || is_leaving || self.awaits_reason(now),
+            in_doubt || displaced.is_some() || is_leaving || self.awaits_reason(now),
             is_waiting,
         ) {
             (true, _) => usual.min(DOUBT_INTERVAL_MS),

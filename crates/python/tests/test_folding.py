@@ -240,6 +240,8 @@ def test_the_tutorial_runs_as_typed(home: Path) -> None:
         (home / campus).mkdir(exist_ok=True)
         block = re.sub(r"pool add (slurm|htcondor) --max-workers \d+", "pool add local --cores 1 --max-workers 1", block)
         block = re.sub(r"muster up fold.*", "muster up fold --pool local --cores 1", block)
+        # The first site alone computes the small campaign before a pool would start a worker for it.
+        block = re.sub(r"(?m)^(venv-pack .*\n.*)$", r"muster drain fold\n\1\nmuster undrain fold", block)
         script += [f"export HOME={home / campus}", block.replace("head.example.org", "127.0.0.1")]
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
 

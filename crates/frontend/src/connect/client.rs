@@ -245,6 +245,11 @@ impl Client {
         self.files.address.get()
     }
 
+    /// Whether the client has a connection to the master now. Without one it keeps dialling.
+    pub fn is_connected(&self) -> bool {
+        self.files.address.is_connected()
+    }
+
     /// The certificate of this connection.
     pub fn credentials(&self) -> &Credentials {
         &self.files.options.credentials

@@ -67,6 +67,21 @@ fn tasks_that_cannot_start_wait_for_the_workers_of_another_sites_pool() {
 }
 
 #[test]
+fn a_misspelt_program_fails_although_the_pool_of_another_site_gets_no_worker() {
+    for tasks in [1, 200] {
+        let mut harness = Harness::new();
+        let south = harness.connect(&samples::peer(muster_proto::Role::Foreman, "south"));
+        harness.list_held(south, &[]);
+        harness.receive(south, PoolCapacity { workers: 2 });
+
+        run_for(&mut harness, 8_000, tasks, &[("any", Err(Failure::NotFound))]);
+
+        assert_eq!(harness.outcomes().len(), tasks);
+        assert!(!notes_of(&mut harness).contains("fails on"));
+    }
+}
+
+#[test]
 fn on_a_single_host_nothing_runs_twice() {
     let mut harness = Harness::new();
     let hosts = [0, 1].map(|_| ("only", Err(Failure::Exit(127))));
@@ -99,11 +114,21 @@ fn run_all(
     tasks: usize,
     hosts: &[(&str, Result<(), Failure>)],
 ) -> Vec<usize> {
+    run_for(harness, 2_000, tasks, hosts)
+}
+
+/// The same, for at most so many rounds.
+fn run_for(
+    harness: &mut Harness,
+    rounds: u32,
+    tasks: usize,
+    hosts: &[(&str, Result<(), Failure>)],
+) -> Vec<usize> {
     let links =
         Vec::from_iter((hosts.iter().enumerate()).map(|(n, it)| add_host(harness, n, it.0)));
     harness.submit_tasks(template(0), tasks);
     let mut runs = vec![0; hosts.len()];
-    for round in 0..2_000 {
+    for round in 0..rounds {
         for (n, (_, result)) in hosts.iter().enumerate() {
             if result.is_ok() && round % 5 != 4 {
                 continue;

@@ -275,6 +275,7 @@ async fn execute(
         taken: Vec::new(),
         kept: KeptResults::default(),
         waiting_hint: args.waiting_hint(),
+        connected_at: None,
     };
     execution.take_up(resumption.taken_up)?;
     let delivered = execution.deliver_left(left).await;

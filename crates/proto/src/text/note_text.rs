@@ -182,7 +182,7 @@ impl Display for HostFailure {
         let name = self.host.as_ref().unwrap_or(&self.site);
         write!(
             f,
-            "; its tasks run elsewhere; repair that, or submit with --exclude {name}"
+            "; its tasks are left to other hosts; repair that, or submit with --exclude {name}"
         )
     }
 }

@@ -144,6 +144,8 @@ pub(super) struct Class {
     pub fitting_child: Option<ChildRef>,
     /// The time until which no host is sought for its failed tasks, because all hosts fail them.
     pub fails_everywhere_until: Time,
+    /// The time until which its tasks that cannot start wait for the workers of another site's pool.
+    pub awaits_site_until: Option<Time>,
     /// The number of times that a child got another task than its first, which suited it better.
     pub passed_over: u32,
     /// Children that may have a free slot for it; verified before use.
@@ -236,6 +238,7 @@ impl ClassTable {
             was_recalled: false,
             fitting_child: None,
             fails_everywhere_until: Time(0),
+            awaits_site_until: None,
             passed_over: 0,
             free_slots: BTreeSet::new(),
             prefetching: PrefetchCandidates::default(),

@@ -94,6 +94,8 @@ pub(super) struct HostFaults {
     exclusions: BTreeSet<(Time, ChildId, u32)>,
     /// The sites whose pools have room, and no obstacle. Some may have left.
     pool_sites: BTreeSet<ChildId>,
+    /// The end of each wait for such a site, with its class. The class may be gone.
+    site_waits: BTreeSet<(Time, u32)>,
     /// Whether an exclusion has ended since the last look.
     has_lifted: bool,
     /// The latest failures, oldest first. They outlive their classes, for `muster status`.
@@ -191,6 +193,8 @@ impl Scheduler {
             self.acquit_hosts(key, class);
         } else if self.give_last_move_to_site(key, place, symptom, run) {
             return HostVerdict::Move;
+        } else if run.scope == MoveScope::Project {
+            self.withdraw_reports(key, class);
         }
         HostVerdict::Undecided
     }
@@ -236,6 +240,10 @@ impl Scheduler {
 
     /// Whether a site without workers, at which a class has not failed, can start some for it.
     fn awaits_site(&self, class: u32) -> bool {
+        let until = self.classes.get(class).awaits_site_until;
+        if until.is_some_and(|until| until <= self.now) {
+            return false;
+        }
         let numbers = (self.host_faults.pool_sites.iter()).filter_map(|id| self.children.find(*id));
         numbers.map(|it| self.children.get(it)).any(|site| {
             site.shapes.is_empty()
@@ -304,14 +312,27 @@ impl Scheduler {
                 self.lift_exclusion(Place { class, child });
             }
         }
+        while let Some(&(until, class)) = self.host_faults.site_waits.first()
+            && until <= self.now
+        {
+            self.host_faults.site_waits.pop_first();
+            self.host_faults.has_lifted = true;
+            for child in self.children.numbers() {
+                let record = self.children.get(child).host_records.get(class);
+                if record.is_some_and(|it| !it.is_proven) {
+                    self.lift_exclusion(Place { class, child });
+                }
+            }
+        }
         std::mem::take(&mut self.host_faults.has_lifted)
     }
 
     /// Returns the end of the first exclusion.
     pub(super) fn host_exclusion_deadline(&self) -> Option<Deadline> {
-        let first = self.host_faults.exclusions.first();
-        first.map(|(at, ..)| Deadline {
-            at: *at,
+        let exclusion = self.host_faults.exclusions.first().map(|(at, ..)| *at);
+        let wait = self.host_faults.site_waits.first().map(|(at, _)| *at);
+        exclusion.into_iter().chain(wait).min().map(|at| Deadline {
+            at,
             why: "a host at which tasks have failed is tried again",
         })
     }
@@ -382,6 +403,9 @@ impl Scheduler {
         }
         if awaits_site {
             self.show_report(place);
+            let class = self.classes.get_mut(place.class);
+            let until = *class.awaits_site_until.get_or_insert(now + SITE_WAIT_MAX);
+            self.host_faults.site_waits.insert((until, place.class));
         }
         self.moved_task(key).moves = moves.saturating_add(1);
         self.note_tried(key, place.child);
@@ -525,14 +549,17 @@ impl Scheduler {
 
     /// Notes that a task of this submit works at a child.
     fn note_working(&mut self, place: Place, submit: Option<SubmitKey>) {
-        if self.record(place).failures > 0 || self.record(place).excluded_until.is_some() {
+        let record = *self.record(place);
+        // A report may be older than the class: the host was repaired between two submits.
+        if record.failures > 0 || record.excluded_until.is_some() || record.works_for.is_none() {
             self.clear_suspicion(place);
         }
         *self.record(place) = HostRecord {
             works_for: Some(submit),
             ..HostRecord::default()
         };
-        self.classes.get_mut(place.class).fails_everywhere_until = Time(0);
+        let class = self.classes.get_mut(place.class);
+        (class.fails_everywhere_until, class.awaits_site_until) = (Time(0), None);
     }
 
     /// Notes that a moved task has succeeded, so that the hosts which it has left were at fault.
@@ -558,6 +585,17 @@ impl Scheduler {
             if !record.is_proven {
                 (record.failures, record.is_failing) = (0, false);
                 self.clear_suspicion(place);
+            }
+        }
+    }
+
+    /// Stops naming the hosts that a task has left without proof, because it has failed after all.
+    fn withdraw_reports(&mut self, key: TaskKey, class: u32) {
+        for place in self.places_left(key, class) {
+            if !self.record(place).is_proven
+                && let Some(at) = self.find_report(place)
+            {
+                self.host_faults.reports[at].is_shown = false;
             }
         }
     }
@@ -687,6 +725,8 @@ const FAILURES_MIN: u32 = 5;
 const EXCLUSION_MIN: Span = Span::secs(2);
 /// The exclusion after a proof. A host that was repaired is used again within this time.
 const EXCLUSION_MAX: Span = Span::secs(600);
+/// The longest wait for the first worker of another site. A misspelt program fails after it.
+const SITE_WAIT_MAX: Span = Span::secs(60);
 /// The time for which a class that fails everywhere is not looked into again.
 const SEARCH_INTERVAL: Span = Span::secs(1);
 /// The time for which the status names a failing host.

@@ -58,6 +58,8 @@ struct Known {
     has_standby: bool,
     /// The id of the project. A master that was given by its address is followed only under that id.
     id: Option<MasterId>,
+    /// Whether there is a control connection.
+    is_connected: bool,
     bulk_link: Option<Link>,
 }
 
@@ -68,6 +70,7 @@ impl MasterAddress {
             project: options.project.clone(),
             has_standby: false,
             id: None,
+            is_connected: false,
             bulk_link: None,
         };
         MasterAddress {
@@ -101,6 +104,7 @@ impl MasterAddress {
     pub fn set(&self, address: SocketAddr, project: &str) {
         let mut known = self.lock();
         known.project.get_or_insert_with(|| project.to_owned());
+        known.is_connected = true;
         if std::mem::replace(&mut known.address, address) != address {
             self.credentials.add_parent(address);
             known
@@ -108,6 +112,15 @@ impl MasterAddress {
                 .take()
                 .inspect(|link| link.close(CloseCode::Done));
         }
+    }
+
+    /// Notes that the control connection has ended.
+    pub fn set_lost(&self) {
+        self.lock().is_connected = false;
+    }
+
+    pub fn is_connected(&self) -> bool {
+        self.lock().is_connected
     }
 
     /// Notes the id that the master has told.

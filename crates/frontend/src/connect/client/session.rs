@@ -178,6 +178,7 @@ impl Session {
                 end = served => end?,
                 (address, new) = files.address.dial_moved_when_silent(&link) => ConnectionEnd::Moved(address, new),
             };
+            files.address.set_lost();
             first_try = match end {
                 ConnectionEnd::Closed => {
                     link.finish(CloseCode::Done).await;

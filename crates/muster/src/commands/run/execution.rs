@@ -103,6 +103,8 @@ pub struct Execution<'a> {
     pub window: Window,
     /// Whether to explain why no task ends.
     pub waiting_hint: WaitingHint,
+    /// The time at which the master was last connected, unless its absence was reported.
+    pub connected_at: Option<Span>,
 }
 
 /// The way in which the streams of tasks are printed.
@@ -514,6 +516,7 @@ impl Execution<'_> {
 
     /// Updates the progress display.
     async fn show(&mut self) {
+        self.report_absent_master();
         if self.progress.needs_status() {
             self.update_status().await;
         }
@@ -523,6 +526,17 @@ impl Execution<'_> {
         }
         self.progress
             .show(&self.tally, self.client.sent_file_bytes());
+    }
+
+    /// Says once for each absence that the master is gone.
+    fn report_absent_master(&mut self) {
+        let now = self.progress.elapsed();
+        if self.client.is_connected() {
+            self.connected_at = Some(now);
+        } else if (self.connected_at.take_if(|at| now > *at + HINT_DELAY)).is_some() {
+            self.progress.clear();
+            eprintln!(" the master does not answer; waiting for it, with the tasks in its queue");
+        }
     }
 
     /// Prints what the first task waits for, if no task has ended yet.
@@ -555,7 +569,11 @@ impl Execution<'_> {
 
     /// Asks the master for its status. A master that does not answer soon is skipped.
     async fn update_status(&mut self) {
-        if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, self.client.status()).await {
+        if let Ok(Ok(mut status)) = timeout(STATUS_TIMEOUT, self.client.status()).await {
+            if self.master_use == MasterUse::Shared {
+                // They include the losses of other runs.
+                status.losses.clear();
+            }
             self.window.update_slots(&status);
             let has_idle_slots = status
                 .links
