@@ -30,6 +30,8 @@ mod crashes;
 #[cfg(test)]
 mod daemon;
 #[cfg(test)]
+mod direct_files;
+#[cfg(test)]
 mod discovery;
 #[cfg(test)]
 mod disk_full;

@@ -123,3 +123,73 @@ fn a_task_beyond_a_limit_is_refused_with_the_limit_and_its_value() {
         ran.stderr
     );
 }
+
+#[test]
+fn a_command_has_a_megabyte_of_arguments_or_a_longer_line() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let words = Vec::from_iter((0..10_000).map(|number| format!("{number:099}")));
+    fixture.write("words", words.join("\n"));
+    fixture.write(
+        "line",
+        format!(
+            "printf '%s\\n' {} | wc -l",
+            vec![words.join(" "); 3].join(" ")
+        ),
+    );
+
+    let arguments = format!("run -q --on p -- sh -c 'echo $#' sh {}", words.join(" "));
+    let arguments = fixture.run(arguments, SOON).ended_with(0);
+    let line = fixture
+        .run("run -q --on p -- sh -c {} :::: line", SOON)
+        .ended_with(0);
+
+    assert_eq!([arguments.stdout, line.stdout], ["10000\n", "30000\n"]);
+    fixture.run("status --tasks all", SOON).ended_with(0);
+}
+
+#[test]
+fn a_task_reads_the_outputs_of_more_predecessors_than_an_ordinary_frame_names() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let name = |number: &str| format!("{}{number}", "part".repeat(50));
+    let make = sh(&format!("echo {{}} > {}", name("{}")));
+    let line = format!("submit --array 1-2000 --output {} -- {make}", name("{}"));
+    fixture.run(line, SOON).ended_with(0);
+    let inputs = (1..=2_000).map(|it| format!("--input-from {it}:{} ", name(&it.to_string())));
+    let merge = sh("cat part* | sort -u | wc -l");
+    fixture
+        .run(
+            format!("submit {} -- {merge}", String::from_iter(inputs)),
+            SOON,
+        )
+        .ended_with(0);
+
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+
+    let merged = fixture.run("wait 2001", crate::wait::LONG).ended_with(0);
+    assert!(merged.stdout.contains("2000\n"), "{merged:?}");
+}
+
+#[test]
+fn the_status_names_what_the_copies_of_slots_cost() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let line = format!("worker {} --cores 4 --overlay never", master.address());
+    let mut worker = Daemon::new(&fixture, "worker", line);
+    worker.start();
+    // Below the size from which root mounts an overlay.
+    fixture.write("database", vec![1; 12 << 20]);
+
+    let line = format!(
+        "run -q --on p --input database --array 1-4 -- {}",
+        sh("sleep 2; : {}")
+    );
+    fixture.run(line, SOON).ended_with(0);
+
+    crate::wait::until("the note", SOON, || {
+        let status = fixture.run("status", SOON).stdout;
+        status.contains("keep 48").then_some(())
+    });
+}

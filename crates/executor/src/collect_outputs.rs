@@ -14,7 +14,7 @@ use std::mem::MaybeUninit;
 use std::ops::ControlFlow;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use muster_proto::limits::{
     FILES_PER_TASK_MAX, LISTED_BYTES_MAX, LISTED_FILES_MAX, SEPARATE_FILES_MAX,
@@ -29,6 +29,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
 use super::checkpoint::SavedFiles;
+use super::direct_files::take_output;
 use super::glob::{self, PathPattern, SEARCH_STEPS_MAX, SearchError};
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
 use super::open_within::open_within;
@@ -70,8 +71,11 @@ pub(super) fn collect(
     reason: &ExitReason,
     saved: Option<&mut SavedFiles>,
 ) -> Result<CollectedOutputs, ExitReason> {
+    let has_succeeded = *reason == ExitReason::Exited(0);
     let mut collector = Collector {
         sources,
+        // Nobody takes the outputs of an attempt that another follows.
+        direct_dir: (run.direct_dir()).filter(|_| has_succeeded && run.checkpoint.is_none()),
         bytes_left: run.output_bytes_max,
         search_steps_left: SEARCH_STEPS_MAX,
         name_bytes: 0,
@@ -84,7 +88,6 @@ pub(super) fn collect(
         unchanged: Vec::new(),
         pack: OutputPack::new(sources.slot),
     };
-    let has_succeeded = *reason == ExitReason::Exited(0);
     let applies = |output: &&OutputFile| match output.when {
         ReturnWhen::Always => true,
         ReturnWhen::Success => has_succeeded,
@@ -162,6 +165,8 @@ pub(super) fn is_no_space(error: &io::Error) -> bool {
 /// Collects the outputs of one run.
 struct Collector<'a> {
     sources: OutputSources<'a>,
+    /// The directory to which single files are moved instead of the store.
+    direct_dir: Option<&'a Path>,
     bytes_left: u64,
     search_steps_left: u64,
     /// The length of the names of the files that are returned by themselves.
@@ -480,10 +485,17 @@ impl Collector<'_> {
         self.bytes_left -= bytes;
         make_writable(dir)?;
         if is_separate {
-            let digest = adopt(self.sources.store, dir, last, found)?;
+            let direct_dir = self.direct_dir.filter(|_| !output.location.is_at_site());
+            let direct = direct_dir.and_then(|it| take_output(it, dir, last, found));
+            let digest = match &direct {
+                Some(direct) => direct.digest,
+                None => adopt(self.sources.store, dir, last, found)?,
+            };
             self.name_bytes += name.as_str().len();
-            self.outputs
-                .push(self.returned(name, FileRef { digest, bytes }, found, output));
+            self.outputs.push(ReturnedFile {
+                direct_number: direct.map(|it| it.number),
+                ..self.returned(name, FileRef { digest, bytes }, found, output)
+            });
         } else {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
             let file = File::from(rustix::fs::openat(dir, last, flags, Mode::empty())?);

@@ -223,7 +223,9 @@ impl ForkServer {
                     });
                 }
                 Some(FromSupervisor::Refused(reason)) => return Err(io::Error::other(reason)),
-                Some(FromSupervisor::Finished(_)) => return Err(io::ErrorKind::InvalidData.into()),
+                Some(FromSupervisor::Finished(_) | FromSupervisor::CopiesKept(_)) => {
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
             }
         }
     }

@@ -22,6 +22,7 @@ mod checkpoint;
 mod clean_mark;
 mod collect_outputs;
 mod control_group;
+mod direct_files;
 mod disk_quota;
 pub mod file_access;
 mod fork_server;

@@ -1,12 +1,15 @@
-//! Runs the command line of a task that prefers bash in bash.
+//! Prepares the command line of a task for its shell.
 //!
-//! Such a task arrives as `sh -c LINE`, so earlier releases and hosts without bash can run it too.
+//! A task that prefers bash arrives as `sh -c LINE`, so earlier releases and hosts without bash can run it too.
 
 use std::borrow::Cow;
+use std::io;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use muster_proto::text::shell::{BASH_OR_SH, line_start};
+use muster_proto::limits::WORD_BYTES_MAX;
+use muster_proto::text::shell::{BASH_OR_SH, line_start, quote};
 
 /// The place in which bash was looked for.
 #[derive(Clone, Copy)]
@@ -30,6 +33,28 @@ pub(super) fn use_bash(words: &mut Vec<Cow<'_, [u8]>>, place: BashPlace) -> bool
     let shell = shell.iter().map(|word| Cow::Borrowed(word.as_bytes()));
     words.splice(start..start + 2, shell);
     true
+}
+
+/// Writes a line that is too long for an argument to a file in `dir`, and lets the shell read that.
+/// The line stands behind the option `-c` of a shell among `words`.
+///
+/// # Errors
+/// The disk.
+pub(super) fn move_long_line(words: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
+    let is_long_line = |three: &[Cow<'_, [u8]>]| {
+        let shell = three[0].rsplit(|byte| *byte == b'/').next();
+        three[2].len() >= WORD_BYTES_MAX
+            && *three[1] == *b"-c"
+            && matches!(shell, Some(b"sh" | b"bash" | b"dash" | b"ksh" | b"zsh"))
+    };
+    let Some(at) = words.windows(3).position(is_long_line) else {
+        return Ok(());
+    };
+    let path = dir.join("line");
+    std::fs::write(&path, &words[at + 2])?;
+    let line = format!(". {}", quote(&path.to_string_lossy()));
+    words[at + 2] = Cow::Owned(line.into_bytes());
+    Ok(())
 }
 
 /// Returns whether the `echo` of this host's `sh` expands escapes such as `\t`, as that of dash does.

@@ -5,19 +5,24 @@
 
 mod logged_run;
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::sync::Arc;
 
 use muster_proto::limits::{OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, TAIL_BYTES_MAX};
 use muster_proto::outcome::{
     ArchiveFault, CapturedStream, DroppedFile, Interruption, LowerLimit, Resource, ReturnedFile,
 };
-use muster_proto::task::{Argv, Checkpoint, InPlace, InputFile, MadeInput, OutputFile};
+use muster_proto::task::{
+    Argv, Checkpoint, DirectInput, InPlace, InputFile, MadeInput, OutputFile,
+};
 use muster_proto::{Digest, RelPath, Span};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Greatest length of a frame: 4 096 inputs and 4 096 outputs with the longest names, and the command.
-pub const FRAME_BYTES_MAX: usize = 20 << 20;
+/// Greatest length of a frame: the largest task, whose made inputs are listed twice.
+pub const FRAME_BYTES_MAX: usize = 2 * muster_proto::limits::TASK_FRAME_BYTES_MAX;
 /// Runs that may wait in a supervisor behind the running one. A worker that sends more is in error.
 pub const RUNS_QUEUED_MAX: usize = 1_024;
 
@@ -61,6 +66,8 @@ pub enum FromSupervisor {
     Refused(String),
     /// A run has ended and all its processes are dead.
     Finished(Box<FinishedRun>),
+    /// The slot keeps so many bytes of copies of inputs for later runs.
+    CopiesKept(u64),
 }
 
 /// The confinement of a task's processes, best first.
@@ -98,6 +105,8 @@ pub struct RunSpec {
     pub software: Option<InputFile>,
     /// Files placed from the content store before the program starts.
     pub inputs: Vec<InputFile>,
+    /// Files that are moved into the sandbox from the shared `direct_dir`.
+    pub direct_inputs: Vec<DirectInput>,
     /// Outputs of other tasks. Nothing of `inputs` is unpacked at their names.
     pub made_inputs: Vec<MadeInput>,
     /// How it continues and is stopped, if its task has checkpoints.
@@ -155,6 +164,8 @@ pub struct SharedSpec {
     pub cores_milli: u32,
     /// The numbers of the processors that they may use; all if there are none.
     pub processors: Vec<u32>,
+    /// The directory of their direct inputs and outputs, if they belong to a command on this host.
+    pub direct_dir: Option<Vec<u8>>,
     /// The files that they may reach, if not all.
     pub file_access: Option<Arc<crate::file_access::FileAccess>>,
 }
@@ -181,6 +192,7 @@ impl RunSpec {
             user_environment: Vec::new(),
             software: None,
             inputs: Vec::new(),
+            direct_inputs: Vec::new(),
             made_inputs: Vec::new(),
             checkpoint: None,
             outputs: Vec::new(),
@@ -206,6 +218,12 @@ impl RunSpec {
         } else {
             &self.argv
         }
+    }
+
+    /// The directory of its direct inputs and outputs.
+    pub(super) fn direct_dir(&self) -> Option<&Path> {
+        let bytes = self.shared.direct_dir.as_deref()?;
+        Some(Path::new(OsStr::from_bytes(bytes)))
     }
 
     /// The environment but for the variables that name the sandbox and the user's own.

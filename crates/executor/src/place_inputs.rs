@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use muster_proto::task::{FileAttributes, FileRef, InputFile, InputKind, MadeInput};
-use muster_proto::{Digest, RelPath};
+use muster_proto::{Digest, HERE, RelPath};
 use muster_store::content::{
     COPIED_BYTES_MAX, CheckoutMode, ContentError, ContentStore, ExclusiveLink, FileUse, Stamp,
     times_of,
@@ -18,7 +18,6 @@ use muster_store::content::{
 use rustix::fs::{AtFlags, CWD, FileType, Mode};
 use rustix::io::Errno;
 
-use super::collect_outputs;
 use super::input_tree::InputTree;
 use super::layer::Layered;
 use super::message::{ExitReason, RunSpec};
@@ -27,6 +26,7 @@ use super::remove_tree;
 use super::sandbox::Sandbox;
 use super::slot_trees::TreePlaces;
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
+use super::{collect_outputs, direct_files};
 
 /// Begins the names of the inputs of a call that only its server reads, and that it never writes to.
 const SERVER_PREFIX: &str = ".muster-";
@@ -102,7 +102,8 @@ impl Sandbox {
         let levels = run.inputs.iter().map(|input| input.name.levels_up()).max();
         let levels = levels.unwrap_or(0);
         let layered = self.mount_layer(store, run, levels)?;
-        (self.enter(levels)).map_err(|error| staging_failure(&run.inputs[0].name, &error))?;
+        let here = || RelPath::new(HERE).expect("the directory itself is a path");
+        (self.enter(levels)).map_err(|error| staging_failure(&here(), &error))?;
         let trees = InputTree::find_all(run);
         let is_own = |input: &&InputFile| !trees.iter().any(|tree| tree.has(input));
         let inputs = run.inputs.iter().filter(is_own);
@@ -113,6 +114,7 @@ impl Sandbox {
                 .and_then(|()| self.place_input(store, run, input, layered))
                 .map_err(|error| staging_failure(&input.name, &error))?;
         }
+        self.place_direct_inputs(run)?;
         let (slot, work) = (self.slot.as_fd(), self.work.as_fd());
         for tree in trees.iter().filter(|_| !layered.has_trees) {
             let places = TreePlaces { slot, work };
@@ -120,10 +122,13 @@ impl Sandbox {
         }
         // Archives come last: they may contain links, through which no other input may be placed.
         let mut unpacked = Vec::new();
+        let made_names = BTreeSet::from_iter(run.made_inputs.iter().map(|it| it.name.as_str()));
         let is_made = |name: &RelPath| {
-            run.made_inputs
-                .iter()
-                .any(|made| name.below(&made.name).is_some())
+            let name = name.as_str();
+            let mut tops = name.match_indices('/').map(|(at, _)| &name[..at]);
+            made_names.contains(name)
+                || made_names.contains(HERE)
+                || tops.any(|top| made_names.contains(top))
         };
         for input in inputs.clone().filter(is_archive) {
             unpacked.push(
@@ -158,6 +163,18 @@ impl Sandbox {
             Some(spec) => self.restore(store, run, &spec.previous),
             None => Ok(()),
         }
+    }
+
+    fn place_direct_inputs(&mut self, run: &RunSpec) -> Result<(), ExitReason> {
+        for input in &run.direct_inputs {
+            let dir = run.direct_dir();
+            let dir = dir.ok_or_else(|| ExitReason::InputMissing(input.name.clone()))?;
+            (self.create_parents(&input.name))
+                .map_err(|error| staging_failure(&input.name, &error))?;
+            direct_files::place_input(dir, input)?;
+            (self.staged).record(self.work.as_fd(), &input.name.as_bytes());
+        }
+        Ok(())
     }
 
     /// Unpacks the part of another task's archive of outputs that is an input of this run.

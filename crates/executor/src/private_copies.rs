@@ -290,7 +290,8 @@ impl PrivateCopies {
         remove_tree::remove_at(self.dir.as_fd(), &CString::new(file_name(name))?)
     }
 
-    fn bytes(&self) -> u64 {
+    /// Returns the bytes of all copies.
+    pub fn bytes(&self) -> u64 {
         let each = self.copies.values().map(|copy| copy.bytes);
         each.fold(0, u64::saturating_add)
     }

@@ -229,6 +229,12 @@ impl Sandbox {
         Ok(rustix::process::fchdir(&self.work)?)
     }
 
+    /// Returns the bytes of its private copies and trees.
+    pub fn copies_bytes(&self) -> u64 {
+        let files = self.private_copies.as_ref().map_or(0, PrivateCopies::bytes);
+        files.saturating_add(self.slot_trees.bytes())
+    }
+
     /// Removes the private copies and the trees that no run uses.
     ///
     /// # Errors

@@ -125,6 +125,8 @@ struct SlotSupervisor<'a> {
     unsent: Vec<u8>,
     /// The time at which to send them, even if more runs are queued.
     flush_at: Option<Time>,
+    /// The size of its copies that the worker knows.
+    reported_copies_bytes: u64,
 }
 
 /// Events that can be handled without waiting.
@@ -187,6 +189,7 @@ impl<'a> SlotSupervisor<'a> {
             buffer: vec![0; READ_BYTES],
             unsent: Vec::new(),
             flush_at: None,
+            reported_copies_bytes: 0,
         })
     }
 
@@ -201,6 +204,7 @@ impl<'a> SlotSupervisor<'a> {
                 if run.call.is_none() {
                     self.results.add(run.program(), &finished);
                 }
+                self.report_copies();
                 self.queue_result(finished)?;
             }
             // The queue is empty, so no further result will join these, and the worker has to know
@@ -682,6 +686,8 @@ impl<'a> SlotSupervisor<'a> {
                 (ToSupervisor::DropIdleCopies, _) => {
                     self.store.note_full_disk();
                     self.sandbox.drop_idle_copies()?;
+                    self.report_copies();
+                    self.flush()?;
                 }
             }
         }
@@ -697,6 +703,15 @@ impl<'a> SlotSupervisor<'a> {
         self.send(&FromSupervisor::Finished(Box::new(
             FinishedRun::not_started(run_id, reason),
         )))
+    }
+
+    /// Queues the size of the slot's copies, if it has changed by a mebibyte.
+    fn report_copies(&mut self) {
+        let bytes = self.sandbox.copies_bytes();
+        if bytes.abs_diff(self.reported_copies_bytes) >= 1 << 20 {
+            self.reported_copies_bytes = bytes;
+            encode(&FromSupervisor::CopiesKept(bytes), &mut self.unsent);
+        }
     }
 
     /// Queues a result, to be sent with others after [`LINGER`] at most: each message wakes the worker.

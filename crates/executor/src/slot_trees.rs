@@ -60,6 +60,11 @@ impl SlotTrees {
         self.idle.is_empty() && self.placed.is_empty()
     }
 
+    /// Returns the bytes of all its trees.
+    pub fn bytes(&self) -> u64 {
+        bytes_of(&self.idle).saturating_add(bytes_of(&self.placed))
+    }
+
     /// Puts a tree into the sandbox, and records its entries as staged.
     pub fn place(
         &mut self,

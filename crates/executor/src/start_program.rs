@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use rustix::process::Pid;
 
 use super::file_access::{self, Restriction, path_of};
-use super::line_shell::{BashPlace, use_bash};
+use super::line_shell::{BashPlace, move_long_line, use_bash};
 use super::message::{Confinement, ExitReason, RunSpec};
 use super::software::Software;
 use super::sys::{self, ProcessSettings};
@@ -68,6 +68,8 @@ impl ProgramStarter {
         let own_dirs = self.own_directories(run);
         let environment = merge_environment(run, place.sandbox, &own_dirs);
         let mut words = self.words_of(run);
+        // Images see the directory of temporary files, too.
+        move_long_line(&mut words, &self.slot_dir.join("tmp")).map_err(|it| cannot_start(&it))?;
         self.has_started_bash = run.shared.prefers_bash
             && find_bash(&environment, place).is_some_and(|bash| use_bash(&mut words, bash));
         let name = words.first().ok_or(ExitReason::NotFound)?;

@@ -245,6 +245,7 @@ impl Supervisor {
                     .retain(|it| it.reason != DropReason::Unnamed);
                 *finished
             }
+            Some(FromSupervisor::CopiesKept(_)) => self.finished(),
             other => panic!("{other:?} and not an end"),
         }
     }

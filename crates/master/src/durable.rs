@@ -10,6 +10,7 @@
 
 pub(crate) mod event;
 pub(crate) mod failed_tasks;
+pub(crate) mod fan_in;
 pub(crate) mod identity;
 pub(crate) mod key_table;
 pub(crate) mod legacy;

@@ -5,7 +5,10 @@ use std::ops::BitOr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::task::{Command, InputFile, OutputFile, OutputNeed, ReturnWhen, TaskBody, Template};
+use crate::limits::{BODY_BYTES_MAX, FILES_PER_TASK_MAX, WORD_BYTES_MAX};
+use crate::task::{
+    Argv, Command, InputFile, OutputFile, OutputNeed, ReturnWhen, TaskBody, Template,
+};
 use crate::{HERE, RelPath, os_text};
 
 /// A set of capabilities. The number of each bit is a part of the wire format.
@@ -46,6 +49,7 @@ capabilities! {
     COUNTED = 17, "--resource";
     LEASES_AHEAD = 18, "a lease before their predecessors have ended";
     EXCLUDE = 19, "--exclude";
+    LARGE_TASKS = 20, "a command line above 128 KiB, or thousands of predecessors";
 }
 
 impl Capabilities {
@@ -127,6 +131,7 @@ impl Template {
             | Capabilities::FEATURES.when(!self.features.is_empty())
             | Capabilities::EXCLUDE.when(!self.excluded.is_empty())
             | Capabilities::COUNTED.when(!self.counted.is_empty())
+            | Capabilities::LARGE_TASKS.when(self.command.argv().is_some_and(is_long))
             | texts.map(needs_of_text).collect()
             | needs_of_files(&self.inputs, &self.outputs)
             | self.body_needs
@@ -140,9 +145,22 @@ impl TaskBody {
         Capabilities::SOFTWARE.when(self.software.is_some())
             | Capabilities::RENAMED_INPUTS.when(self.dependencies.iter().any(is_renamed))
             | Capabilities::DEPENDENCIES.when(!self.dependencies.is_empty())
+            | Capabilities::LARGE_TASKS
+                .when(is_long(&self.argv) || self.dependencies.len() > FILES_PER_TASK_MAX)
             | needs_of_text(self.argv.as_str())
             | needs_of_files(&self.inputs, &self.outputs)
     }
+}
+
+impl Capabilities {
+    /// Returns what a release needs for a task that has this weight with its template.
+    pub const fn of_weight(bytes: usize) -> Capabilities {
+        Capabilities::LARGE_TASKS.when(bytes > BODY_BYTES_MAX)
+    }
+}
+
+fn is_long(argv: &Argv) -> bool {
+    argv.as_str().len() > WORD_BYTES_MAX
 }
 
 fn needs_of_text(text: &str) -> Capabilities {

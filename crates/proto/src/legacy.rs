@@ -48,7 +48,9 @@ pub fn capabilities_of(version: u16) -> Capabilities {
                 | Capabilities::PACING
                 | Capabilities::DEPENDENCIES
         }
-        TAGGED_VERSION => Capabilities::ALL.without(Capabilities::EXCLUDE),
+        TAGGED_VERSION => {
+            Capabilities::ALL.without(Capabilities::EXCLUDE | Capabilities::LARGE_TASKS)
+        }
         _ => Capabilities::ALL,
     }
 }

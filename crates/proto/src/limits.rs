@@ -16,13 +16,18 @@ pub const PATH_BYTES_MAX: usize = 2_048;
 pub const URL_BYTES_MAX: usize = 2_048;
 /// Bytes of one component of a file's name: `NAME_MAX` of Linux. A longer one is on no disk, and no disk is to blame.
 pub const PART_BYTES_MAX: usize = 255;
-/// Bytes of one task's words (program and arguments); Linux's own limit for a single argument is 128 KiB.
-pub const WORDS_BYTES_MAX: usize = 128 << 10;
+/// Bytes of one task's words (program and arguments). Linux passes 2 MiB to a program, unless the
+/// stack may be larger than usual; a shell reads a long line from a file.
+pub const WORDS_BYTES_MAX: usize = 4 << 20;
+/// Bytes of one argument under Linux, with its NUL. Listings and wire version 9 have no more of all.
+pub const WORD_BYTES_MAX: usize = 128 << 10;
 /// Bytes of one environment entry's name or value, and of one sentence for people.
 pub const TEXT_BYTES_MAX: usize = 32 << 10;
 
 // One task.
 
+/// Tasks and outputs for which one task waits.
+pub const PREDECESSORS_MAX: usize = 100_000;
 /// Input or output files of one task or template.
 pub const FILES_PER_TASK_MAX: usize = 4_096;
 /// Outputs that are returned by themselves. Where there are more, small ones are packed.
@@ -72,8 +77,13 @@ pub const SANDBOX_FILES_MAX: u64 = 1 << 20;
 pub const PROCESSES_MAX: u64 = 4_096;
 /// Bytes of one frame's payload: about 10 000 small tasks; bounds what a reader ever holds for a link.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
-/// Bytes of one task's body, one template or one report, so that any fits a frame with what is around it.
+/// Bytes of a batch of tasks or of one report, so that it fits a frame with what is around it.
 pub const BODY_BYTES_MAX: usize = FRAME_BYTES_MAX - (64 << 10);
+/// Bytes of one task with its template and the outputs that it has received. It fits a record of a
+/// journal. Beyond [`BODY_BYTES_MAX`], a task has a frame to itself and needs wire version 10.
+pub const TASK_BYTES_MAX: usize = 15 << 20;
+/// Bytes of a frame that carries tasks.
+pub const TASK_FRAME_BYTES_MAX: usize = TASK_BYTES_MAX + FRAME_BYTES_MAX;
 /// Elements of any sequence in a frame.
 pub const BATCH_MAX: usize = 4_096;
 /// Bytes waiting to be sent on one link before the link is closed as too slow.
@@ -312,7 +322,7 @@ const _: () = assert!(
     "a message between replicas always fits a frame"
 );
 const _: () = assert!(
-    WORDS_BYTES_MAX + 2 * TAIL_BYTES_MAX < FRAME_BYTES_MAX,
+    WORD_BYTES_MAX + 2 * TAIL_BYTES_MAX < FRAME_BYTES_MAX,
     "one task or report always fits a frame"
 );
 

@@ -211,7 +211,7 @@ impl RunResult {
             + 320
     }
 
-    /// Every file of the run: outputs, long streams and the checkpoint.
+    /// Every file of the run that is in a store: outputs, long streams and the checkpoint.
     #[inline]
     pub fn files(&self) -> impl Iterator<Item = FileRef> + use<> {
         self.files_at(|_| true)
@@ -235,6 +235,7 @@ impl RunResult {
             return Vec::new().into_iter();
         }
         let outputs = self.outputs.iter().filter(|it| is_wanted(it.location));
+        let outputs = outputs.filter(|it| it.direct_number.is_none());
         let mut files: Vec<FileRef> = outputs.map(|output| output.file).collect();
         for CapturedStream { bytes, file, .. } in [&self.stdout, &self.stderr] {
             files.extend(file.map(|digest| FileRef {

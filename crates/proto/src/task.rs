@@ -1,5 +1,6 @@
 //! Tasks: each has a template that it shares with others, and a part of its own.
 
+mod direct_files;
 mod lease_ahead;
 mod progress;
 pub mod variables;
@@ -10,6 +11,7 @@ use arcstr::ArcStr;
 use serde::{Deserialize, Deserializer, Serialize};
 pub use thin_vec::ThinVec;
 
+pub use direct_files::{DirectInput, direct_output_path};
 pub use lease_ahead::{Basis, LeaseAhead};
 pub use progress::{Checkpoint, MadeInput, TaskProgress};
 
@@ -17,7 +19,7 @@ use crate::allocation::AllocationMode;
 use crate::counted::Counted;
 use crate::digest::Digest;
 use crate::ids::TaskId;
-use crate::limits::WORDS_BYTES_MAX;
+use crate::limits::{WORD_BYTES_MAX, WORDS_BYTES_MAX};
 use crate::path::RelPath;
 use crate::resources::Resources;
 use crate::submit::{OutputDir, SubmitKey};
@@ -93,6 +95,9 @@ pub struct Template {
     pub excluded: Vec<String>,
     /// The time that a worker must have left. A master sets it for tasks that a job's end has cut.
     pub time_need: Option<crate::fit::TimeNeed>,
+    /// The directory of direct inputs and outputs, as [`crate::os_text`]. Only the workers of a
+    /// command's own federation use it.
+    pub direct_dir: Option<String>,
 }
 
 tagged_fields!(Template {
@@ -120,6 +125,7 @@ tagged_fields!(Template {
         body_needs,
         counted,
         excluded,
+        direct_dir,
     ],
     ignorable: [
         allocation,
@@ -154,11 +160,13 @@ pub struct TaskBody {
     pub output_dir: Option<Arc<OutputDir>>,
     /// What it has gained since its submit. The master sets it.
     pub progress: Option<Box<TaskProgress>>,
+    /// Its inputs in the template's `direct_dir`.
+    pub direct_inputs: ThinVec<DirectInput>,
 }
 
 tagged_fields!(TaskBody {
     fixed: [argv, inputs, outputs],
-    required: [dependencies, software, progress],
+    required: [dependencies, software, progress, direct_inputs],
     ignorable: [output_dir],
     json: legacy::task::TaskBody,
 });
@@ -213,13 +221,13 @@ impl Command {
     /// Returns what listings show as the command line of a task with the arguments `own`.
     pub fn listed(&self, own: &Argv) -> Argv {
         if own.is_empty() {
-            return self.argv().cloned().unwrap_or_default();
+            return self.argv().map(Argv::shortened).unwrap_or_default();
         }
         if !matches!(self, Command::Call(_)) {
-            return own.clone();
+            return own.shortened();
         }
         let words = Vec::from_iter(own.iter().take_while(|word| *word != UNLISTED));
-        Argv::new(&words).unwrap_or_default()
+        Argv::new(&words).unwrap_or_default().shortened()
     }
 
     /// The program and its arguments, if there is one.
@@ -245,7 +253,7 @@ pub enum InvalidArgv {
     #[error("an argument has a NUL character")]
     Nul,
     /// Together they exceed [`WORDS_BYTES_MAX`].
-    #[error("the command line is longer than {WORDS_BYTES_MAX} bytes")]
+    #[error("the command line is longer than the limit of {WORDS_BYTES_MAX} bytes")]
     Long,
 }
 
@@ -269,6 +277,16 @@ impl Argv {
             return Err(InvalidArgv::Long);
         }
         Ok(Self(text.into()))
+    }
+
+    /// Returns it for listings, which have at most [`WORD_BYTES_MAX`] of a command line.
+    pub fn shortened(&self) -> Argv {
+        if self.0.len() <= WORD_BYTES_MAX {
+            return self.clone();
+        }
+        let mut ends = (0..=WORD_BYTES_MAX - 4).rev();
+        let end = ends.find(|at| self.0.is_char_boundary(*at)).unwrap_or(0);
+        Self(format!("{}\0...", &self.0[..end]).into())
     }
 
     /// Whether it is empty.
@@ -384,7 +402,7 @@ impl Dependency {
     }
 
     /// An upper bound of its bytes on the wire.
-    fn weight(&self) -> usize {
+    pub fn weight(&self) -> usize {
         let names = self.output().into_iter().chain(self.input_name());
         names.map(|name| name.as_str().len()).sum::<usize>() + 64
     }
@@ -616,6 +634,7 @@ impl TaskBody {
                 .map(Dependency::weight)
                 .sum::<usize>()
             + self.progress.as_ref().map_or(0, |it| it.weight())
+            + (self.direct_inputs.iter().map(DirectInput::weight)).sum::<usize>()
             + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
             + 16
     }
@@ -680,6 +699,7 @@ impl Template {
             .chain(lists.into_iter().flatten())
             .chain(&self.submitter)
             .chain(&self.batch_job)
+            .chain(&self.direct_dir)
             .chain([&self.category]);
         self.command.argv().map_or(0, |argv| argv.0.len())
             + in_place

@@ -15,6 +15,9 @@ use muster_proto::{LinkId, MasterId, Peer, Resources, Role, Span, Time};
 
 use crate::{ChildId, ChildRegistry, KnownWorkers, Scheduler};
 
+/// The size from which the status names the copies of slots.
+const COPIES_NOTED_BYTES_MIN: u64 = 32 << 20;
+
 /// The last report of each connected child.
 #[derive(Debug, Default)]
 pub struct ActivityTable {
@@ -101,6 +104,17 @@ impl ActivityTable {
             Some(site) => drop(self.paused.insert(link, (site, frame.paused.clone()))),
             None => drop(self.paused.remove(&link)),
         }
+    }
+
+    /// Says what the copies of inputs cost the workers, if that is much.
+    pub fn copies_note(&self) -> Option<NoteKind> {
+        let kept = self.children.values().filter_map(|it| match &it.report {
+            Some((Activity::Worker(worker), _)) => Some(worker.copies_bytes).filter(|it| *it > 0),
+            Some((Activity::Sites(_), _)) | None => None,
+        });
+        let (workers, bytes) =
+            kept.fold((0, 0_u64), |sum, it| (sum.0 + 1, sum.1.saturating_add(it)));
+        (bytes >= COPIES_NOTED_BYTES_MIN).then_some(NoteKind::SlotCopies { workers, bytes })
     }
 
     /// Whether the child at `link` reports its activity.

@@ -509,6 +509,16 @@ impl Cache {
         self.limit.set_space(now, space, self.stored.disk_bytes);
     }
 
+    /// The limit that its user has set.
+    pub fn configured_bytes(&self) -> u64 {
+        self.limit.configured
+    }
+
+    /// Counts files outside the store against that limit.
+    pub fn set_other_bytes(&mut self, bytes: u64) {
+        self.limit.others = bytes;
+    }
+
     /// The last measurement of the disk.
     pub fn space(&self) -> DiskSpace {
         self.limit.space

@@ -48,6 +48,7 @@ pub use error::ContentError;
 pub use hash_cache::{HashCache, SETTLED_NS, Stamp};
 pub use interleave::ProofInterleaver;
 pub use list::{Listing, StoredFile};
+pub(crate) use parallel_hash::copy as copy_contents;
 pub use partial::Partial;
 pub use proof::{HashTree, PartsReader};
 pub use redo_log::RedoLog;
@@ -399,6 +400,16 @@ pub(crate) fn hash_file(path: &Path) -> Result<(Digest, u64), ContentError> {
     let mut source = SourceFile::open(path, OFlags::NONBLOCK)?;
     let hashed = source.hash()?;
     Ok((hashed.digest, source.stamp.size))
+}
+
+/// Returns the digest and length of an open regular file.
+///
+/// # Errors
+/// [`ContentError::Changed`] if it was written meanwhile; the disk.
+pub fn hash_open_file(file: File) -> Result<(Digest, u64), ContentError> {
+    let (path, stamp) = (PathBuf::new(), Stamp::of(&file.metadata()?));
+    let mut source = SourceFile { path, file, stamp };
+    Ok((source.hash()?.digest, stamp.size))
 }
 
 /// The path of an object in the store at `root`, whether it exists or not.

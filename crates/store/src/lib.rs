@@ -9,6 +9,7 @@
 
 pub mod archive;
 pub mod content;
+pub mod direct_copy;
 mod dirfd;
 mod disk;
 mod disk_hash_cache;

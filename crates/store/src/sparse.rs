@@ -1,7 +1,8 @@
 //! Writes files in which long runs of zeros take no space.
 
 use std::fs::File;
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 
 /// Writes a new file from its start, and leaves holes for zeros.
 #[derive(Debug)]
@@ -35,25 +36,41 @@ impl SparseWriter {
 }
 
 impl Write for SparseWriter {
-    /// Writes the first run of pieces that are all holes, or all data.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let is_hole = |piece: &[u8]| piece == ZEROS;
-        let ends_in_hole = bytes.get(..HOLE_BYTES_MIN).is_some_and(is_hole);
-        let pieces = (bytes.chunks(HOLE_BYTES_MIN)).take_while(|it| is_hole(it) == ends_in_hole);
-        let mut count = pieces.map(<[u8]>::len).sum();
-        if ends_in_hole {
-            self.file.seek(SeekFrom::Start(self.bytes + count as u64))?;
-        } else {
-            count = self.file.write(&bytes[..count])?;
+        if !bytes.is_empty() {
+            self.ends_in_hole = write_sparse_at(&self.file, bytes, self.bytes)?;
+            self.bytes += bytes.len() as u64;
         }
-        self.ends_in_hole = ends_in_hole || self.ends_in_hole && count == 0;
-        self.bytes += count as u64;
-        Ok(count)
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Writes `bytes` at the offset `at` of a file that has nothing there yet, and leaves out long runs
+/// of zeros. Returns whether the last bytes were left out, so that the file may be too short.
+///
+/// # Errors
+/// The disk.
+pub fn write_sparse_at(file: &File, mut bytes: &[u8], mut at: u64) -> io::Result<bool> {
+    let mut is_hole = false;
+    while !bytes.is_empty() {
+        is_hole = bytes.starts_with(&ZEROS);
+        let pieces = (bytes.chunks(HOLE_BYTES_MIN)).take_while(|it| (*it == ZEROS) == is_hole);
+        let (run, rest) = bytes.split_at(pieces.map(<[u8]>::len).sum());
+        if !is_hole {
+            file.write_all_at(run, at)?;
+        }
+        (bytes, at) = (rest, at + run.len() as u64);
+    }
+    Ok(is_hole)
+}
+
+/// Returns whether all bytes are zero.
+pub fn is_zero(bytes: &[u8]) -> bool {
+    (bytes.chunks(HOLE_BYTES_MIN)).all(|piece| *piece == ZEROS[..piece.len()])
 }
 
 /// The shortest hole. A writer should get at least as many bytes at once.
@@ -62,7 +79,7 @@ static ZEROS: [u8; HOLE_BYTES_MIN] = [0; HOLE_BYTES_MIN];
 
 #[cfg(test)]
 mod tests {
-    use std::io::Read;
+    use std::io::{Read, Seek};
 
     use super::*;
 

@@ -15,6 +15,7 @@ pub(crate) struct ActivityReports {
     pub debounce: Debounce,
     /// The link of the last report, and its tasks.
     sent: Option<(LinkId, Vec<ReportedTask>)>,
+    copies_bytes: u64,
 }
 
 /// A task, and the beginning of its run unless it is staged.
@@ -49,6 +50,7 @@ impl Worker {
 
     /// Reports the activity, unless the parent knows it.
     pub(crate) fn report_activity(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let copies_bytes = self.copies_bytes();
         let (Some(link), Some(activity)) = (self.link(), &mut self.activity) else {
             return;
         };
@@ -68,10 +70,10 @@ impl Worker {
             link,
             tasks.iter().map(|(key, since, _)| (*key, *since)).collect(),
         ));
-        if activity.sent == sent {
+        if activity.sent == sent && activity.copies_bytes == copies_bytes {
             return;
         }
-        activity.sent = sent;
+        (activity.sent, activity.copies_bytes) = (sent, copies_bytes);
         let tasks = tasks.into_iter().map(|(key, since, used)| ActiveTask {
             key,
             run_time: since.map(|since| now.since(since)),
@@ -84,6 +86,7 @@ impl Worker {
             },
             tasks: tasks.collect(),
             batch_job: activity.batch_job.clone(),
+            copies_bytes,
         };
         out.push(send_now(link, Activity::Worker(report)));
     }

@@ -570,6 +570,7 @@ impl ActiveAttempt {
             call,
             template: Arc::clone(template),
             inputs: inputs.cloned().collect(),
+            direct_inputs: self.body.direct_inputs.to_vec(),
             made_inputs: made.to_vec(),
             checkpoint: None,
             outputs: outputs.cloned().collect(),

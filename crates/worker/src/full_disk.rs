@@ -28,6 +28,25 @@ impl Worker {
         }
     }
 
+    /// Counts the copies of a slot against the cache. Idle copies go if they leave no room for their
+    /// originals.
+    pub(crate) fn set_copies(&mut self, slot: u32, bytes: u64, out: &mut Vec<Effect>) {
+        let has_grown = self.copies.insert(slot, bytes).unwrap_or(0) < bytes;
+        let all = self.copies_bytes();
+        if all.saturating_add(bytes) <= self.cache.configured_bytes() {
+            self.cache.set_other_bytes(all);
+        } else if has_grown {
+            out.push(Output::Local(RunnerCommand::FreeSpace));
+        }
+    }
+
+    /// Returns the bytes of the copies of all slots.
+    pub(crate) fn copies_bytes(&self) -> u64 {
+        self.copies
+            .values()
+            .fold(0, |sum, it| sum.saturating_add(*it))
+    }
+
     /// Deletes all files that are kept for later runs. Returns whether the cache had any.
     pub(crate) fn delete_idle_files(&mut self, out: &mut Vec<Effect>) -> bool {
         let idle = self.cache.evict_all();

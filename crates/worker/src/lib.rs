@@ -98,6 +98,8 @@ pub struct Worker {
     full_disk_retries: u32,
     /// The task whose run has last found the disk full. No run is queued while it is here.
     short_of_space: Option<TaskKey>,
+    /// The bytes of the copies of inputs that each slot keeps.
+    copies: BTreeMap<u32, u64>,
     /// The number of runs that may run at once, whatever they ask for: less than all after the disk was full.
     concurrent_max: usize,
     /// Runs that have ended well since `concurrent_max` last changed.
@@ -144,6 +146,7 @@ impl Worker {
             admission: Admission::default(),
             full_disk_retries: 0,
             short_of_space: None,
+            copies: BTreeMap::new(),
             concurrent_max: usize::MAX,
             successes: 0,
             paused_until: Time(0),
@@ -500,6 +503,9 @@ impl Machine for Worker {
             }) => {
                 self.replace_missing_inputs(&missing_inputs, out);
                 self.finish_run(now, run, end, out);
+            }
+            Input::Local(RunnerEvent::CopiesKept { slot, bytes }) => {
+                self.set_copies(slot, bytes, out);
             }
             Input::Local(RunnerEvent::OutputRead(read, result)) => {
                 return self.answer_read(&read, result, out);

@@ -43,6 +43,13 @@ pub enum RunnerEvent {
         /// Inputs that were missing or damaged, and are not in the store any more.
         missing_inputs: Vec<Digest>,
     },
+    /// A slot keeps copies of inputs for later runs.
+    CopiesKept {
+        /// The number of the slot.
+        slot: u32,
+        /// The size of all its copies.
+        bytes: u64,
+    },
     /// The output of the run in a slot. Another run may have the slot by now.
     OutputRead(Box<OutputRead>, Result<OutputChunk, OutputUnavailable>),
 }
@@ -64,6 +71,8 @@ pub struct StartRun {
     pub template: Arc<Template>,
     /// Files in the sandbox, all in the store.
     pub inputs: Vec<InputFile>,
+    /// Files in the sandbox that come from the template's `direct_dir`.
+    pub direct_inputs: Vec<muster_proto::task::DirectInput>,
     /// Outputs of other tasks. Their separate files are among `inputs`.
     pub made_inputs: Vec<MadeInput>,
     /// How it continues and is stopped, if its task has checkpoints.

@@ -95,6 +95,7 @@ impl Foreman {
             ))
             .chain(self.links.children.notes(now, &self.leases.sched))
             .chain(host_notes(now, &self.leases.sched, is_visible))
+            .chain(self.activity.as_ref().and_then(|it| it.table.copies_note()))
             .map(Sentence::from)
             .chain(below.notes);
         StatusReply {

@@ -8,6 +8,7 @@ mod argument_names;
 mod argument_sources;
 mod command;
 mod command_roles;
+mod direct_inputs;
 pub(crate) mod directory_files;
 mod error;
 pub(crate) mod generated_files;
@@ -66,6 +67,7 @@ pub use task_versions::TaskVersions;
 use argument_names::name_arguments;
 use argument_sources::parse_arguments;
 use command::ParsedCommand;
+use direct_inputs::DirectInputs;
 use input::InputOption;
 use options::{check_placeholders, input_options, output_options, own_variables};
 use row_requests::FilledOption;
@@ -87,6 +89,8 @@ pub struct Ensemble {
     warnings: Mutex<Vec<String>>,
     /// The inputs of the template, once they are known.
     shared_inputs: Mutex<Vec<InputFile>>,
+    /// The inputs that bypass the stores, if the workers belong to this command.
+    direct_inputs: Option<Mutex<DirectInputs>>,
     inputs: Vec<InputOption>,
     outputs: Vec<OutputOption>,
     /// The template, without its command and its files.
@@ -165,6 +169,7 @@ impl Ensemble {
             declared_outputs: OnceLock::new(),
             warnings: Mutex::new(warnings),
             shared_inputs: Mutex::default(),
+            direct_inputs: None,
             inputs: input_options(spec, &sources),
             outputs: output_options(spec, &sources),
             own_environment: own_variables(spec, &sources, true).collect(),
@@ -504,6 +509,7 @@ impl Ensemble {
         };
         let software = sandbox_files.software.take();
 
+        let direct_inputs = self.take_direct_inputs(&mut sandbox_files);
         let mut inputs = self.local_inputs(sandbox_files, &passed, input_files)?;
         // An argument may be a file that all tasks have.
         let shared = self
@@ -520,6 +526,7 @@ impl Ensemble {
             software,
             output_dir: self.output_dir_of(row, &sandbox_row),
             progress: None,
+            direct_inputs: direct_inputs.into(),
         })
     }
 

@@ -103,7 +103,7 @@ fn describe(directory: &Path, inode: u64, marker: &Path) -> InPlace {
 }
 
 /// Returns the umask of this process without changing it.
-fn umask() -> u16 {
+pub(crate) fn umask() -> u16 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("Umask:"));
     let found = line.and_then(|text| u16::from_str_radix(text.trim(), 8).ok());

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_proto::limits::{FILES_PER_TASK_MAX, SANDBOX_FILES_MAX};
+use muster_proto::limits::{PREDECESSORS_MAX, SANDBOX_FILES_MAX};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
 use muster_proto::{Role, TaskId};
@@ -415,9 +415,9 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
         TaskId(0) => 1,
         TaskId(first) => it.last.0 - first + 1,
     });
-    if counts.sum::<u64>() > FILES_PER_TASK_MAX as u64 {
+    if counts.sum::<u64>() > PREDECESSORS_MAX as u64 {
         return Err(CallError::invalid(format!(
-            "a task may wait for at most {FILES_PER_TASK_MAX} others"
+            "a task may wait for at most {PREDECESSORS_MAX} others"
         )));
     }
     Ok(())

@@ -239,7 +239,9 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
             "a feature may have at most {TEXT_BYTES_MAX} bytes"
         )));
     }
-    if template.weight() > BODY_BYTES_MAX / 2 {
+    if template.weight() - template.command.argv().map_or(0, |it| it.as_str().len())
+        > BODY_BYTES_MAX / 2
+    {
         return Err(CallError::invalid(
             "the environment is too large; give it as a file",
         ));

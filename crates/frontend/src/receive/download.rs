@@ -61,7 +61,7 @@ pub async fn download(
                 results
                     .entry(dir)
                     .or_default()
-                    .push(result_file(task, output, name));
+                    .push(result_file(task, output, name, places));
             }
         }
     }
@@ -152,6 +152,7 @@ fn temporary_files(task: TaskId, ran: &RunResult) -> [Option<ResultFile>; 3] {
             target,
             task,
             attributes: None,
+            direct_path: None,
         })
     })
 }
@@ -299,7 +300,12 @@ impl KeptResults {
 }
 
 /// Returns the file that an output is written to as `name`, with its permissions and time.
-fn result_file(task: TaskId, output: &ReturnedFile, name: RelPath) -> ResultFile {
+fn result_file(
+    task: TaskId,
+    output: &ReturnedFile,
+    name: RelPath,
+    places: &ResultPlaces,
+) -> ResultFile {
     ResultFile {
         target: DownloadTarget {
             name,
@@ -308,6 +314,7 @@ fn result_file(task: TaskId, output: &ReturnedFile, name: RelPath) -> ResultFile
         },
         task,
         attributes: output.attributes,
+        direct_path: output.direct_number.and_then(|it| places.direct_path(it)),
     }
 }
 

@@ -35,6 +35,8 @@ pub struct ResultPlaces {
     since: Option<FileTime>,
     /// Whether files that are there can stay, and the placed ones are listed for a record.
     is_for_command: bool,
+    /// The directory in which the command's own workers leave outputs.
+    direct_dir: Option<PathBuf>,
     inner: Mutex<Placed>,
 }
 
@@ -148,8 +150,20 @@ impl ResultPlaces {
         ResultPlaces {
             since: Some(file_system_time(dir)),
             is_for_command: true,
-            inner: Mutex::default(),
+            ..ResultPlaces::default()
         }
+    }
+
+    /// Says where the command's own workers leave outputs.
+    #[must_use]
+    pub fn with_direct_dir(self, direct_dir: Option<PathBuf>) -> ResultPlaces {
+        ResultPlaces { direct_dir, ..self }
+    }
+
+    /// Returns the path of a direct output.
+    pub(crate) fn direct_path(&self, number: u64) -> Option<PathBuf> {
+        let dir = self.direct_dir.as_deref()?;
+        Some(muster_proto::task::direct_output_path(dir, number))
     }
 
     /// Whether a command receives the results. It ends if a file does not arrive, and leaves the

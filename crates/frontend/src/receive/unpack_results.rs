@@ -66,6 +66,7 @@ pub(super) fn unpack_results(
         };
         let is_file = entry.header().entry_type() == EntryType::Regular;
         let file = ResultFile {
+            direct_path: None,
             target: DownloadTarget {
                 name: target,
                 file: FileRef {

@@ -4,18 +4,20 @@
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_node::task_runner::read_left_results;
-use muster_proto::outcome::{Outcome, OutcomeKind, RunResult};
-use muster_proto::task::Argv;
+use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
+use muster_proto::task::{Argv, direct_output_path};
 use muster_proto::{AttemptNo, Digest, Epoch, TaskId};
+use muster_store::content::hash_open_file;
 use muster_store::{ContentStore, DirLock};
 
 use crate::describe::ensemble::Ensemble;
+use crate::describe::sandbox_path::local_path;
 use crate::local::scratch::Scratch;
 use crate::records::dirs;
 
@@ -24,6 +26,7 @@ use crate::records::dirs;
 pub struct LeftResults {
     results: Vec<(Argv, Arc<RunResult>)>,
     stores: Vec<ContentStore>,
+    direct_dirs: Vec<PathBuf>,
     /// Keep other commands from removing the files.
     _locks: Vec<DirLock>,
 }
@@ -70,6 +73,7 @@ impl LeftResults {
     }
 
     fn add_run(&mut self, run: &Path) {
+        self.direct_dirs.push(run.join(DIRECT_DIR));
         let processes = fs::read_dir(run.join("federation")).into_iter().flatten();
         for process in processes.flatten().map(|entry| entry.path()) {
             self.results.extend(read_left_results(&process));
@@ -81,7 +85,8 @@ impl LeftResults {
 
     /// Takes the results of tasks that are still to be submitted, and marks these as submitted. Tasks that have failed run again,
     /// because the end of the run may have caused it. So do those whose files are gone.
-    pub fn match_tasks(self, ensemble: &mut Ensemble) -> RecoveredResults {
+    pub fn match_tasks(self, ensemble: &mut Ensemble, output_dir: &str) -> RecoveredResults {
+        let output_dir = &ensemble.parse_placeholders(output_dir);
         let mut places: HashMap<String, Vec<u64>> = HashMap::new();
         if !self.results.is_empty() {
             for at in (0..ensemble.task_count().min(SEARCHED_TASKS_MAX)).rev() {
@@ -96,13 +101,16 @@ impl LeftResults {
         }
         let (mut taken, mut outcomes, mut files) = (Vec::new(), Vec::new(), Vec::new());
         for (argv, ran) in &self.results {
-            let found = ran.files().map(|file| self.find_file(file.digest));
-            let Some(found) = found.collect::<Option<Vec<_>>>() else {
+            let places = places.get_mut(argv.as_str()).filter(|_| ran.result.is_ok());
+            let Some((at, places)) = places.and_then(|it| Some((*it.last()?, it))) else {
                 continue;
             };
-            let place = places.get_mut(argv.as_str()).filter(|_| ran.result.is_ok());
-            if let Some(at) = place.and_then(Vec::pop) {
-                taken.push(at);
+            let output_dir = local_path(&ensemble.fill(output_dir, at));
+            let stored = ran.files().map(|file| self.find_file(file.digest));
+            let direct = ran.outputs.iter().filter(|it| it.direct_number.is_some());
+            let direct = direct.map(|output| self.find_direct(output, &output_dir));
+            if let Some(found) = stored.chain(direct).collect::<Option<Vec<_>>>() {
+                taken.extend(places.pop());
                 files.extend(found);
                 outcomes.push(recovered_outcome(outcomes.len() as u64, ran));
             }
@@ -119,22 +127,45 @@ impl LeftResults {
         }
     }
 
+    /// Finds a direct output. The run may have moved it to `output_dir` just before it was killed.
+    fn find_direct(&self, output: &ReturnedFile, output_dir: &Path) -> Option<(Digest, PathBuf)> {
+        let number = output.direct_number?;
+        let paths = self
+            .direct_dirs
+            .iter()
+            .map(|dir| direct_output_path(dir, number));
+        let mut paths = paths.chain([output_dir.join(local_path(output.name.as_str()))]);
+        let has_contents = |path: &PathBuf| {
+            let opened = Some(path)
+                .filter(|it| it.is_file())
+                .and_then(|it| File::open(it).ok());
+            let hashed = opened.and_then(|file| hash_open_file(file).ok());
+            hashed.is_some_and(|(digest, _)| digest == output.file.digest)
+        };
+        Some((output.file.digest, paths.find(has_contents)?))
+    }
+
     fn find_file(&self, digest: Digest) -> Option<(Digest, PathBuf)> {
         let mut paths = self.stores.iter().map(|store| store.path(digest));
         Some((digest, paths.find(|path| path.is_file())?))
     }
 }
 
-fn recovered_outcome(n: u64, ran: &Arc<RunResult>) -> Outcome {
+fn recovered_outcome(n: u64, ran: &RunResult) -> Outcome {
     let attempt_no = AttemptNo {
         epoch: Epoch(1),
         n: 1,
     };
+    // The new master gets all files.
+    let mut ran = RunResult::clone(ran);
+    ran.outputs
+        .iter_mut()
+        .for_each(|it| it.direct_number = None);
     Outcome {
         task: TaskId(FIRST_TASK + n),
         kind: OutcomeKind::Ran {
             attempt_no,
-            ran: Arc::clone(ran),
+            ran: Arc::new(ran),
         },
         attempts: 1,
         site: Arc::default(),
@@ -143,6 +174,8 @@ fn recovered_outcome(n: u64, ran: &Arc<RunResult>) -> Outcome {
     }
 }
 
+/// The directory of a run's direct inputs and outputs.
+pub const DIRECT_DIR: &str = "direct";
 /// The file that names a run's job log.
 const JOB_LOG_FILE: &str = "job-log";
 /// Greater than the number of any task.

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use muster_proto::limits::BODY_BYTES_MAX;
+use muster_proto::limits::TASK_BYTES_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{CapturedStream, Failure, Loss, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{
@@ -181,7 +181,7 @@ fn record_checkpoint(
     let previous = open.body.checkpoint();
     let others = template.weight() + open.body.weight() - previous.map_or(0, Checkpoint::weight);
     // The checkpoint travels in the body of each later assignment.
-    if others + next.weight() > BODY_BYTES_MAX - PROGRESS_BYTES {
+    if others + next.weight() > TASK_BYTES_MAX - PROGRESS_BYTES {
         return Err(Failure::TooMuchOutput);
     }
     if next != previous.cloned().unwrap_or_default() {

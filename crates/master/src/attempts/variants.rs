@@ -46,8 +46,8 @@ pub(crate) struct Difference {
     pub processor_level: u8,
     /// The time that a worker must have left.
     pub time_need: Option<TimeNeed>,
-    /// Whether its tasks have inputs within archives of other tasks' outputs.
-    has_pack: bool,
+    /// What its tasks need for the outputs of others that they have received.
+    needs: Capabilities,
     /// Whether it is for first attempts.
     is_first: bool,
 }
@@ -119,12 +119,19 @@ impl Variants {
         let open = state.open.get(&task)?;
         let (origin, own) = (open.template, tasks.variant_of(task));
         let has_pack = open.body.made_inputs().iter().any(|it| it.pack.is_some());
-        if !has_pack {
+        if open.body.progress.is_none() {
             return Some(own.unwrap_or(origin));
         }
         let submitted = &state.templates.get(&origin)?.template;
+        let mut needs = Capabilities::of_weight(submitted.weight() + open.body.weight());
+        if has_pack {
+            needs = needs | Capabilities::PACKED_INPUTS;
+        }
+        if needs == Capabilities::NONE {
+            return Some(own.unwrap_or(origin));
+        }
         let difference = Difference {
-            has_pack,
+            needs,
             ..self.difference_of(own, origin, submitted)
         };
         Some(self.variant_of(state, origin, submitted, difference))
@@ -306,9 +313,7 @@ impl Difference {
         let mut template = template.clone();
         template.resources = self.resources;
         template.time_need = self.time_need;
-        if self.has_pack {
-            template.body_needs = template.body_needs | Capabilities::PACKED_INPUTS;
-        }
+        template.body_needs = template.body_needs | self.needs;
         if self.processor_level > 0 {
             template
                 .features
@@ -322,7 +327,7 @@ impl Difference {
         resources: Resources::cores(0),
         processor_level: 0,
         time_need: None,
-        has_pack: false,
+        needs: Capabilities::NONE,
         is_first: false,
     };
 }

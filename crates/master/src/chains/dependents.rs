@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::TaskId;
-use muster_proto::limits::{BODY_BYTES_MAX, PREDECESSORS_AHEAD_MAX};
+use muster_proto::limits::{PREDECESSORS_AHEAD_MAX, TASK_BYTES_MAX};
 use muster_proto::numbering::IssuedRange;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Dependency, DependencyKind, MadeInput, TaskBody};
@@ -21,6 +21,7 @@ use crate::attempts::checkpoints::PROGRESS_BYTES;
 use crate::attempts::leases::Leases;
 use crate::attempts::losses::outcome_without_site;
 use crate::attempts::template_classes::TemplateClasses;
+use crate::durable::fan_in::FanIn;
 use crate::files::intermediate_outputs::IntermediateOutputs;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
@@ -342,20 +343,25 @@ pub(crate) fn give_outputs(
     let Some((template, open)) = state.described(task) else {
         return Ok(());
     };
-    let mut made = Vec::new();
+    let mut built = None;
+    let index = match state.fan_ins.get(task) {
+        Some(kept) => kept,
+        None => built.insert(FanIn::of(&open.body)),
+    };
+    let (mut made, mut met_weight) = (Vec::new(), 0);
     for dependency in BTreeSet::from_iter(met) {
         let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
             continue;
         };
         // Clients of this release refuse both at the submit.
-        let is_rival = |other: &Dependency| other.input_name() == Some(name) && other != dependency;
-        if template.in_place.is_some() || open.body.dependencies.iter().any(is_rival) {
+        if template.in_place.is_some() || index.has_rival(&open.body, dependency) {
             return Err(Failure::InputMissing(name.clone()));
         }
         made.extend(state.made_input(dependency.last, output, name)?);
+        met_weight += dependency.weight();
     }
     let weight: usize = made.iter().map(MadeInput::weight).sum();
-    if template.weight() + open.body.weight() + weight > BODY_BYTES_MAX - PROGRESS_BYTES {
+    if template.weight() + index.weight + weight > TASK_BYTES_MAX - PROGRESS_BYTES + met_weight {
         return Err(Failure::TooMuchOutput);
     }
     let template = open.template;

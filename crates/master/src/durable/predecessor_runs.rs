@@ -47,6 +47,7 @@ impl DurableState {
     }
 
     pub(crate) fn lease_ahead(&mut self, leased: &LeasedAhead) {
+        self.fan_ins.forget(leased.task);
         let Some(open) = self.open.get_mut(&leased.task) else {
             return;
         };
@@ -72,6 +73,7 @@ impl DurableState {
         };
         for successor in Vec::from_iter(self.successors_of(outcome.task)) {
             self.successors.remove(&(outcome.task, successor));
+            self.fan_ins.forget(successor);
             let open = self.open.get_mut(&successor);
             let progress = open.and_then(|open| open.body.progress.as_mut());
             if let Some(lease) = progress.and_then(|it| it.lease_ahead.as_mut()) {

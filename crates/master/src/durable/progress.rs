@@ -46,16 +46,11 @@ impl DurableState {
         let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
             return;
         };
-        let names: BTreeSet<&RelPath> = made.iter().map(|input| &input.name).collect();
-        let before = body.weight();
-        body.dependencies
-            .retain(|it| it.input_name().is_none_or(|name| !names.contains(name)));
-        let inputs = &mut body.progress.get_or_insert_default().made_inputs;
-        let replaced: Vec<MadeInput> = inputs
-            .extract_if(.., |input| names.contains(&input.name))
-            .collect();
-        inputs.extend_from_slice(made);
-        self.open_weight = self.open_weight + body.weight() - before;
+        let mut index = self.fan_ins.take(task, body);
+        let before = index.weight;
+        let replaced = index.receive(body, made);
+        self.open_weight = self.open_weight + index.weight - before;
+        self.fan_ins.keep(task, index);
         self.add_references(made.iter().flat_map(MadeInput::all_files));
         self.remove_references(replaced.iter().flat_map(MadeInput::all_files));
     }
@@ -142,6 +137,7 @@ impl DurableState {
         let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
             return;
         };
+        self.fan_ins.forget(task);
         let (weight, before): (usize, Vec<InputFile>) =
             (body.weight(), body.files().cloned().collect());
         change(body);

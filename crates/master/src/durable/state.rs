@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::chains::recompute::RECOMPUTE_SESSION;
 use crate::durable::event::{MasterEvent, Submitted};
 use crate::durable::failed_tasks::FailedTasks;
+use crate::durable::fan_in::FanIns;
 use crate::durable::identity::StartHistory;
 use crate::durable::key_table::{KeyEntry, KeyTable};
 use crate::durable::lineage::Lineage;
@@ -71,6 +72,7 @@ pub struct DurableState {
     /// The paths of those site outputs that sites have read from their data directories.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
     pub(crate) output_cache: OutputCache,
+    pub(crate) fan_ins: FanIns,
     /// Failed tasks, which can run again.
     pub failed: FailedTasks,
     /// Tasks of invited people.
@@ -449,6 +451,7 @@ impl DurableState {
         if outcome.is_done() {
             self.note_key_inputs(outcome.task);
         }
+        self.fan_ins.forget(outcome.task);
         let Some(task) = self.open.remove(&outcome.task) else {
             return;
         };

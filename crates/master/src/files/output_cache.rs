@@ -192,7 +192,7 @@ impl DurableState {
 fn stored_files(outputs: &[ReturnedFile]) -> impl Iterator<Item = FileRef> {
     outputs
         .iter()
-        .filter(|it| !it.location.is_at_site())
+        .filter(|it| !it.location.is_at_site() && it.direct_number.is_none())
         .map(|output| output.file)
 }
 

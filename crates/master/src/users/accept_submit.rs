@@ -169,6 +169,8 @@ pub(crate) fn end_sessions(
 /// Sets the fields of a submitted template that are the master's to set.
 fn complete_template(template: &mut Arc<Template>, person: Option<&str>, tasks: &[TaskBody]) {
     let needs: Capabilities = tasks.iter().map(TaskBody::needs).collect();
+    let heaviest = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
+    let needs = needs | Capabilities::of_weight(template.weight() + heaviest);
     let needs = needs.without(Capabilities::OF_MASTERS);
     if (template.submitter.as_deref(), template.body_needs) != (person, needs) {
         let template = Arc::make_mut(template);

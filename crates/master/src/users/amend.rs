@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_proto::batch::cut;
-use muster_proto::limits::{BODY_BYTES_MAX, SEPARATE_FILES_MAX};
+use muster_proto::limits::{SEPARATE_FILES_MAX, TASK_BYTES_MAX};
 use muster_proto::outcome::{ReturnedFile, RunResult};
 use muster_proto::task::{InputFile, OutputFile, TaskBody, Template};
 use muster_proto::wire::OptionChanges;
@@ -38,7 +38,7 @@ pub(crate) fn amend_tasks(
                 &files.inputs,
             ));
             let body = amended_body(template, &failed.body, outputs, new);
-            if body.weight() + files.weight() + template.weight() <= BODY_BYTES_MAX {
+            if body.weight() + files.weight() + template.weight() <= TASK_BYTES_MAX {
                 by_template
                     .entry(failed.template)
                     .or_default()

@@ -55,6 +55,7 @@ impl StatusView<'_> {
             .map(|recovery| NoteKind::Restarted(recovery.to_restart(now)))
             .chain(leases.children.notes(now, &leases.sched))
             .chain(host_notes(now, &leases.sched, |_| true))
+            .chain(self.phases.activity.and_then(|it| it.copies_note()))
             .chain(self.cut_tasks.notes(state))
             .chain(recompute_note(state))
             .chain(mixture_notes(state))

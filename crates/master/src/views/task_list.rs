@@ -255,7 +255,7 @@ impl DurableState {
     /// The command line of a task.
     fn argv(&self, task: &OpenTask) -> Argv {
         let (own, shared) = (&task.body.argv, self.templates.get(&task.template));
-        shared.map_or_else(|| own.clone(), |it| it.template.command.listed(own))
+        shared.map_or_else(|| own.shortened(), |it| it.template.command.listed(own))
     }
 }
 

@@ -74,7 +74,12 @@ fn a_misspelt_program_fails_although_the_pool_of_another_site_gets_no_worker() {
         harness.list_held(south, &[]);
         harness.receive(south, PoolCapacity { workers: 2 });
 
-        run_for(&mut harness, 8_000, tasks, &[("any", Err(Failure::NotFound))]);
+        run_for(
+            &mut harness,
+            8_000,
+            tasks,
+            &[("any", Err(Failure::NotFound))],
+        );
 
         assert_eq!(harness.outcomes().len(), tasks);
         assert!(!notes_of(&mut harness).contains("fails on"));

@@ -7,6 +7,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::{RelPath, TaskId};
 
+use super::task_selector::check_single_tasks;
 use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks};
 
 /// Options that make tasks wait for others.
@@ -108,9 +109,8 @@ impl AfterArgs {
         if let Some(text) = &self.after_each {
             found.push(TaskDependency::Each(ranges_of(text)?));
         }
-        for (task, _) in &self.input_from {
-            ranges_of(&task.to_string())?;
-        }
+        let producers = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
+        check_single_tasks(&producers, name, &numbering)?;
         found.extend(self.outputs());
         Ok(found)
     }

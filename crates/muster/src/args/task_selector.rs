@@ -144,6 +144,60 @@ pub fn existing_tasks(
     if selector == TaskSelector::All {
         return Ok(existing);
     }
+    check_not_lost(&selected, name, numbering)?;
+    if selector == TaskSelector::Last {
+        check_last(&read_last(name)?, numbering)?;
+    }
+    let mut ends = selected.ranges().flat_map(|(first, last)| [first, last]);
+    if let Some(task) = ends.find(|task| numbering.is_skipped(*task)) {
+        let last = numbering.last_up_to(task).unwrap_or_default();
+        return Err(BadSelector::Skipped { task, last }.into());
+    }
+    let mut single = text.split(',').filter_map(parse_task);
+    let missing = single.find(|task| !numbering.is_issued(*task));
+    let first = selected.ranges().next().map(|(first, _)| first);
+    match missing.or(first.filter(|_| existing.is_empty())) {
+        Some(task) => Err(BadSelector::Unknown { task }.into()),
+        None => {
+            warn_of_restores(&selected, numbering);
+            Ok(existing)
+        }
+    }
+}
+
+/// Checks that the master `name` has each of these tasks.
+///
+/// # Errors
+/// One is lost, or was never submitted.
+pub fn check_single_tasks(
+    tasks: &[TaskId],
+    name: &str,
+    numbering: &Numbering,
+) -> Result<(), CommandError> {
+    check_not_lost(
+        &tasks.iter().map(|task| (*task, *task)).collect(),
+        name,
+        numbering,
+    )?;
+    match tasks
+        .iter()
+        .copied()
+        .find(|task| !numbering.is_issued(*task))
+    {
+        Some(task) if numbering.is_skipped(task) => {
+            let last = numbering.last_up_to(task).unwrap_or_default();
+            Err(BadSelector::Skipped { task, last }.into())
+        }
+        Some(task) => Err(BadSelector::Unknown { task }.into()),
+        None => Ok(()),
+    }
+}
+
+fn check_not_lost(
+    selected: &TaskSet,
+    name: &str,
+    numbering: &Numbering,
+) -> Result<(), CommandError> {
     let submitted = SubmitHistory::read(name, numbering)?;
     let lost = submitted.lost();
     let lost: TaskSet = selected
@@ -164,24 +218,7 @@ pub fn existing_tasks(
         }
         .into());
     }
-    if selector == TaskSelector::Last {
-        check_last(&read_last(name)?, numbering)?;
-    }
-    let mut ends = selected.ranges().flat_map(|(first, last)| [first, last]);
-    if let Some(task) = ends.find(|task| numbering.is_skipped(*task)) {
-        let last = numbering.last_up_to(task).unwrap_or_default();
-        return Err(BadSelector::Skipped { task, last }.into());
-    }
-    let mut single = text.split(',').filter_map(parse_task);
-    let missing = single.find(|task| !numbering.is_issued(*task));
-    let first = selected.ranges().next().map(|(first, _)| first);
-    match missing.or(first.filter(|_| existing.is_empty())) {
-        Some(task) => Err(BadSelector::Unknown { task }.into()),
-        None => {
-            warn_of_restores(&selected, numbering);
-            Ok(existing)
-        }
-    }
+    Ok(())
 }
 
 /// Warns of each range that spans a start on a copy. The master cannot know whether it has lost

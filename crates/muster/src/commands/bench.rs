@@ -2,6 +2,8 @@
 
 mod catalog;
 mod dispatch;
+mod files;
+mod own_commands;
 mod processor_time;
 mod transfer;
 mod wide_area;
@@ -14,6 +16,8 @@ use muster_proto::diagnostic::CommandError;
 pub enum Bench {
     /// Measure tasks per second through master, foreman and worker
     Dispatch(dispatch::DispatchArgs),
+    /// Measure what the files of tasks cost in time and disk space
+    Files(files::FilesArgs),
     /// Measure registrations and lookups per second of a catalog
     Catalog(catalog::CatalogArgs),
     /// Measure bytes per second between two content stores, also over a simulated bad network
@@ -26,6 +30,7 @@ pub enum Bench {
 pub fn run(bench: &Bench) -> Result<(), CommandError> {
     match bench {
         Bench::Dispatch(args) => dispatch::run(args),
+        Bench::Files(args) => files::run(args),
         Bench::Catalog(args) => catalog::run(args),
         Bench::Transfer(args) => transfer::run(args),
         Bench::WideArea(args) => wide_area::run(args),

@@ -30,7 +30,7 @@ use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::download::KeptResults;
 use muster_frontend::receive::notes::{RunNotes, Syntax};
-use muster_frontend::receive::result_places::{ResultNotes, ResultPlaces};
+use muster_frontend::receive::result_places::ResultNotes;
 use muster_frontend::records::dirs;
 use muster_frontend::records::left_results::{LeftResults, note_job_log};
 use muster_frontend::submit::task_rows::TaskRows;
@@ -244,7 +244,7 @@ async fn execute(
         begun = args.begin_submit(client, &job_log, takes_up, ensemble) => begun?,
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
-    let left = left.unwrap_or_default().match_tasks(&mut ensemble);
+    let left = (left.unwrap_or_default()).match_tasks(&mut ensemble, &args.output_dir);
     let (total, halt) = (ensemble.task_count(), args.halt_condition());
     let (run, start) = execution::lock(recorder).describe();
     let mut execution = Execution {
@@ -252,7 +252,7 @@ async fn execute(
         master_use,
         result_files: (args.results.as_deref()).map(|place| ResultFiles::new(place, &ensemble)),
         output_dir: ensemble.parse_placeholders(&args.output_dir),
-        places: Arc::new(ResultPlaces::begin(&local_path(&args.output_dir))),
+        places: Arc::new(args.result_places(&mut ensemble, &backend, &scratch)),
         window: Window::new(&ensemble),
         notes: RunNotes::new(Syntax::CommandLine, ensemble.related_files()),
         ensemble: Arc::new(ensemble),
@@ -295,8 +295,7 @@ async fn execute(
         // The children die with this process.
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     }
-    args.name_kept_directory(&scratch);
-    eprint!("{}", describe_unplaced(&kept));
+    args.name_kept_files(&scratch, &kept);
     let end = end?;
     args.write_report(events.as_deref())?;
     print_summary(args, end, &tally, &notes, &result_notes, elapsed);
@@ -388,10 +387,11 @@ impl RunArgs {
         Ok(spec)
     }
 
-    fn name_kept_directory(&self, scratch: &Scratch) {
+    fn name_kept_files(&self, scratch: &Scratch, kept: &KeptResults) {
         if self.keep {
             eprintln!(" logs and journals: {}", scratch.path().display());
         }
+        eprint!("{}", describe_unplaced(kept));
     }
 
     fn cleanup(&self) -> Cleanup {

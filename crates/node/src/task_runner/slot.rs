@@ -126,6 +126,8 @@ impl SlotTask {
         match self.connect(namespace).await {
             Ok((stream, server, confinement)) => {
                 self.confinements.note(namespace, confinement);
+                // It has removed the copies of the one before it.
+                self.report_copies(0).await;
                 let connection = supervisor.insert(SupervisorConnection {
                     stream,
                     server,
@@ -158,6 +160,16 @@ impl SlotTask {
                 Ok(self.report_lost(VecDeque::from([assigned]), loss).await)
             }
         }
+    }
+
+    async fn report_copies(&self, bytes: u64) {
+        let slot = self.number;
+        // A worker that has stopped needs no report.
+        (self
+            .ended
+            .send(RunnerEvent::CopiesKept { slot, bytes })
+            .await)
+            .ok();
     }
 
     /// Passes on one request, or reports the results that the supervisor sends.
@@ -216,6 +228,7 @@ impl SlotTask {
                         return Ok(Err(RunnerGone));
                     }
                 }
+                FromSupervisor::CopiesKept(bytes) => self.report_copies(bytes).await,
                 FromSupervisor::Refused(why) => return Err(io::Error::other(why)),
                 FromSupervisor::Ready(_) => {}
             }

@@ -106,6 +106,10 @@ pub(super) fn shared_spec(
         prefers_bash: start.template.prefers_bash,
         cores_milli: start.resources.cores_milli,
         processors: Vec::new(),
+        // A submitter must not name a directory on the hosts of a site.
+        direct_dir: (start.template.direct_dir.as_deref())
+            .filter(|_| !base_env.belongs_to_site())
+            .map(|text| muster_proto::os_text::decode(text).into_owned()),
         file_access: None,
     };
     // A job of Muster's own `sbatch` has Muster's `srun`.
@@ -141,6 +145,7 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
         RunInPlace { place, task }
     });
     run.inputs.clone_from(&start.inputs);
+    run.direct_inputs.clone_from(&start.direct_inputs);
     run.made_inputs.clone_from(&start.made_inputs);
     run.checkpoint = start.checkpoint.as_ref().map(|it| {
         Box::new(CheckpointSpec {

@@ -48,6 +48,8 @@ pub enum EntryKind {
     UnchangedPack,
     /// A file at its site, with attributes.
     AttributedAtSite(FileAttributes),
+    /// A direct output with this number, since wire version 10.
+    Direct(FileAttributes, u64),
 }
 
 /// What a decoded list had beyond the model: a slot for each dropped file, then for each limit.
@@ -255,7 +257,9 @@ impl OutputEntry {
         let (location, packing, attributes) = match self.kind {
             EntryKind::Master => (Master, Single, None),
             EntryKind::Site => (Site, Single, None),
-            EntryKind::Attributed(it) | EntryKind::Unchanged(it) => (Master, Single, Some(it)),
+            EntryKind::Attributed(it) | EntryKind::Unchanged(it) | EntryKind::Direct(it, _) => {
+                (Master, Single, Some(it))
+            }
             EntryKind::AttributedAtSite(it) => (Site, Single, Some(it)),
             EntryKind::Packed | EntryKind::UnchangedPack => (Master, Archive, None),
             EntryKind::Unnamed => return ListItem::Dropped(self.name, DropReason::Unnamed),
@@ -273,6 +277,11 @@ impl OutputEntry {
                 self.kind,
                 EntryKind::Unchanged(_) | EntryKind::UnchangedPack
             ),
+            direct_number: if let EntryKind::Direct(_, number) = self.kind {
+                Some(number)
+            } else {
+                None
+            },
         })
     }
 }
@@ -286,7 +295,10 @@ impl<'a> From<&'a ReturnedFile> for OutputEntry<&'a str> {
             (Packing::Single, Site, Some(it)) => EntryKind::AttributedAtSite(it),
             (Packing::Single, Site, None) => EntryKind::Site,
             (Packing::Single, Master, Some(it)) if output.is_unchanged => EntryKind::Unchanged(it),
-            (Packing::Single, Master, Some(it)) => EntryKind::Attributed(it),
+            (Packing::Single, Master, Some(it)) => (output.direct_number)
+                .map_or(EntryKind::Attributed(it), |number| {
+                    EntryKind::Direct(it, number)
+                }),
             (Packing::Single, Master, None) => EntryKind::Master,
         };
         Self {

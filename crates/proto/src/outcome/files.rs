@@ -25,6 +25,8 @@ pub struct ReturnedFile {
     /// Whether it is an input below an output directory that the task has left alone, or an archive
     /// of such inputs. The user has it; the master keeps it for tasks that read the directory.
     pub is_unchanged: bool,
+    /// Its number in the template's `direct_dir`, if it is there and in no store. It has attributes.
+    pub direct_number: Option<u64>,
 }
 
 /// The form of a returned output.
@@ -67,6 +69,7 @@ impl ReturnedFile {
             packing: Packing::Single,
             attributes: None,
             is_unchanged: false,
+            direct_number: None,
         }
     }
 

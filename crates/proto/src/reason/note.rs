@@ -109,6 +109,8 @@ pub enum NoteKind {
         job: JobEnd,
         is_in_place: bool,
     },
+    /// The slots of so many workers keep copies of inputs.
+    SlotCopies { workers: u64, bytes: u64 },
 }
 
 /// The failures of one program at a host or site.

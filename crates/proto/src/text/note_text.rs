@@ -149,6 +149,11 @@ impl Display for NoteKind {
                 "running tasks are estimated from slots for workers and sites that run an earlier release",
             ),
             NoteKind::HostFails(failure) => failure.fmt(f),
+            NoteKind::SlotCopies { workers, bytes } => write!(
+                f,
+                "the slots of {workers} worker(s) keep {} of copies of inputs; with --overlay always they share one",
+                binary_bytes(*bytes)
+            ),
             NoteKind::OutlastsJob {
                 task,
                 job,

@@ -30,12 +30,14 @@ pub struct WorkerActivity {
     pub tasks: Vec<ActiveTask>,
     /// The number of its batch job; empty if it has none.
     pub batch_job: String,
+    /// Bytes of the copies of inputs that its slots keep.
+    pub copies_bytes: u64,
 }
 
 tagged_fields!(WorkerActivity {
     fixed: [used, tasks, batch_job],
     required: [],
-    ignorable: [],
+    ignorable: [copies_bytes],
 });
 
 /// A task that runs or is staged at a worker.

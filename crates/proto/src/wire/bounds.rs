@@ -5,9 +5,9 @@
 use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, EXCLUDED_BYTES_MAX, EXCLUDED_MAX,
     FILE_BYTES_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, KILLED_PROCESSES_MAX, NAME_BYTES_MAX,
-    OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX, PREDECESSORS_AHEAD_MAX, PREFERRED_MAX,
-    PROCESS_LIMITS_MAX, RANGES_MAX, RECALLED_MAX, SHAPES_MAX, SUBMIT_NOTE_BYTES_MAX,
-    TAIL_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
+    OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX, PREDECESSORS_AHEAD_MAX, PREDECESSORS_MAX,
+    PREFERRED_MAX, PROCESS_LIMITS_MAX, RANGES_MAX, RECALLED_MAX, SHAPES_MAX, SUBMIT_NOTE_BYTES_MAX,
+    TAIL_BYTES_MAX, TASK_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
 };
 use crate::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Outcome, OutcomeKind, RunResult,
@@ -216,7 +216,18 @@ impl Bounded for Submit {
             && self.groups.iter().all(is_group)
             && tasks.clone().count() <= BATCH_MAX
             && self.templates().all(|(template, _)| template.within())
+            && self.fits_a_record()
             && tasks.all(|task| task.progress.is_none() && task.within())
+    }
+}
+
+impl Submit {
+    /// Whether each template has room in a record of the journal, together with its tasks.
+    fn fits_a_record(&self) -> bool {
+        self.templates().all(|(template, tasks)| {
+            let own: usize = tasks.iter().map(TaskBody::weight).sum();
+            template.weight() + own <= TASK_BYTES_MAX
+        })
     }
 }
 
@@ -237,7 +248,8 @@ impl Bounded for Template {
                 .iter()
                 .all(|job| job.len() <= BATCH_JOB_BYTES_MAX && text(job))
             && self.output_dir.as_deref().is_none_or(Bounded::within)
-            && self.weight() <= BODY_BYTES_MAX
+            && self.direct_dir.iter().all(text)
+            && self.weight() <= TASK_BYTES_MAX
             && self.environment.len() <= ENVIRONMENT_MAX
             && self
                 .environment
@@ -297,8 +309,9 @@ fn files_within<'a>(
 
 impl Bounded for TaskBody {
     fn within(&self) -> bool {
-        self.weight() <= BODY_BYTES_MAX
-            && self.dependencies.len() <= FILES_PER_TASK_MAX
+        self.weight() <= TASK_BYTES_MAX
+            && self.dependencies.len() <= PREDECESSORS_MAX
+            && self.direct_inputs.len() <= FILES_PER_TASK_MAX
             && { self.lease_ahead() }.is_none_or(|it| it.awaited.len() <= PREDECESSORS_AHEAD_MAX)
             && self.output_dir.as_deref().is_none_or(Bounded::within)
             && files_within(self.submitted_files(), &self.outputs)

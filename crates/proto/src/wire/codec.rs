@@ -1,7 +1,7 @@
 //! Encodes and decodes frames.
 
 use crate::legacy;
-use crate::limits::FRAME_BYTES_MAX;
+use crate::limits::{FRAME_BYTES_MAX, TASK_FRAME_BYTES_MAX};
 use crate::reason::Kinds;
 use crate::tagged::{self, DecodeError};
 use crate::tagged_fields;
@@ -54,7 +54,7 @@ pub enum WireError {
 /// The header of a frame. The payload may be read when this exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Bytes of the payload, at most [`FRAME_BYTES_MAX`].
+    /// Bytes of the payload, at most [`FRAME_BYTES_MAX`] unless it carries tasks.
     pub bytes: u32,
     /// The kind.
     pub kind: FrameKind,
@@ -71,7 +71,7 @@ impl Header {
         let [a, b, c, d, k0, k1, s0, s1] = bytes;
         let length = u32::from_le_bytes([a, b, c, d]);
         let (kind, schema) = (u16::from_le_bytes([k0, k1]), u16::from_le_bytes([s0, s1]));
-        if length as usize > FRAME_BYTES_MAX {
+        if length as usize > FrameKind::of(kind).map_or(FRAME_BYTES_MAX, bytes_max) {
             return Err(WireError::Long { bytes: length });
         }
         match FrameKind::of(kind) {
@@ -84,6 +84,15 @@ impl Header {
             }
             Some(_) | None => Err(WireError::Unknown { kind, schema }),
         }
+    }
+}
+
+/// Returns the greatest length of a payload.
+fn bytes_max(kind: FrameKind) -> usize {
+    if matches!(kind, FrameKind::Submit | FrameKind::Assign) {
+        TASK_FRAME_BYTES_MAX
+    } else {
+        FRAME_BYTES_MAX
     }
 }
 
@@ -110,7 +119,7 @@ impl Frame {
         };
         let length = buffer.len() - start - HEADER_BYTES;
         assert!(
-            length <= FRAME_BYTES_MAX,
+            length <= bytes_max(kind),
             "a {kind:?} frame of {length} bytes should have been cut"
         );
         let length = u32::try_from(length).expect("a frame's length was just bounded");

@@ -255,6 +255,7 @@ impl Draw {
             checkpoint_interval: self.some(|draw| Span(draw.number())),
             counted: self.counted(),
             gpu_share_milli,
+            direct_dir: self.some(Self::name),
         }
     }
 
@@ -305,6 +306,15 @@ impl Draw {
             software: self.some(Self::input).map(Box::new),
             output_dir: self.some(Self::output_dir),
             progress: self.some(Self::progress).map(Box::new),
+            direct_inputs: (self.many(3, |draw| muster_proto::task::DirectInput {
+                name: draw.path(),
+                number: draw.number(),
+                source: draw.name(),
+                bytes: draw.number(),
+                attributes: muster_proto::task::FileAttributes::default(),
+                changed_ns: -1,
+            }))
+            .into(),
         }
     }
 

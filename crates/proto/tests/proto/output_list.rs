@@ -122,6 +122,10 @@ fn returned_file(entry: &OutputEntry) -> ReturnedFile {
         EntryKind::Attributed(it) => at(OutputLocation::Master).with_attributes(it),
         EntryKind::AttributedAtSite(it) => at(OutputLocation::Site).with_attributes(it),
         EntryKind::Unchanged(it) => unchanged(at(OutputLocation::Master).with_attributes(it)),
+        EntryKind::Direct(it, number) => ReturnedFile {
+            direct_number: Some(number),
+            ..at(OutputLocation::Master).with_attributes(it)
+        },
         EntryKind::Packed => archive,
         EntryKind::UnchangedPack => unchanged(archive),
         EntryKind::Unnamed | EntryKind::Special | EntryKind::LowerLimit => panic!("no file"),

@@ -31,6 +31,7 @@ const PHASES: PhaseCounts = PhaseCounts {
 /// Returns the samples of one kind.
 pub fn of(kind: FrameKind) -> Vec<Frame> {
     let worker = WorkerActivity {
+        copies_bytes: 0,
         used: Resources::cores(4),
         tasks: vec![ActiveTask {
             key: TaskKey {

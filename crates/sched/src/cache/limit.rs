@@ -6,7 +6,9 @@ use muster_proto::{Span, Time};
 /// The limits of one cache, in bytes of whole disk blocks.
 #[derive(Debug)]
 pub(super) struct CacheLimit {
-    configured: u64,
+    pub configured: u64,
+    /// The part of that which files outside the store take.
+    pub others: u64,
     /// The last measurement of the disk.
     pub space: DiskSpace,
     of_disk: u64,
@@ -20,6 +22,7 @@ impl CacheLimit {
     pub fn new(configured: u64) -> CacheLimit {
         CacheLimit {
             configured,
+            others: 0,
             space: DiskSpace::UNKNOWN,
             of_disk: u64::MAX,
             of_quota: None,
@@ -54,7 +57,7 @@ impl CacheLimit {
 
     /// Returns the least of all limits.
     pub fn bytes_max(&self) -> u64 {
-        self.room().min(self.configured)
+        self.room().min(self.configured.saturating_sub(self.others))
     }
 }
 

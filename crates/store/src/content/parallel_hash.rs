@@ -8,11 +8,12 @@ use std::thread::{self, available_parallelism};
 
 use blake3::hazmat::ChainingValue;
 use muster_proto::wire::bulk::GROUP_BYTES;
-use rustix::fs::{copy_file_range, ioctl_ficlone};
+use rustix::fs::{SeekFrom, copy_file_range, ioctl_ficlone, seek};
 use rustix::io::Errno;
 
 use super::tree_hasher::{IN_GROUPS, TreeHash, TreeHasher};
 use super::{ContentError, READ_BYTES};
+use crate::sparse::{HOLE_BYTES_MIN, write_sparse_at};
 
 /// Processes a piece of a file at an offset.
 pub(super) type Each<'a> = &'a (dyn Fn(&[u8], u64) -> Result<(), ContentError> + Sync);
@@ -34,13 +35,20 @@ pub(super) fn hash(file: &File, bytes: u64, each: Each<'_>) -> Result<TreeHash, 
     Ok(TreeHash::from_groups(&groups.concat()))
 }
 
-/// Copies the first `bytes` of a file to an empty one. The two share their blocks where the file system has that.
+/// Copies the first `bytes` of a file to an empty one. The two share their blocks where the file
+/// system has that. Holes stay.
 ///
 /// # Errors
 /// The disk, including `UnexpectedEof`.
-pub(super) fn copy(from: &File, to: &File, bytes: u64) -> Result<(), ContentError> {
+pub(crate) fn copy(from: &File, to: &File, bytes: u64) -> Result<(), ContentError> {
     if ioctl_ficlone(to, from).is_ok() {
         return Ok(());
+    }
+    if bytes > HOLE_BYTES_MIN as u64 && seek(from, SeekFrom::Hole(0)).is_ok_and(|at| at < bytes) {
+        read_pieces(from, 0..bytes, &mut |piece, at| {
+            Ok(write_sparse_at(to, piece, at).map(drop)?)
+        })?;
+        return Ok(to.set_len(bytes)?);
     }
     let copy_range = |range| copy_range(from, to, range);
     if bytes < SHARED_BYTES_MIN {

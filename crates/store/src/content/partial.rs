@@ -33,6 +33,7 @@ use crate::publish::{Durability, flush};
 /// Dropping this keeps the parts for the next transfer.
 #[derive(Debug)]
 pub struct Partial {
+    is_new: bool,
     tree: HashTree,
     contents: File,
     pairs: File,
@@ -85,6 +86,11 @@ impl Partial {
     pub fn writer(self: &Arc<Self>, ranges: &[Range<u64>]) -> VerifiedWriter {
         let items = ResponseIter::new(self.tree.bao_tree(), self.tree.chunks(ranges));
         VerifiedWriter::new(Arc::clone(self), items)
+    }
+
+    /// Whether no earlier process has written to it, so that all that is missing reads as zeros.
+    pub(super) fn is_new(&self) -> bool {
+        self.is_new
     }
 
     pub(super) fn contents(&self) -> &File {
@@ -200,6 +206,7 @@ impl ContentStore {
         }
         let reservation = self.reserve_space(&contents, tree.bytes)?;
         let partial = Partial {
+            is_new: !is_old,
             reservation,
             tree,
             contents,

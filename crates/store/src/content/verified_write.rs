@@ -10,6 +10,7 @@ use blake3::Hash;
 use super::ContentError;
 use super::partial::{Partial, leaf_hash, parent_hash, split_pair};
 use super::proof::PAIR_BYTES;
+use crate::sparse::is_zero;
 
 /// Verifies and writes one stream of parts; see [`Partial::writer`].
 #[derive(Debug)]
@@ -166,6 +167,13 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
     }
 
     fn add(&mut self, start: ChunkNum, group: &'a [u8]) -> io::Result<()> {
+        if self.partial.is_new() && is_zero(group) {
+            // The file has a hole there. A group counts only when its pairs are written.
+            self.write()?;
+            self.partial.mark_written(std::iter::once(start));
+            self.written += group.len() as u64;
+            return Ok(());
+        }
         let follows = |first: &ChunkNum| first.to_bytes() + self.bytes == start.to_bytes();
         if !self.groups.first().is_some_and(follows) || self.slices.len() == SLICES_MAX {
             self.write()?;

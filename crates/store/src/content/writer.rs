@@ -2,8 +2,8 @@
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use super::{ContentStore, FileUse, OnProgress, parallel_hash};
 use crate::dirfd::DirFd;
 use crate::lock::cannot_lock;
 use crate::publish::flush;
+use crate::sparse::write_sparse_at;
 
 /// Receives contents: hashes them while they are written, and publishes them only when they are complete and verified.
 ///
@@ -30,6 +31,8 @@ pub struct Writer<'a> {
     hashed: Option<TreeHash>,
     bytes: u64,
     bytes_max: u64,
+    /// Whether zeros were left out, so that the file may be too short.
+    has_holes: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -42,6 +45,7 @@ impl<'a> Writer<'a> {
             hashed: None,
             bytes: 0,
             bytes_max,
+            has_holes: false,
         })
     }
 
@@ -55,7 +59,7 @@ impl<'a> Writer<'a> {
                 bytes_max: self.bytes_max,
             });
         }
-        self.temp.file.write_all(bytes)?;
+        self.has_holes |= write_sparse_at(&self.temp.file, bytes, self.bytes)?;
         self.tree_hasher.update(bytes);
         self.bytes += bytes.len() as u64;
         Ok(())
@@ -79,8 +83,9 @@ impl<'a> Writer<'a> {
         let target = &self.temp.file;
         let hashed = parallel_hash::hash(file, bytes, &|piece, at| {
             on_progress();
-            Ok(target.write_all_at(piece, at)?)
+            Ok(write_sparse_at(target, piece, at).map(drop)?)
         })?;
+        self.has_holes = true;
         (self.hashed, self.bytes) = (Some(hashed), bytes);
         Ok(())
     }
@@ -104,6 +109,9 @@ impl<'a> Writer<'a> {
             && wanted != found
         {
             return Err(ContentError::WrongDigest { wanted, found });
+        }
+        if self.has_holes {
+            self.temp.file.set_len(self.bytes)?;
         }
         self.temp.publish(self.store, found, usage)?;
         if usage == FileUse::Data {

@@ -211,6 +211,9 @@ impl FileTransfers {
     async fn receive(&self, download: &mut Download<'_>) -> Result<(), ClientError> {
         let mut tries = TRIES_MAX;
         while download.remaining() > 0 {
+            if download.take_direct().await? {
+                continue;
+            }
             let before = download.remaining();
             let (link, local_store) = self.connect().await?;
             if let Err(failure) = download.receive_some(&link, local_store).await {

@@ -69,14 +69,55 @@ impl<'a> Download<'a> {
         Some(first)
     }
 
+    /// Places the next files if they are direct outputs. Returns whether they are.
+    pub(super) async fn take_direct(&mut self) -> Result<bool, ClientError> {
+        let batch = next_batch(self.remaining).iter();
+        let batch =
+            Vec::from_iter(batch.map_while(|it| Some((it.clone(), it.direct_path.clone()?))));
+        if batch.is_empty() {
+            return Ok(false);
+        }
+        let root = Arc::clone(&self.root);
+        let place = move || {
+            let (mut files, mut failure) = (Vec::new(), None);
+            for (file, source) in &batch {
+                match root.take_direct(file, source) {
+                    Ok(Some(file)) => files.push(file),
+                    other => {
+                        failure = Some(other.map(|_| false));
+                        break;
+                    }
+                }
+            }
+            let published = publish_all(&files).into_iter().zip(&files);
+            let published = published.map(|(result, file)| result.map(|()| file.remove_origin()));
+            Ok(Vec::from_iter(
+                published.map(|it| it.map(|()| true)).chain(failure),
+            ))
+        };
+        for result in blocking(place).await.map_err(file_error(&self.path))? {
+            let next = &self.remaining[0];
+            if !result.map_err(file_error(&self.path.join(path_of(&next.target.name))))? {
+                let digest = next.digest();
+                return Err(ClientError::ContentMissing { digest });
+            }
+            self.remaining = &self.remaining[1..];
+        }
+        Ok(true)
+    }
+
     /// Receives as many files as fit into one stream, or copies files from a store on this host.
     pub(super) async fn receive_some(
         &mut self,
         link: &Link,
         local_store: Option<LocalStore>,
     ) -> Result<(), TransferFailure> {
+        let stored = self
+            .remaining
+            .iter()
+            .take_while(|it| it.direct_path.is_none());
+        let first = &self.remaining[..stored.take(PACK_FILES).count()];
         if let Some(local_store) = local_store {
-            let first = &self.remaining[..self.remaining.len().min(PACK_FILES)];
             let copied = local_store.get(&self.root, first).await;
             self.remaining = &self.remaining[copied..];
             if copied > 0 {
@@ -85,8 +126,7 @@ impl<'a> Download<'a> {
         }
         let mut bytes = 0;
         let mut count = 0;
-        while let Some(target) = self.remaining.get(count)
-            && count < PACK_FILES
+        while let Some(target) = first.get(count)
             && (count == 0 || bytes + target.bytes().min(PACK_BYTES + 1) <= PACK_BYTES)
         {
             bytes += target.bytes().min(PACK_BYTES + 1);

@@ -192,7 +192,7 @@ impl Client {
 
     /// Refuses tasks that a master of an earlier release would not run correctly.
     fn check_release(&self, template: &Template, tasks: &[TaskBody]) -> Result<(), ClientError> {
-        if self.keeps_keys() {
+        if self.identity.version() >= muster_proto::wire::VERSIONS.1 {
             return Ok(());
         }
         // A worker matches such patterns, or fails the task. Checkpoints are those of that release.
@@ -200,6 +200,8 @@ impl Client {
             | Capabilities::DIRECTORY_PATTERNS
             | Capabilities::SNAPSHOTS;
         let needs = tasks.iter().map(TaskBody::needs).chain([template.needs()]);
+        let heaviest = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);
+        let needs = needs.chain([Capabilities::of_weight(template.weight() + heaviest)]);
         match needs.collect::<Capabilities>().without(has) {
             Capabilities::NONE => Ok(()),
             missing => Err(ClientError::EarlierRelease {

@@ -1,7 +1,9 @@
 //! The check of a task against the limits of the protocol, which all front ends pass before they send.
 
-use muster_proto::limits::{BODY_BYTES_MAX, ENVIRONMENT_MAX, FILES_PER_TASK_MAX, PREFERRED_MAX};
-use muster_proto::task::{TaskBody, Template};
+use muster_proto::limits::{
+    ENVIRONMENT_MAX, FILES_PER_TASK_MAX, PREDECESSORS_MAX, PREFERRED_MAX, TASK_BYTES_MAX,
+};
+use muster_proto::task::{Dependency, TaskBody, Template};
 
 /// A task has more of something than a master takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,7 +44,7 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
     check(
         "predecessors",
         body.dependencies.len(),
-        FILES_PER_TASK_MAX,
+        PREDECESSORS_MAX,
         advice,
     )?;
     let advice = "Pass the values in a file";
@@ -59,14 +61,15 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
         PREFERRED_MAX,
         advice,
     )?;
-    let (bytes, advice) = (
-        template.weight() + body.weight(),
-        "Pass long arguments in a file",
-    );
+    // The output of a predecessor takes more room than the dependency on it.
+    let made = body.dependencies.iter().filter_map(Dependency::input_name);
+    let growth: usize = made.map(|name| name.as_str().len() + 32).sum();
+    let bytes = template.weight() + body.weight() + growth;
+    let advice = "Pass long arguments in a file, or merge in several steps";
     check(
         "bytes of command, variables and file names",
         bytes,
-        BODY_BYTES_MAX,
+        TASK_BYTES_MAX - (64 << 10),
         advice,
     )
 }

@@ -1,5 +1,7 @@
 //! Writes files into a user's directory. A file appears whole, under its own name, and where the user's links lead.
 
+mod direct_outputs;
+
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
@@ -30,6 +32,8 @@ pub struct ResultFile {
     pub task: TaskId,
     /// Its permissions and time; none for those of a new file.
     pub attributes: Option<FileAttributes>,
+    /// Its path on this host, if it is a direct output and in no store.
+    pub direct_path: Option<PathBuf>,
 }
 
 /// A directory for downloaded files. Its own path and the links in it are the user's, and are followed.
@@ -50,13 +54,33 @@ pub(crate) struct TempFile {
     temp_name: String,
     /// The last component of the file's name.
     name: OsString,
-    hasher: blake3::Hasher,
+    contents: WrittenContents,
+    /// The path that it had as a direct output.
+    origin: Option<PathBuf>,
     /// Bytes so far, with those that were left out as holes.
     bytes: u64,
     task: TaskId,
     attributes: Option<FileAttributes>,
     places: Arc<ResultPlaces>,
     path: PathBuf,
+}
+
+/// What is known of the bytes of a temporary file.
+#[derive(Debug)]
+enum WrittenContents {
+    /// They are hashed while they are written.
+    Hashed(Box<blake3::Hasher>),
+    /// The file was renamed. A worker has hashed it.
+    Moved(Digest),
+}
+
+impl WrittenContents {
+    fn digest(&self) -> Digest {
+        match self {
+            Self::Hashed(hasher) => Digest(*hasher.finalize().as_bytes()),
+            Self::Moved(digest) => *digest,
+        }
+    }
 }
 
 impl ResultFile {
@@ -76,6 +100,7 @@ impl ResultFile {
             target: target.clone(),
             task: TaskId(0),
             attributes: None,
+            direct_path: None,
         }
     }
 }
@@ -109,7 +134,8 @@ impl DownloadDir {
             file: temp,
             temp_name,
             name: last,
-            hasher: blake3::Hasher::new(),
+            contents: WrittenContents::Hashed(Box::default()),
+            origin: None,
             bytes: 0,
             task: file.task,
             attributes: file.attributes,
@@ -221,7 +247,9 @@ impl DownloadDir {
 impl TempFile {
     /// Appends `bytes`. Long runs of zeros become holes.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.hasher.update(bytes);
+        if let WrittenContents::Hashed(hasher) = &mut self.contents {
+            hasher.update(bytes);
+        }
         for piece in bytes.chunks(HOLE_BYTES_MIN) {
             if piece.len() == HOLE_BYTES_MIN && piece.iter().all(|byte| *byte == 0) {
                 self.file.seek(SeekFrom::Current(piece.len() as i64))?;
@@ -235,12 +263,14 @@ impl TempFile {
 
     /// Whether the written bytes have this digest.
     pub(crate) fn matches(&self, digest: Digest) -> bool {
-        *self.hasher.finalize().as_bytes() == digest.0
+        self.contents.digest() == digest
     }
 
     /// Gives the file its length, permissions and time. It is ready for [`publish_all`] then.
     pub(crate) fn complete(self) -> io::Result<TempFile> {
-        if self.bytes >= HOLE_BYTES_MIN as u64 {
+        if self.bytes >= HOLE_BYTES_MIN as u64
+            && matches!(self.contents, WrittenContents::Hashed(_))
+        {
             self.file.set_len(self.bytes)?;
         }
         let there = rustix::fs::statat(&self.dir, &self.name, AtFlags::SYMLINK_NOFOLLOW).ok();
@@ -285,7 +315,7 @@ impl Draft for TempFile {
     }
 
     fn rename(&self) -> io::Result<()> {
-        let digest = Digest(*self.hasher.finalize().as_bytes());
+        let digest = self.contents.digest();
         let name = self.places.choose(
             self.dir.as_fd(),
             self.name.as_bytes(),
@@ -331,7 +361,12 @@ pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
 impl Drop for TempFile {
     fn drop(&mut self) {
         // After the rename this fails, as it should. If the directory refuses, a file with a temporary name stays.
-        unlinkat(&self.dir, &self.temp_name, AtFlags::empty()).ok();
+        match (&self.contents, &self.origin) {
+            (WrittenContents::Moved(_), Some(origin)) => {
+                renameat(&self.dir, &self.temp_name, CWD, origin).ok()
+            }
+            _ => unlinkat(&self.dir, &self.temp_name, AtFlags::empty()).ok(),
+        };
     }
 }
 

@@ -103,7 +103,7 @@ pub enum EnsembleError {
     /// A task names too many outputs of its predecessors.
     #[error(
         "a task names more outputs of its predecessors than the limit of {}: wait for these tasks first",
-        muster_proto::limits::FILES_PER_TASK_MAX - 1
+        muster_proto::limits::PREDECESSORS_MAX - 1
     )]
     ManyPassedFiles,
     /// Some tasks would have no predecessor of their own.

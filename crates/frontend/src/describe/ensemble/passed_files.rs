@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use muster_executor::glob::PathPattern;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::limits::FILES_PER_TASK_MAX;
+use muster_proto::limits::PREDECESSORS_MAX;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{RelPath, TaskId, os_text};
@@ -264,7 +264,7 @@ impl Ensemble {
                     .map(ToString::to_string)
                     .unwrap_or_default(),
             }),
-            _ if passed.len() >= FILES_PER_TASK_MAX => Err(EnsembleError::ManyPassedFiles),
+            _ if passed.len() >= PREDECESSORS_MAX => Err(EnsembleError::ManyPassedFiles),
             _ => Ok(passed),
         }
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use muster_proto::task::{FileRef, InputFile, InputKind};
 use muster_proto::{HERE, RelPath, os_text};
 
+use super::direct_inputs::is_within;
 use super::directory_files::{ArchiveEntry, DirectoryFiles, LocalFile};
 use super::{EnsembleError, InputFiles};
 
@@ -82,6 +83,26 @@ impl SandboxFiles {
         local
             .map(|(name, it)| (name.clone(), it.path.clone()))
             .collect()
+    }
+
+    /// Returns the names and paths of the files of this host that are no part of a directory. There
+    /// are none if the task has many files, which go in archives.
+    pub(super) fn single_files(&self) -> Vec<(RelPath, PathBuf)> {
+        if self.files.len() > SEPARATE_FILES_MAX {
+            return Vec::new();
+        }
+        let stored = (self.files.iter()).filter(|it| matches!(it.1.contents, Contents::Stored(..)));
+        let tops = Vec::from_iter(stored.map(|(name, _)| name));
+        let mut files = self.local_files();
+        files.retain(|(name, _)| {
+            name.levels_up() == 0 && !tops.iter().any(|top| is_within(name, top))
+        });
+        files
+    }
+
+    /// Removes one file.
+    pub(super) fn remove_file(&mut self, name: &RelPath) {
+        self.files.remove(name);
     }
 
     /// Removes what is at or below a name.

@@ -1,9 +1,12 @@
 //! The federation that runs the tasks: on this host, on the nodes of a batch job, or a running one.
 
 use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::describe::task_options::{PassedVariables, select_variables};
 use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::Scratch;
+use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::records::left_results::DIRECT_DIR;
 use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Template;
@@ -76,6 +79,19 @@ impl RunArgs {
             }
         }
         Ok(Backend::AllNodes(federation, Box::new(workers)))
+    }
+
+    /// Returns the places of the results. With one site on this host, files bypass the stores.
+    /// Several sites are a trial, which should show their transfers.
+    pub(super) fn result_places(
+        &self,
+        ensemble: &mut Ensemble,
+        backend: &Backend,
+        scratch: &Scratch,
+    ) -> ResultPlaces {
+        let is_local = matches!(backend, Backend::Embedded(_)) && self.sites <= 1;
+        let dir = is_local.then(|| ensemble.use_direct_files(&scratch.path().join(DIRECT_DIR)));
+        ResultPlaces::begin(&local_path(&self.output_dir)).with_direct_dir(dir.flatten())
     }
 
     /// Gives the tasks what workers on this host would provide: the limit of `--jobs`, and in place

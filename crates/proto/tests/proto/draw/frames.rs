@@ -249,6 +249,7 @@ impl Draw {
             template: Arc::new(self.template()),
             tasks: self.many(20, |draw| TaskBody {
                 progress: None,
+                direct_inputs: muster_proto::task::ThinVec::new(),
                 ..draw.body()
             }),
             ..Submit::default()

@@ -171,6 +171,7 @@ pub(super) fn draw_template(
         time_need: None,
         // The master sets these two, whatever a user sends.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
+        direct_dir: None,
         body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
         batch_job: is_batch_job.then(|| "{}".to_owned()),
         output_dir: draw_output_dir(rng),
@@ -237,6 +238,7 @@ pub(super) fn draw_body(
         output_dir: draw_output_dir(rng),
         // A master refuses a submit that has any.
         progress: None,
+        direct_inputs: muster_proto::task::ThinVec::new(),
     }
 }
 
@@ -403,13 +405,23 @@ fn draw_inputs(rng: &mut Rng, prefix: &str) -> Vec<InputFile> {
         InputKind::File(attributes),
     ];
     let count = *rng.pick(&[0, 0, 0, 1, 2]);
-    (0..count)
-        .map(|n| InputFile {
-            name: path(&format!("{prefix}{n}")),
-            file: draw_file(rng),
-            kind: *rng.pick(&kinds),
-        })
-        .collect()
+    let mut inputs = Vec::from_iter((0..count).map(|n| InputFile {
+        name: path(&format!("{prefix}{n}")),
+        file: draw_file(rng),
+        kind: *rng.pick(&kinds),
+    }));
+    // A tree has several archives, and large files that travel by themselves.
+    if let [first, second] = &mut inputs[..]
+        && first.kind == InputKind::Archive
+    {
+        second.name = match second.kind {
+            InputKind::Archive => first.name.clone(),
+            InputKind::Data | InputKind::Program | InputKind::File(_) => {
+                path(&format!("{}/large", first.name))
+            }
+        };
+    }
+    inputs
 }
 
 fn draw_software(rng: &mut Rng) -> Box<InputFile> {

@@ -1,0 +1,82 @@
+//! Moves files between a sandbox and the directory that a command on this host shares with its
+//! workers. [`DirectInput`] describes the way of these files.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use muster_proto::task::{DirectInput, direct_output_path};
+use muster_proto::{Digest, os_text};
+use muster_store::content::hash_open_file;
+use muster_store::direct_copy::copy_input;
+use rustix::fs::{CWD, Mode, OFlags, RenameFlags, Stat};
+
+use super::message::ExitReason;
+use super::place_inputs::{path_of, staging_failure};
+
+/// An output that was moved to the command's directory.
+pub(super) struct DirectOutput {
+    pub digest: Digest,
+    pub number: u64,
+}
+
+/// Places an input in the working directory of this process: its copy if that is still there, and
+/// otherwise a new copy of the user's file.
+pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), ExitReason> {
+    let (copy, name) = (
+        DirectInput::path(direct_dir, input.number),
+        path_of(&input.name),
+    );
+    let placed = fs::rename(&copy, &name).or_else(|_| {
+        // Nothing can be renamed into an overlay.
+        let found = copy.metadata()?;
+        let changed_ns = muster_store::direct_copy::changed_ns(&found);
+        let own = DirectInput {
+            changed_ns,
+            ..input.clone()
+        };
+        copy_input(&copy, &own, &name).and_then(|()| fs::remove_file(&copy))
+    });
+    let source = os_text::decode(&input.source);
+    let source = Path::new(OsStr::from_bytes(&source));
+    match placed.or_else(|_| copy_input(source, input, &name)) {
+        Ok(()) => Ok(()),
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::InvalidData | io::ErrorKind::NotFound
+            ) =>
+        {
+            Err(ExitReason::InputMissing(input.name.clone()))
+        }
+        Err(error) => Err(staging_failure(&input.name, &error)),
+    }
+}
+
+/// Moves the regular file `name` of `dir`, which has the attributes `found`, to `direct_dir`.
+/// Returns none if it has to go through the store: it has a second name, or cannot be moved.
+pub(super) fn take_output(
+    direct_dir: &Path,
+    dir: BorrowedFd<'_>,
+    name: &[u8],
+    found: &Stat,
+) -> Option<DirectOutput> {
+    if found.st_nlink != 1 {
+        return None;
+    }
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::openat(dir, name, flags, Mode::empty()).ok()?);
+    let (digest, bytes) = hash_open_file(file).ok()?;
+    if bytes != found.st_size as u64 {
+        return None;
+    }
+    // Workers of one command draw these independently.
+    let number = RandomState::new().hash_one((std::process::id(), found.st_ino));
+    let target = direct_output_path(direct_dir, number);
+    rustix::fs::renameat_with(dir, name, CWD, target, RenameFlags::NOREPLACE).ok()?;
+    Some(DirectOutput { digest, number })
+}

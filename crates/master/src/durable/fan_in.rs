@@ -1,0 +1,167 @@
+//! Indexes the dependencies of tasks that wait for many outputs, so that each arrival costs
+//! O(log n). An index is derived from its task, and is dropped when that changes in another way.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::task::{Dependency, MadeInput, TaskBody};
+use muster_proto::{RelPath, TaskId};
+
+/// The indexes of some open tasks.
+#[derive(Debug, Default)]
+pub(crate) struct FanIns(BTreeMap<TaskId, FanIn>);
+
+/// The index of one task.
+#[derive(Debug)]
+pub(crate) struct FanIn {
+    /// The positions of its dependencies, by the names of their inputs.
+    awaited: BTreeMap<RelPath, BTreeSet<usize>>,
+    /// The names of its made inputs.
+    received: BTreeSet<RelPath>,
+    /// The weight of its body.
+    pub weight: usize,
+}
+
+impl FanIns {
+    /// Returns the index of a task, if it has one.
+    pub fn get(&self, task: TaskId) -> Option<&FanIn> {
+        self.0.get(&task)
+    }
+
+    /// Takes the index of a task, or builds it.
+    pub fn take(&mut self, task: TaskId, body: &TaskBody) -> FanIn {
+        self.0.remove(&task).unwrap_or_else(|| FanIn::of(body))
+    }
+
+    /// Keeps an index if its task waits for many more outputs.
+    pub fn keep(&mut self, task: TaskId, index: FanIn) {
+        if index.awaited.len() >= INDEXED_MIN {
+            self.0.insert(task, index);
+        }
+    }
+
+    /// Drops the index of a task that has changed or ended.
+    pub fn forget(&mut self, task: TaskId) {
+        self.0.remove(&task);
+    }
+}
+
+/// Two states are equal whatever their indexes.
+impl PartialEq for FanIns {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for FanIns {}
+
+impl FanIn {
+    /// Builds the index of a task.
+    pub fn of(body: &TaskBody) -> FanIn {
+        let mut awaited: BTreeMap<RelPath, BTreeSet<usize>> = BTreeMap::new();
+        for (at, dependency) in body.dependencies.iter().enumerate() {
+            if let Some(name) = dependency.input_name() {
+                awaited.entry(name.clone()).or_default().insert(at);
+            }
+        }
+        FanIn {
+            awaited,
+            received: (body.made_inputs().iter().map(|it| it.name.clone())).collect(),
+            weight: body.weight(),
+        }
+    }
+
+    /// Whether another dependency of `body` gives an input of the same name.
+    pub fn has_rival(&self, body: &TaskBody, dependency: &Dependency) -> bool {
+        let same_name = dependency.input_name().and_then(|it| self.awaited.get(it));
+        (same_name.into_iter().flatten()).any(|at| body.dependencies[*at] != *dependency)
+    }
+
+    /// Gives `body` these inputs in the place of dependencies and inputs of their names. Returns the
+    /// inputs that they replace.
+    pub fn receive(&mut self, body: &mut TaskBody, made: &[MadeInput]) -> Vec<MadeInput> {
+        let names: BTreeSet<&RelPath> = made.iter().map(|input| &input.name).collect();
+        for name in &names {
+            while let Some(at) = self.awaited.get_mut(*name).and_then(BTreeSet::pop_last) {
+                self.remove_dependency(body, at);
+            }
+            self.awaited.remove(*name);
+        }
+        let is_first = body.progress.is_none();
+        let progress = body.progress.get_or_insert_default();
+        self.weight += if is_first { progress.weight() } else { 0 };
+        let mut replaced = Vec::new();
+        if names.iter().any(|name| self.received.contains(*name)) {
+            let is_replaced = |input: &mut MadeInput| names.contains(&input.name);
+            replaced.extend(progress.made_inputs.extract_if(.., is_replaced));
+        }
+        progress.made_inputs.extend_from_slice(made);
+        self.received.extend(names.into_iter().cloned());
+        self.weight += made.iter().map(MadeInput::weight).sum::<usize>();
+        self.weight -= replaced.iter().map(MadeInput::weight).sum::<usize>();
+        replaced
+    }
+
+    /// Removes a dependency, and puts the last one in its place.
+    fn remove_dependency(&mut self, body: &mut TaskBody, at: usize) {
+        self.weight -= body.dependencies.swap_remove(at).weight();
+        let moved = body.dependencies.get(at).and_then(Dependency::input_name);
+        if let Some(positions) = moved.and_then(|name| self.awaited.get_mut(name)) {
+            positions.remove(&body.dependencies.len());
+            positions.insert(at);
+        }
+    }
+}
+
+/// Awaited outputs from which an index is kept. A smaller one is built for each arrival.
+const INDEXED_MIN: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::rng::Rng;
+    use muster_proto::task::DependencyKind;
+
+    use super::*;
+
+    #[test]
+    fn a_kept_index_changes_a_task_as_a_search_does() {
+        let name = |number: u64| RelPath::new(&format!("part{number}")).unwrap();
+        for seed in 0..50 {
+            let mut rng = Rng::new(seed);
+            let dependencies = (0..60).map(|_| rng.below(50)).map(|number| Dependency {
+                first: TaskId(number),
+                last: TaskId(number),
+                kind: match number % 7 {
+                    0 => DependencyKind::Succeeded,
+                    _ => DependencyKind::Output(name(number)),
+                },
+            });
+            let mut body = TaskBody {
+                dependencies: dependencies.collect(),
+                ..TaskBody::default()
+            };
+            let mut awaited = body.dependencies.to_vec();
+            let (mut index, mut received) = (FanIn::of(&body), BTreeSet::new());
+            for _ in 0..80 {
+                let number = rng.below(50);
+                let made = MadeInput {
+                    producer: TaskId(number),
+                    output: name(number),
+                    name: name(number),
+                    files: Vec::new(),
+                    pack: None,
+                };
+
+                let replaced = index.receive(&mut body, &[made]);
+
+                awaited.retain(|it| it.input_name() != Some(&name(number)));
+                awaited.sort();
+                let mut left = body.dependencies.to_vec();
+                left.sort();
+                assert_eq!(left, awaited, "seed {seed}");
+                assert_eq!(replaced.is_empty(), received.insert(number));
+                assert_eq!(body.made_inputs().len(), received.len());
+                assert_eq!(index.weight, body.weight());
+            }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! `muster bench files`: measures what the files of tasks cost in time and disk space.
+//!
+//! Each figure comes from commands of this program, as a user would type them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::Args;
+use muster_frontend::FileError;
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_proto::diagnostic::CommandError;
+use serde::Serialize;
+
+use super::median;
+use super::own_commands::{OwnCommands, timed};
+
+/// Options of `bench files`.
+#[derive(Args, Debug)]
+pub struct FilesArgs {
+    /// Percentage of the usual numbers of files
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    percent: u32,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The results, with the JSON schema `muster.bench.files/1`. Each is the median of three runs.
+#[derive(Debug, Serialize)]
+struct FileCosts {
+    schema: &'static str,
+    /// The time of tasks that copy 20 kB, as a multiple of the time under `xargs -P2`.
+    small_ratio: f64,
+    /// The same with 2 MB.
+    large_ratio: f64,
+    /// A worker's disk space for one input at 32 slots, as a multiple of its size.
+    disk_ratio: f64,
+    /// The number of files in the shared directory.
+    directory_files: u32,
+    /// The seconds of a further task with that directory, at a worker with `--overlay always`.
+    overlay_s: f64,
+    /// The same with `--overlay never`.
+    slot_copy_s: f64,
+}
+
+/// Runs the benchmark and prints the results.
+pub fn run(args: &FilesArgs) -> Result<(), CommandError> {
+    let scratch = command_scratch(Cleanup::Remove)?;
+    let costs = measure(scratch.path(), args.percent);
+    let costs = costs.map_err(|error| FileError::new(scratch.path(), error))?;
+    if args.json {
+        println!("{}", serde_json::json!(costs));
+        return Ok(());
+    }
+    println!(
+        "copies of 20 kB: {:.2} times as long as xargs -P2",
+        costs.small_ratio
+    );
+    println!(
+        "copies of 2 MB: {:.2} times as long as xargs -P2",
+        costs.large_ratio
+    );
+    println!(
+        "one input at {SLOTS} slots: {:.1} times its size on disk",
+        costs.disk_ratio
+    );
+    println!(
+        "a further task with a directory of {} files: {:.3} s with an overlay, {:.3} s with a slot's copy",
+        costs.directory_files, costs.overlay_s, costs.slot_copy_s
+    );
+    Ok(())
+}
+
+fn measure(dir: &Path, percent: u32) -> io::Result<FileCosts> {
+    let commands = OwnCommands::new(dir)?;
+    let small_ratio = copy_ratio(&commands, 30 * percent, 20_000)?;
+    let large_ratio = copy_ratio(&commands, 3 * percent, 2_000_000)?;
+    let (_master, address) = commands.start_master()?;
+    let disk_ratio = median_of_runs(|| disk_ratio(&commands, &address))?;
+    let directory_files = 500 * percent;
+    for number in 0..directory_files {
+        let path = commands
+            .work()
+            .join(format!("tree/{}/{number}", number / 500));
+        write_file(&path, number, 2_000)?;
+    }
+    Ok(FileCosts {
+        schema: "muster.bench.files/1",
+        small_ratio,
+        large_ratio,
+        disk_ratio,
+        directory_files,
+        overlay_s: further_task_s(&commands, &address, "always")?,
+        slot_copy_s: further_task_s(&commands, &address, "never")?,
+    })
+}
+
+/// Copies `count` files in sandboxes and under `xargs`, and returns the ratio of the times.
+fn copy_ratio(commands: &OwnCommands, count: u32, bytes: usize) -> io::Result<f64> {
+    let names = Vec::from_iter((0..count).map(|number| format!("{number}.in")));
+    let path_of = |name: &str| commands.work().join(name);
+    for (name, number) in names.iter().zip(0..) {
+        write_file(&path_of(name), number, bytes)?;
+    }
+    let time = |command: &mut Command| {
+        rustix::fs::sync();
+        let seconds = timed(command.args(&names).current_dir(commands.work()))?;
+        for name in &names {
+            let copy = path_of(&format!("{name}.o"));
+            if fs::read(&copy)? != fs::read(path_of(name))? {
+                return Err(io::Error::other(format!("the copy of {name} is wrong")));
+            }
+            fs::remove_file(copy)?;
+        }
+        Ok(seconds)
+    };
+    let line = r#"printf '%s\n' "$@" | xargs -P2 -I{} cp {} {}.o"#;
+    let (mut plain, mut own) = (Vec::new(), Vec::new());
+    for _ in 0..RUNS {
+        plain.push(time(Command::new("sh").args(["-c", line, "sh"]))?);
+        own.push(time(
+            &mut commands.command("run -q -j 2 --output {}.o -- cp {} {}.o :::"),
+        )?);
+    }
+    (names.iter()).try_for_each(|name| fs::remove_file(path_of(name)))?;
+    Ok(median(own) / median(plain))
+}
+
+/// Runs a task in each slot of a new worker whose cache is too small for as many copies.
+fn disk_ratio(commands: &OwnCommands, address: &str) -> io::Result<f64> {
+    write_file(&commands.work().join("database"), 0, DATABASE_BYTES)?;
+    let state = commands.work().join("worker");
+    let options = format!("--cores {SLOTS} --cache 100M --share none --state-dir worker");
+    let worker = commands.start(&format!("worker {address} {options}"))?;
+    let line = format!("run -q --master {address} --input database --array 1-{SLOTS} -- sh -c");
+    timed(commands.command(&line).arg("sleep 3; head -c {} database"))?;
+    let bytes = disk_bytes(&state)?;
+    drop(worker);
+    fs::remove_dir_all(&state)?;
+    Ok(bytes as f64 / DATABASE_BYTES as f64)
+}
+
+/// Returns the time that one more task adds to a run whose tasks read a directory that the worker has.
+fn further_task_s(commands: &OwnCommands, address: &str, overlay: &str) -> io::Result<f64> {
+    let _worker = commands.start(&format!("worker {address} --cores 1 --overlay {overlay}"))?;
+    let time = |tasks: u32| {
+        let line = format!("run -q --master {address} --input tree --array 1-{tasks} -- sh -c");
+        timed(commands.command(&line).arg("head -c {} tree/0/0"))
+    };
+    time(1)?;
+    median_of_runs(|| Ok((time(1 + FURTHER_TASKS)? - time(1)?).max(0.0) / f64::from(FURTHER_TASKS)))
+}
+
+fn median_of_runs(mut run: impl FnMut() -> io::Result<f64>) -> io::Result<f64> {
+    (0..RUNS)
+        .map(|_| run())
+        .collect::<io::Result<_>>()
+        .map(median)
+}
+
+/// Writes random bytes that depend on `number`.
+fn write_file(path: &Path, number: u32, bytes: usize) -> io::Result<()> {
+    let mut contents = vec![0; bytes];
+    let mut hasher = blake3::Hasher::new();
+    (hasher.update(&number.to_le_bytes()).finalize_xof()).fill(&mut contents);
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::write(path, contents)
+}
+
+/// Returns the disk space below a directory. A file with several names counts once.
+fn disk_bytes(dir: &Path) -> io::Result<u64> {
+    let (mut pending, mut seen, mut bytes) = (vec![PathBuf::from(dir)], BTreeSet::new(), 0);
+    while let Some(path) = pending.pop() {
+        // A slot may still be cleaning up.
+        let Ok(found) = path.symlink_metadata() else {
+            continue;
+        };
+        bytes += u64::from(seen.insert(found.ino())) * found.blocks() * 512;
+        if found.is_dir() {
+            pending.extend(
+                path.read_dir()
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .map(|it| it.path()),
+            );
+        }
+    }
+    if seen.is_empty() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    Ok(bytes)
+}
+
+/// Runs of which the median is taken.
+const RUNS: usize = 3;
+const SLOTS: u32 = 32;
+const DATABASE_BYTES: usize = 50_000_000;
+/// Tasks over which the time of a further one is averaged.
+const FURTHER_TASKS: u32 = 40;

@@ -1,0 +1,98 @@
+//! Runs commands of this program for a benchmark, with keys and state of their own.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use muster_transport::clock::Clock;
+use rustix::process::{Pid, Signal, kill_process};
+
+/// The directories of a benchmark's commands.
+pub(super) struct OwnCommands {
+    program: PathBuf,
+    home: PathBuf,
+    work: PathBuf,
+}
+
+/// A daemon that is told to exit when this is dropped.
+pub(super) struct OwnDaemon(Child);
+
+impl OwnCommands {
+    /// Creates the directories below `dir`.
+    pub fn new(dir: &Path) -> io::Result<OwnCommands> {
+        let [home, work] = ["home", "work"].map(|name| dir.join(name));
+        [&home, &work].into_iter().try_for_each(fs::create_dir)?;
+        let program = std::env::current_exe()?;
+        Ok(OwnCommands {
+            program,
+            home,
+            work,
+        })
+    }
+
+    /// Returns the working directory of the commands.
+    pub fn work(&self) -> &Path {
+        &self.work
+    }
+
+    /// Returns the command whose arguments are the words of `line`.
+    pub fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command
+            .args(line.split_whitespace())
+            .current_dir(&self.work);
+        command.env_clear().env("HOME", &self.home);
+        command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+        command.stdin(Stdio::null());
+        command
+    }
+
+    /// Starts a daemon.
+    pub fn start(&self, line: &str) -> io::Result<OwnDaemon> {
+        let mut command = self.command(line);
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        command.spawn().map(OwnDaemon)
+    }
+
+    /// Starts a master on the loopback interface, and returns it with its address.
+    pub fn start_master(&self) -> io::Result<(OwnDaemon, String)> {
+        let master = self.start("master --project bench --listen 127.0.0.1:0 --port-file port")?;
+        for _ in 0..START_LOOKS_MAX {
+            let text = fs::read_to_string(self.work.join("port")).unwrap_or_default();
+            if let Ok(port) = text.trim().parse::<u16>() {
+                return Ok((master, format!("127.0.0.1:{port}")));
+            }
+            #[allow(clippy::disallowed_methods, reason = "the benchmark has no runtime")]
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Err(io::Error::other(
+            "the master of the benchmark has not started",
+        ))
+    }
+}
+
+impl Drop for OwnDaemon {
+    fn drop(&mut self) {
+        // It may have ended already.
+        kill_process(Pid::from_child(&self.0), Signal::TERM).ok();
+        self.0.wait().ok();
+    }
+}
+
+/// Runs a command without its standard output, and returns its seconds.
+pub(super) fn timed(command: &mut Command) -> io::Result<f64> {
+    let clock = Clock::start();
+    let begun = clock.now();
+    let status = command.stdout(Stdio::null()).status()?;
+    if !status.success() {
+        return Err(io::Error::other(format!(
+            "a command of the benchmark has ended with {status}"
+        )));
+    }
+    Ok(clock.now().since(begun).as_secs_f64())
+}
+
+/// Looks for the port of a new daemon, which come every 10 ms.
+const START_LOOKS_MAX: u32 = 3_000;

@@ -1,0 +1,152 @@
+//! Files of `muster run` that bypass the stores. A run with two sites uses the stores, and is the oracle.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::time::Duration;
+
+use crate::fixture::{Fixture, sh};
+use crate::rng::Rng;
+use crate::wait::SOON;
+
+#[test]
+fn generated_tasks_see_and_return_the_same_files_as_through_the_stores() {
+    for seed in 0..6 {
+        let [direct, stored] = [1, 2].map(|sites| run_generated(seed, sites));
+
+        assert_eq!(direct, stored, "seed {seed}");
+    }
+}
+
+#[test]
+fn an_output_is_renamed_to_its_place() {
+    let fixture = Fixture::new();
+    let script = sh("echo x > out; stat -c %i out");
+
+    let ran = fixture
+        .run(format!("run -q --output out -- {script}"), SOON)
+        .ended_with(0);
+
+    let found = fixture.work().join("out").metadata().expect("an output");
+    assert_eq!(
+        (ran.stdout.trim(), found.nlink()),
+        (&*found.ino().to_string(), 1)
+    );
+}
+
+#[test]
+fn an_output_gets_the_access_control_list_of_a_file_that_is_created_at_its_place() {
+    let fixture = Fixture::new();
+    let dir = fixture.work().join("shared");
+    fs::create_dir(&dir).expect("a directory");
+    // Version 2; then the owner, user 4242, the group, the mask and the others.
+    let entries = [
+        (1, 7, u32::MAX),
+        (2, 6, 4_242),
+        (4, 5, u32::MAX),
+        (16, 7, u32::MAX),
+        (32, 0, u32::MAX),
+    ];
+    let entries = entries.map(|(tag, rights, id): (u16, u16, u32)| {
+        [
+            &tag.to_le_bytes()[..],
+            &rights.to_le_bytes(),
+            &id.to_le_bytes(),
+        ]
+        .concat()
+    });
+    let acl = [2_u32.to_le_bytes().to_vec(), entries.concat()].concat();
+    rustix::fs::setxattr(
+        &dir,
+        "system.posix_acl_default",
+        &acl,
+        rustix::fs::XattrFlags::empty(),
+    )
+    .expect("a file system with access control lists");
+    fixture.write("shared/mine", "x\n");
+
+    let line = format!(
+        "run -q --output-dir shared --output out -- {}",
+        sh("echo x > out")
+    );
+    fixture.run(line, SOON).ended_with(0);
+
+    let [out, mine] = ["out", "mine"].map(|name| {
+        let (path, mut list) = (dir.join(name), [0_u8; 256]);
+        let length = rustix::fs::getxattr(&path, "system.posix_acl_access", &mut list).expect(name);
+        (path.metadata().expect(name).mode(), list[..length].to_vec())
+    });
+    assert_eq!(out, mine);
+}
+
+#[test]
+fn a_task_reads_its_input_as_it_was_at_the_submit() {
+    let fixture = Fixture::new();
+    let names = ["a", "b", "c"];
+    names
+        .iter()
+        .for_each(|name| fixture.write(name, format!("{name}\n")));
+    await_settled();
+    let work = fixture.work().display().to_string();
+    let script = sh(&format!(
+        "cd_to={work}; echo edited > $cd_to/b; rm -f $cd_to/c; cat {{}}"
+    ));
+
+    let ran = fixture.run(
+        format!("run -q -j 1 --keep-order -- {script} ::: a b c"),
+        SOON,
+    );
+
+    assert_eq!(ran.ended_with(0).stdout, "a\nb\nc\n");
+}
+
+/// Runs tasks that look at, change and copy their inputs. Returns what they print, and the user's files.
+fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
+    let (fixture, mut rng) = (Fixture::new(), Rng::new(seed));
+    let names = Vec::from_iter((0..12).map(|number| format!("d{}/f{number}", number % 3)));
+    for name in &names {
+        let bytes = [0, 10, 70_000, 1_200_000][rng.below(4) as usize];
+        fixture.write(name, vec![rng.below(2) as u8; bytes]);
+        let file = fs::File::open(fixture.work().join(name)).expect("an input");
+        let mode = [0o644, 0o600, 0o755, 0o444][rng.below(4) as usize];
+        file.set_permissions(fs::Permissions::from_mode(mode))
+            .expect("a mode");
+        (file.set_modified(std::time::UNIX_EPOCH + Duration::from_secs(rng.below(1 << 30))))
+            .expect("a time");
+    }
+    await_settled();
+    let actions = [
+        "cp {} {}.o",
+        "cp -p {} {}.o",
+        "mv {} {}.o",
+        "ln {} {}.o",
+        "cat {} > {}.o; chmod 640 {}.o; chmod u+w {}; echo more >> {}",
+        "cat {} {} > {}.o; chmod +x {}.o",
+    ];
+    let script = format!(
+        "stat -c '%n %a %s %Y' {{}}; cksum {{}}; {}",
+        actions[seed as usize]
+    );
+    let options = format!("-q --keep-order --sites {sites} --workers 2 --output {{}}.o");
+    let line = format!("run {options} -- {} ::: {}", sh(&script), names.join(" "));
+    let printed = fixture.run(line, SOON).ended_with(0).stdout;
+    let describe = |name: String| {
+        let path = fixture.work().join(&name);
+        let (found, contents) = (path.metadata().expect(&name), fs::read(&path).expect(&name));
+        let sum: u64 = contents.iter().copied().map(u64::from).sum();
+        format!(
+            "{name} {:o} {} {} {sum}",
+            found.mode(),
+            found.nlink(),
+            found.len()
+        )
+    };
+    let all = names
+        .iter()
+        .flat_map(|name| [name.clone(), format!("{name}.o")]);
+    (printed, all.map(describe).collect())
+}
+
+/// Lets the clock of the file system tick: an input that has just changed goes through the stores.
+fn await_settled() {
+    crate::wait::pass(Duration::from_millis(50));
+}
