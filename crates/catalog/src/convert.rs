@@ -73,6 +73,7 @@ fn body_to_raft(body: MessageBody, m: &mut RaftMessage) -> Option<MessageType> {
             m.set_entries(vec![data_entry(context)].into());
             MessageType::MsgReadIndex
         }
+        MessageBody::Forward { .. } | MessageBody::ForwardResponse { .. } => return None,
         MessageBody::ReadIndexResponse { index, context } => {
             m.index = index;
             m.set_entries(vec![data_entry(context)].into());
@@ -117,6 +118,8 @@ fn vote_to_raft(body: &MessageBody, m: &mut RaftMessage) -> Option<MessageType> 
         | MessageBody::HeartbeatResponse { .. }
         | MessageBody::SnapshotChunk(_)
         | MessageBody::ReadIndex { .. }
+        | MessageBody::Forward { .. }
+        | MessageBody::ForwardResponse { .. }
         | MessageBody::ReadIndexResponse { .. } => None,
     }
 }

@@ -28,7 +28,7 @@ use keys::{hash_and_size, hash_of};
 use sessions::Session;
 
 /// The newest version of the command semantics that this release knows; see [`CatalogCommand::SetCommandVersion`].
-pub const COMMAND_VERSION: u16 = 2;
+pub const COMMAND_VERSION: u16 = 3;
 
 /// A command as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,6 +158,9 @@ impl Directory {
             CatalogCommand::Remove { key } => self.remove(by, key),
             CatalogCommand::Invite { hash, grant, lease } => self.invite(by, hash, grant, *lease),
             CatalogCommand::Redeem { hash } => return self.redeem(hash),
+            CatalogCommand::MoveReplica { node, addresses } => {
+                return self.move_member(by, *node, addresses);
+            }
             CatalogCommand::Put { key, value, expect } => self.put_setting(by, key, value, *expect),
             CatalogCommand::Delete { key, expect } => self.delete(by, key, *expect),
             CatalogCommand::SetCommandVersion { version } => self.set_command_version(by, *version),

@@ -52,6 +52,7 @@ impl RegistrationLeases {
             CatalogCommand::OpenSession
             | CatalogCommand::Put { .. }
             | CatalogCommand::SetPrimary { .. }
+            | CatalogCommand::MoveReplica { .. }
             | CatalogCommand::Delete { .. }
             | CatalogCommand::SetCommandVersion { .. }
             | CatalogCommand::CheckHash { .. } => return,

@@ -13,6 +13,7 @@
 
 mod convert;
 mod directory;
+mod forwarding;
 mod leases;
 mod log;
 mod membership;
@@ -37,6 +38,7 @@ use muster_proto::wire::CatalogOperation;
 use muster_proto::{Lsn, Peer, Span, Time};
 use raft::{Config as RaftConfig, RawNode, StateRole};
 
+use crate::forwarding::Forwarding;
 use crate::leases::RegistrationLeases;
 use crate::log::Log;
 use crate::membership::PendingChange;
@@ -96,6 +98,15 @@ pub enum ReplicaInput {
         node: NodeId,
         /// Its identity by its certificate.
         peer: Peer,
+    },
+    /// The properties of a link that is up. It comes after [`ReplicaInput::LinkUp`], and again later.
+    LinkMeasured {
+        /// The storage at the other end.
+        node: NodeId,
+        /// The time of a round trip. Elections and repeated reads follow it.
+        round_trip: Span,
+        /// Whether its release takes requests that a follower passes on.
+        takes_forwarded: bool,
     },
     /// A link is lost, with all messages in flight.
     LinkDown {
@@ -226,7 +237,10 @@ pub struct CatalogReplica {
     leader_gate: Lsn,
     unsynced_readies: VecDeque<UnsyncedReady>,
     links: BTreeSet<NodeId>,
+    /// The last measured round trip to each replica.
+    round_trips: BTreeMap<NodeId, Span>,
     requests: Requests,
+    forwarding: Forwarding,
     reads: PendingReads,
     leases: RegistrationLeases,
     /// The catalog's own commands that wait to be proposed, and the requests that they answer.
@@ -312,7 +326,9 @@ impl CatalogReplica {
             leader_gate: Lsn(0),
             unsynced_readies: VecDeque::new(),
             links: BTreeSet::new(),
+            round_trips: BTreeMap::new(),
             requests: Requests::default(),
+            forwarding: Forwarding::default(),
             reads: PendingReads::default(),
             leases: RegistrationLeases::default(),
             own_commands: Vec::new(),
@@ -405,7 +421,19 @@ impl Machine for CatalogReplica {
         if self.is_halted {
             return;
         }
+        let first_output = out.len();
         match input {
+            ReplicaInput::LinkMeasured {
+                node,
+                round_trip,
+                takes_forwarded,
+            } if self.links.contains(&node) => {
+                self.round_trips.insert(node, round_trip);
+                self.forwarding
+                    .takers
+                    .extend(takes_forwarded.then_some(node));
+            }
+            ReplicaInput::LinkMeasured { .. } => {}
             ReplicaInput::Tick => self.tick(now, out),
             ReplicaInput::LinkUp { node, peer } => self.replica_linked(node, &peer, out),
             ReplicaInput::LinkDown { node } => self.replica_link_lost(node),
@@ -419,6 +447,7 @@ impl Machine for CatalogReplica {
             ReplicaInput::Request(request) => self.handle_request(now, request, out),
             ReplicaInput::CancelRequest { request } => self.requests.cancel(request),
         }
+        self.return_responses(&mut out[first_output..]);
         if !self.is_halted {
             self.set_election_timeout();
         }

@@ -41,8 +41,10 @@ impl PendingReads {
 impl CatalogReplica {
     /// Requests a confirmation of the waiting reads, if a leader is known.
     pub(crate) fn confirm_reads(&mut self, now: Time) {
+        // A follower asks the leader, which asks a majority.
+        let retry = READ_RETRY.max(Span(3 * self.round_trip().0));
         while let Some(round) = self.reads.rounds.front()
-            && now.since(round.since) >= READ_RETRY
+            && now.since(round.since) >= retry
         {
             let requests = self.reads.rounds.pop_front().map(|round| round.requests);
             self.reads.waiting.extend(requests.into_iter().flatten());
@@ -109,5 +111,5 @@ impl CatalogReplica {
     }
 }
 
-/// The time after which a read is repeated: several round trips between campuses.
+/// The least time after which a read is repeated.
 const READ_RETRY: Span = Span::millis(500);

@@ -12,6 +12,7 @@ use muster_proto::{Role, Span, Time};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
 
 use crate::directory::{COMMAND_VERSION, Proposal};
+use crate::forwarding::ForwardedRequest;
 use crate::{CatalogOperation, CatalogReplica, IncomingRequest, ReplicaOutput, RequestId, convert};
 
 /// The requests, with their stages and deadlines.
@@ -115,6 +116,20 @@ impl Requests {
         assert!(due, "every deadline is of a question");
     }
 
+    /// Returns a command that has waited for a leader.
+    fn waiting_command(&self, id: RequestId) -> Option<ForwardedRequest> {
+        let (until, RequestStage::Waiting(bytes)) = self.by_id.get(&id)? else {
+            return None;
+        };
+        let proposal = decode_proposal(bytes)?;
+        Some(ForwardedRequest {
+            id,
+            until: *until,
+            requester: proposal.requester,
+            operation: CatalogOperation::Command(proposal.id, proposal.command),
+        })
+    }
+
     /// Returns waiting commands, oldest first, up to the size of a message.
     fn take_batch(&mut self) -> Vec<(RequestId, Vec<u8>)> {
         let (mut batch, mut bytes, mut taken) = (Vec::new(), 0, 0);
@@ -168,6 +183,22 @@ impl CatalogReplica {
         let timeout = timeout.0.min(ASK_WAIT_MAX.0);
         let until = now + Span(timeout - timeout / 8);
         match operation {
+            // The leader checks it: a follower may not have applied what it depends on.
+            CatalogOperation::Command(..) | CatalogOperation::ChangeMembership(_)
+                if self.can_forward(request) =>
+            {
+                let id = request;
+                self.forward(
+                    now,
+                    ForwardedRequest {
+                        id,
+                        until,
+                        requester,
+                        operation,
+                    },
+                    out,
+                );
+            }
             CatalogOperation::Command(id, command) => self.handle_command(
                 request,
                 until,
@@ -270,8 +301,9 @@ impl CatalogReplica {
         }
     }
 
-    /// Proposes the waiting commands in one batch if this replica leads; otherwise refers the clients to the leader.
-    pub(crate) fn propose_waiting(&mut self, out: &mut Vec<ReplicaOutput>) {
+    /// Proposes the waiting commands in one batch if this replica leads; otherwise passes them on to the
+    /// leader, or refers the clients to it.
+    pub(crate) fn propose_waiting(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         if self.is_leader() {
             let own_commands = std::mem::take(&mut self.own_commands);
             let mut batch: Vec<(Option<RequestId>, Vec<u8>)> = Vec::new();
@@ -300,6 +332,14 @@ impl CatalogReplica {
         self.own_commands.clear();
         if let Some(hint) = self.leader_hint() {
             for request in std::mem::take(&mut self.requests.commands) {
+                if let Some(waiting) = self
+                    .requests
+                    .waiting_command(request)
+                    .filter(|_| self.can_forward(request))
+                {
+                    self.forward(now, waiting, out);
+                    continue;
+                }
                 let hint = Some(hint.clone());
                 let response = Response::Error(RequestError::NotLeader { hint });
                 self.requests.respond(request, response, out);

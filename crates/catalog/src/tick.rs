@@ -8,7 +8,9 @@ use muster_proto::{Peer, Span, Time};
 use raft::{ProgressState, SnapshotStatus};
 
 use crate::validate::{self, ValidationContext};
-use crate::{CatalogReplica, ELECTION_TICKS, ReplicaOutput, TICK, convert};
+use crate::{
+    CatalogReplica, ELECTION_TICKS, IncomingRequest, ReplicaOutput, RequestId, TICK, convert,
+};
 
 impl CatalogReplica {
     /// Processes the inputs since the last tick.
@@ -32,7 +34,8 @@ impl CatalogReplica {
                 .extend(run_out.into_iter().map(|command| (None, command)));
             self.leave_joint();
         }
-        self.propose_waiting(out);
+        self.give_up_forwarded(out);
+        self.propose_waiting(now, out);
         self.confirm_reads(now);
         self.process_ready(now, out);
         if self.is_halted {
@@ -49,7 +52,9 @@ impl CatalogReplica {
         if self.is_leader() && now.since(self.next_tick) >= LATE_TICK {
             self.leases.restart_all(now, &self.directory);
         }
-        self.next_tick = now + TICK;
+        // An election takes two round trips, and its time-out is at least four.
+        let tick = Span(4 * self.round_trip().0 / ELECTION_TICKS as u64);
+        self.next_tick = now + tick.max(TICK);
         let is_alone = self.membership.voters == [self.id] && self.membership.outgoing.is_empty();
         if self.is_leader() {
             self.raft_node.tick();
@@ -104,6 +109,7 @@ impl CatalogReplica {
 
     pub(crate) fn replica_link_lost(&mut self, node: NodeId) {
         self.links.remove(&node);
+        self.forwarding.takers.remove(&node);
         // Without these reports the library would wait for responses forever.
         self.raft_node.report_unreachable(node.0);
         if self.snapshots_out.remove(&node).is_some() {
@@ -114,6 +120,39 @@ impl CatalogReplica {
     }
 
     pub(crate) fn handle_message(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        message: Message,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
+        let is_member =
+            (message.from, message.to) == (from, self.id) && self.member(from).is_some();
+        if let MessageBody::Forward {
+            number,
+            requester,
+            timeout,
+            operation,
+        } = message.body
+        {
+            let (id, operation) = (RequestId(number), *operation);
+            let asked = IncomingRequest {
+                id,
+                requester,
+                timeout,
+                operation,
+            };
+            if is_member {
+                self.receive_forwarded(now, from, asked, out);
+            }
+        } else if let MessageBody::ForwardResponse { number, response } = message.body {
+            self.receive_response(from, number, *response, out);
+        } else {
+            self.handle_raft_message(now, from, message, out);
+        }
+    }
+
+    fn handle_raft_message(
         &mut self,
         now: Time,
         from: NodeId,
@@ -150,6 +189,7 @@ impl CatalogReplica {
             | MessageBody::VoteResponse { .. }
             | MessageBody::ReadIndex { .. }
             | MessageBody::ReadIndexResponse { .. } => self.step_message(now, message, out),
+            MessageBody::Forward { .. } | MessageBody::ForwardResponse { .. } => {}
         }
         let raft = &self.raft_node.raft;
         let is_led = raft.leader_id == from.0 || self.is_leader() && is_answer;

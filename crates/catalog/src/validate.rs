@@ -105,6 +105,8 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
                 && replica.pending_reads < READS_MAX
                 && is_context_of(context, message.from)
         }
+        // They are not for the library.
+        MessageBody::Forward { .. } | MessageBody::ForwardResponse { .. } => false,
         MessageBody::ReadIndexResponse { context, index } => {
             message.from == replica.leader
                 && *index <= COUNT_MAX

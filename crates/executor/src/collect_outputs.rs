@@ -256,7 +256,7 @@ impl Collector<'_> {
                 }
             };
             let names = self.list_directory(dir.as_fd(), name.as_str())?;
-            if names.is_empty() {
+            if names.is_empty() || self.is_private(&name, dir.as_fd(), output) {
                 self.add_directory(&name, dir.as_fd(), output)?;
             }
             self.collect_entries(dir.as_fd(), name.as_str(), names, output, &mut pending)?;
@@ -339,7 +339,17 @@ impl Collector<'_> {
         }
     }
 
-    /// Adds an empty directory that the task has made.
+    /// Whether the task has made a directory that fewer users may read than a new one.
+    fn is_private(&self, name: &RelPath, dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
+        let usual = 0o055 & !self.sources.umask.as_raw_mode();
+        let is_closed =
+            |found: Stat| found.st_mode & 0o700 == 0o700 && found.st_mode & usual != usual;
+        output.location != OutputLocation::Site
+            && rustix::fs::fstat(dir).is_ok_and(is_closed)
+            && !self.sources.staged.contains(&name.as_bytes())
+    }
+
+    /// Adds an empty or private directory that the task has made.
     fn add_directory(
         &mut self,
         name: &RelPath,

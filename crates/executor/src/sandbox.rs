@@ -186,7 +186,12 @@ impl Sandbox {
             return Ok(Layered::default());
         }
         // Without an overlay for them, the slot copies trees with their large files.
-        let files = layer::choose_files(store, run, &InputTree::find_all(run), levels);
+        let all_trees = InputTree::find_all(run);
+        let files = layer::choose_files(store, run, &all_trees, levels);
+        // The slot's copy of a file cannot be linked into an overlay.
+        if files.is_empty() && !layer::large_inputs(run, &all_trees).is_empty() {
+            return Ok(Layered::default());
+        }
         let layered = Layered {
             has_files: !files.is_empty(),
             has_trees: !lower.is_empty(),

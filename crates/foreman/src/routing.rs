@@ -149,6 +149,7 @@ impl Foreman {
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => self.queries.forward_output(link, reply, out),
             Frame::Hello(_)
+            | Frame::Addresses(_)
             | Frame::RaiseEpoch(_)
             | Frame::DescribeQueue(_)
             | Frame::QueueInfo(_)
@@ -159,6 +160,7 @@ impl Foreman {
             | Frame::ReleaseKeys(_)
             | Frame::KeysReleased(_)
             | Frame::RetryChanged(_)
+            | Frame::ForgetSite(_)
             | Frame::TaskStates(_)
             | Frame::Submit(_)
             | Frame::Submitted(_)
@@ -250,6 +252,12 @@ impl Foreman {
         let serves_others =
             rules.people != policy.rules.people || rules.projects != policy.rules.projects;
         let has_new_limit = rules.cores_milli_max != policy.rules.cores_milli_max;
+        if rules.drains != policy.rules.drains {
+            leases
+                .sched
+                .set_site_drains(&rules.drains, self.config.wall);
+            masters::note_changed_drains(leases, &mut links.parents);
+        }
         policy.rules = rules;
         links.parents.request_update();
         if serves_others {

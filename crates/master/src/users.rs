@@ -14,6 +14,7 @@ pub(crate) mod cancellation;
 pub(crate) mod delivery;
 pub(crate) mod drains;
 pub(crate) mod keys;
+pub(crate) mod known_sites;
 pub(crate) mod ownership;
 pub(crate) mod packed_streams;
 pub(crate) mod project;

@@ -5,18 +5,19 @@
 
 mod cron;
 pub mod definition;
+pub mod launch;
+pub mod own_catalog;
 mod systemd;
 
-use std::fs::File;
 use std::io;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 
-use muster_frontend::FileError;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::CommandError;
 use rustix::process::{Pid, Signal, kill_process};
 
 use self::definition::{OtherHost, ServiceDefinition, Whereabouts};
+use self::launch::Launch;
 
 /// What keeps services running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,14 +51,68 @@ impl Manager {
     }
 
     /// Stores a service and starts it.
-    pub fn install(self, definition: &ServiceDefinition) -> Result<(), CommandError> {
+    pub fn install(self, definition: &ServiceDefinition) -> Result<Launch, CommandError> {
         definition.save()?;
+        self.enable(definition)?;
+        if matches!(self, Manager::Systemd | Manager::SystemdUntilLogout) {
+            systemd::restart(definition)?;
+            return Ok(Launch::by_systemd(definition));
+        }
+        Launch::detached(definition)
+    }
+
+    /// Stores a service, ends the process of the `earlier` one, and starts it.
+    pub fn replace(
+        self,
+        earlier: &ServiceDefinition,
+        definition: &ServiceDefinition,
+    ) -> Result<Launch, CommandError> {
+        // First, because cron or systemd may start it at any moment.
+        definition.save()?;
+        end_process(earlier)?;
+        self.install(definition)
+    }
+
+    /// Lets a service start at each boot, and whenever it has ended.
+    pub fn enable(self, definition: &ServiceDefinition) -> Result<(), CommandError> {
         match self {
-            Manager::Systemd | Manager::SystemdUntilLogout => systemd::install(definition),
-            Manager::Cron => cron::install(definition).and_then(|()| start_detached(definition)),
-            Manager::None => start_detached(definition),
+            Manager::Systemd | Manager::SystemdUntilLogout => systemd::enable(definition),
+            Manager::Cron => cron::install(definition),
+            Manager::None => Ok(()),
         }
     }
+}
+
+/// Makes a service run as `wanted` says, and returns its address when it is ready. If it does not get
+/// ready, all is as it was before.
+pub fn converge(manager: Manager, wanted: &ServiceDefinition) -> Result<String, CommandError> {
+    let earlier = find_here(wanted.name())?;
+    let launch = match &earlier {
+        Some(earlier) if earlier.runs_as(wanted) => {
+            manager.enable(earlier)?;
+            return Launch::earlier(earlier).wait_until_ready();
+        }
+        Some(earlier) => manager.replace(earlier, wanted),
+        None => manager.install(wanted),
+    };
+    let ready = launch.and_then(|mut launch| launch.wait_until_ready());
+    if ready.is_err() {
+        let undone = match &earlier {
+            Some(earlier) => (manager.replace(wanted, earlier))
+                .and_then(|mut it| it.wait_until_ready())
+                .map(|_| {
+                    eprintln!(
+                        "muster: the earlier command of {} runs again",
+                        earlier.name()
+                    )
+                }),
+            None => remove(wanted),
+        };
+        if let Err(error) = undone {
+            eprintln!("muster: what was there before is not restored: {error}");
+        }
+    }
+    ready
 }
 
 /// Returns the name of the service of a project's master.
@@ -93,26 +148,27 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     systemd::remove(definition)?;
     cron::remove(definition)?;
     definition.disable()?;
-    if let Whereabouts::Process(pid) = definition.whereabouts()? {
-        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        // It may have ended just now.
-        pid.map(|pid| kill_process(pid, Signal::TERM));
-        definition.wait_for_end()?;
-    }
+    end_process(definition)?;
     definition.delete()?;
     Ok(())
 }
 
-/// Starts a service in a session of its own, which the end of this terminal does not touch.
-fn start_detached(definition: &ServiceDefinition) -> Result<(), CommandError> {
-    let path = definition.log();
-    let log = File::options().create(true).append(true).open(&path);
-    let log = log.map_err(|source| FileError::new(&path, source))?;
-    let errors = log.try_clone().map_err(DaemonError::System)?;
-    let mut command = Command::new(definition.program());
-    command.args(definition.start_words());
-    command.stdin(Stdio::null()).stdout(log).stderr(errors);
-    command.spawn().map_err(DaemonError::System)?;
+fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
+    if let Whereabouts::Process(pid) = definition.whereabouts()? {
+        // It may have ended just now.
+        let send = |signal| {
+            i32::try_from(pid)
+                .ok()
+                .and_then(Pid::from_raw)
+                .map(|pid| kill_process(pid, signal))
+        };
+        send(Signal::TERM);
+        if !definition.wait_for_end(pid)? {
+            // A daemon loses nothing by that.
+            send(Signal::KILL);
+            definition.wait_for_end(pid)?;
+        }
+    }
     Ok(())
 }
 

@@ -88,6 +88,7 @@ impl ProtectionArgs {
             Some(worker.state_dir.clone()),
             dirs::state().ok(),
             identity.map(Path::to_owned),
+            ssh_pools_dir(),
             dirs::named_scratch().map(|base| dirs::own_below(&base)),
             // The workers of other jobs on this node.
             worker
@@ -212,6 +213,17 @@ pub fn register_hidden_dir(dir: &Path) {
     }
     let hash = blake3::hash(dir.as_os_str().as_encoded_bytes()).to_hex();
     symlink(&dir, links.join(format!("{host}{}", &hash[..16]))).ok();
+}
+
+/// Returns the directory in which the workers of ssh pools have their keys. Hosts may share it.
+fn ssh_pools_dir() -> Option<PathBuf> {
+    let named = |name| {
+        std::env::var_os(name)
+            .filter(|it| !it.is_empty())
+            .map(PathBuf::from)
+    };
+    let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")));
+    Some(cache?.join("muster/pools"))
 }
 
 fn links_dir() -> Option<PathBuf> {

@@ -9,11 +9,13 @@ mod compacting_journal;
 mod discovery;
 mod event_log;
 mod foreman;
+mod foreman_discovery;
 mod master;
 mod master_catalog;
 mod master_roles;
 mod offered_data;
 mod project_name;
+pub mod service_dir;
 mod standby_driver;
 mod state;
 mod stopped_master;
@@ -285,12 +287,14 @@ fn report_ready(
     listener: Option<&Listener>,
 ) -> Result<PortFile, DaemonError> {
     let Some(listener) = listener else {
+        service_dir::announce("");
         return Ok(PortFile(None));
     };
     let address = listener.local_address();
     state::remember_port(&common.state_dir, address.port())?;
     let port_file = PortFile::write(common.port_file.clone(), address.port())?;
     tracing::info!(%address, who = %credentials.peer(), "ready");
+    service_dir::announce(&address.to_string());
     Ok(port_file)
 }
 

@@ -33,6 +33,7 @@ use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkRate, Listener};
 use muster_transport::identity::Credentials;
 
+mod address_book;
 mod child_links;
 mod event_loop;
 pub(crate) mod journal_writer;
@@ -48,6 +49,7 @@ mod status;
 mod store_tasks;
 mod submit_guard;
 
+pub use address_book::{AddressBook, ExpectedSites};
 pub use journal_writer::{JournalBackend, JournalLost};
 pub use mirror_feed::{MirrorFeed, SuccessorNotice};
 pub(crate) use shutdown_signals::ENDING_SIGNALS;
@@ -106,8 +108,9 @@ pub struct Parents {
     pub linked: watch::Sender<BTreeSet<Peer>>,
     /// The projects whose masters may be linked.
     pub project_rules: watch::Receiver<ProjectRules>,
-    /// Replicas of the catalog that is asked when a master no longer answers at its given address.
-    pub catalog: Vec<String>,
+    /// Has the catalog that is asked when a master no longer answers at its given address. Parents
+    /// add to it, and children are told of it.
+    pub addresses: AddressBook,
 }
 
 /// The projects that a site serves; all, unless it says otherwise.
@@ -157,7 +160,7 @@ impl Parents {
             closes_unwanted,
             linked,
             project_rules: Parents::all_projects(),
-            catalog: Vec::new(),
+            addresses: AddressBook::default(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The rules of a site: a file at its foreman, which whoever runs the cluster writes. Neither master nor catalog has a part in it.
 
+pub mod drains;
 mod watch;
 mod weight;
 
@@ -215,6 +216,7 @@ impl RulesFile {
                     .map(|(project, weight)| (project.clone(), weight.0))
                     .collect(),
                 projects: None,
+                drains: Vec::new(),
                 people: ServedPeople {
                     served: self.people.clone(),
                     banned: self.banned_people.clone(),

@@ -366,11 +366,21 @@ pub enum CatalogCommand {
         /// The version of the present one; 0 if there is none.
         expect: u64,
     },
+    /// Replaces the addresses of a replica, which itself asks for that. Since command version 3.
+    MoveReplica {
+        /// The replica.
+        node: NodeId,
+        /// Its addresses.
+        addresses: Vec<String>,
+    },
 }
 
 impl CatalogCommand {
     /// Returns the command version from which a catalog knows it.
     pub fn version(&self) -> u16 {
+        if let CatalogCommand::MoveReplica { .. } = self {
+            return 3;
+        }
         1 + u16::from(matches!(
             self,
             CatalogCommand::Claim { .. }

@@ -9,6 +9,7 @@
 //! input makes it panic or allocate more than a small multiple of the payload.
 
 mod activity;
+mod addresses;
 mod backlog;
 pub(crate) mod bounded_decoder;
 mod bounds;
@@ -24,6 +25,7 @@ mod interruptions;
 mod job_ends;
 mod keys;
 mod live_output;
+mod lost_sites;
 mod pools;
 mod project;
 mod retry;
@@ -35,6 +37,7 @@ mod task_states;
 mod workers;
 
 pub use activity::{ActiveTask, Activity, ActivitySummary, Load, SiteActivity, WorkerActivity};
+pub use addresses::Addresses;
 pub use backlog::Backlog;
 pub use catalog::{
     CatalogCancel, CatalogOperation, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
@@ -58,6 +61,7 @@ pub use keys::{KeyedTasks, KeysReleased, ReleaseKeys, WorkKey};
 pub use live_output::{
     Follow, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
 };
+pub use lost_sites::ForgetSite;
 pub use pools::{PoolNote, PoolSize, PoolSummary, PoolTime, Pools, job_of_worker, pool_of_worker};
 pub use project::ProjectInfo;
 pub use retry::{OptionChanges, RetryChanged};
@@ -150,6 +154,7 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::KeysReleased
         | FrameKind::SubmitInfo => role == Role::Master,
         FrameKind::Backlog | FrameKind::JobEnded => role == Role::Foreman,
+        FrameKind::Addresses => parent || role == Role::Catalog,
         FrameKind::TimeLeft => role == Role::Worker,
         // Who runs a site starts its pools, and may only look otherwise.
         FrameKind::PoolCapacity | FrameKind::Pools => {
@@ -170,6 +175,7 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         FrameKind::Explain | FrameKind::Inspect | FrameKind::Status | FrameKind::ReadOutput => {
             role.is_person() || parent
         }
+        FrameKind::ForgetSite => role == Role::User,
         FrameKind::Drains => role == Role::User || parent,
         FrameKind::Submitted | FrameKind::Outcomes | FrameKind::Cancelled | FrameKind::Retried => {
             role == Role::Master

@@ -120,7 +120,7 @@ pub struct Scheduler {
     /// The time of the last turn.
     now: Time,
     /// Times in which masters' tasks are kept away from hosts.
-    drains: BTreeMap<MasterId, Vec<Drain>>,
+    drains: BTreeMap<Option<MasterId>, Vec<Drain>>,
     /// Children in quarantine, by its end.
     quarantined: BTreeSet<(Time, u32)>,
     /// The worker that is kept for a task that needs more room than there is.

@@ -9,6 +9,7 @@ pub mod chaos;
 pub mod clients;
 pub mod conditions;
 pub mod event;
+pub mod geography;
 pub mod linear;
 pub mod operator;
 pub mod world;

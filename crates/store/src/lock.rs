@@ -88,7 +88,9 @@ impl LockHolder {
             Some(LockHolder {
                 pid,
                 host: Some(host),
-            }) => format!("process {pid} on {host}; if that host is down, try again in a minute"),
+            }) => format!(
+                "process {pid} on {host}; if that host is down, try again in a minute; a standby or replica beside it needs a --state-dir of its own"
+            ),
         }
     }
 }

@@ -82,7 +82,7 @@ impl LinkKind {
 #[derive(Debug, thiserror::Error)]
 pub enum EndpointError {
     /// The address cannot be used.
-    #[error("cannot open a UDP socket at {address}")]
+    #[error("cannot open a UDP socket at {address}{}", socket_advice(source))]
     Socket {
         /// The address.
         address: SocketAddr,
@@ -105,6 +105,16 @@ pub enum EndpointError {
     /// The cryptography provider lacks the cipher of QUIC's first packets.
     #[error("the TLS library lacks the cipher suite that QUIC needs")]
     Cipher(#[from] quinn::crypto::rustls::NoInitialCipherSuite),
+}
+
+fn socket_advice(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::AddrInUse {
+        ": the port is in use. Choose another with --listen; port 0 takes a free one"
+    } else if error.kind() == io::ErrorKind::AddrNotAvailable {
+        ": this host does not have that address"
+    } else {
+        ""
+    }
 }
 
 /// The reason why a peer was rejected after its handshake.

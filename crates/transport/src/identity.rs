@@ -26,6 +26,7 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 mod backup;
+pub(crate) mod contacts;
 mod credentials;
 mod invitations;
 mod key_files;
@@ -39,6 +40,7 @@ mod trusted_keys;
 pub(crate) mod worker_tokens;
 
 pub use backup::{BackupSummary, restore_backup};
+pub use contacts::Contact;
 pub use credentials::{Credentials, PemError};
 pub use invitations::{InvalidToken, Invitation, Token};
 pub use members::JoinedMember;

@@ -2,6 +2,7 @@
 
 mod joined_host;
 mod renewal;
+mod roles;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -14,7 +15,7 @@ use muster_proto::{Peer, Role};
 
 use crate::identity::{Authority, Credentials, IdentityError};
 
-pub use joined_host::{JoinedHost, KnownReplicas, join_host};
+pub use joined_host::{JoinedHost, KnownReplicas, join_host, joined_by};
 pub use renewal::{keep_renewed, recover};
 
 /// The keys of a user on this host.
@@ -61,7 +62,7 @@ impl Keys {
     pub fn issue(&self, who: &Peer, parents: &[SocketAddr]) -> Result<Credentials, IdentityError> {
         match self {
             Keys::Authority(authority) => authority.issue(who),
-            Keys::Joined(joined) => block_on(joined.derive(who, parents))?,
+            Keys::Joined(joined) => block_on(joined.role_for(who).derive(who, parents))?,
         }
     }
 
@@ -105,7 +106,7 @@ impl Keys {
         match self {
             Keys::Authority(_) => credentials.renewed_by(dir),
             Keys::Joined(joined) => {
-                joined.look_after(&credentials);
+                joined.role_for(credentials.peer()).look_after(&credentials);
                 credentials
             }
         }

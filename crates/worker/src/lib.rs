@@ -244,6 +244,7 @@ impl Worker {
         self.handle_parent_frame(now, link, frame, out);
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_parent_frame(
         &mut self,
         now: Time,
@@ -285,6 +286,7 @@ impl Worker {
             | Frame::Speculate(_)
             | Frame::TimeLeft(_)
             | Frame::Backlog(_)
+            | Frame::Addresses(_)
             | Frame::JobEnded(_)
             | Frame::Pools(_)
             | Frame::PoolCapacity(_)
@@ -299,6 +301,7 @@ impl Worker {
             | Frame::ReleaseKeys(_)
             | Frame::KeysReleased(_)
             | Frame::RetryChanged(_)
+            | Frame::ForgetSite(_)
             | Frame::TaskStates(_)
             | Frame::Submit(_)
             | Frame::Submitted(_)

@@ -3,12 +3,37 @@
 use std::collections::BTreeSet;
 
 use muster_proto::Peer;
-use muster_proto::catalog::{Item, Key, KeyKind, Member, NodeId, Value};
+use muster_proto::catalog::{CommandReply, Item, Key, KeyKind, Member, NodeId, Refusal, Value};
 use serde::Serialize;
 
 use super::Directory;
 
 impl Directory {
+    /// Replaces the addresses of the member `node`, which must be `by`.
+    pub(super) fn move_member(
+        &mut self,
+        by: &Peer,
+        node: NodeId,
+        addresses: &[String],
+    ) -> CommandReply {
+        let key = member_key(node);
+        let Some(Value::Member(member)) = self.get(&key).map(|item| &item.value) else {
+            return CommandReply::Refused(Refusal::NotFound);
+        };
+        if member.peer != *by {
+            return CommandReply::Refused(Refusal::NotAllowed);
+        }
+        let member = Member {
+            addresses: addresses.to_vec(),
+            ..member.clone()
+        };
+        let item = self.new_item(by, Value::Member(member), None);
+        let version = item.version;
+        self.insert_item(key, item);
+        let revision = self.revision();
+        CommandReply::Done { revision, version }
+    }
+
     /// Sets the members to those in `nodes`, and adds a new one.
     pub(crate) fn set_members(
         &mut self,

@@ -64,3 +64,8 @@ fn c4_a_wiped_replica_that_votes_as_its_old_self_is_caught() {
 fn a_replica_that_founds_a_catalog_of_its_own_after_losing_its_disk_is_caught() {
     is_caught(CatalogMutant::FoundAfterWipe);
 }
+
+#[test]
+fn c11_a_follower_that_only_refers_to_the_leader_is_caught() {
+    is_caught(CatalogMutant::ReferToLeader);
+}

@@ -360,7 +360,7 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
 fn a_fence_raises_the_meaning_by_one_and_by_a_user() {
     let mut fixture = Fixture::default();
     assert_eq!(
-        refused(&fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 3 })),
+        refused(&fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 4 })),
         Refusal::Outdated
     );
     assert_eq!(

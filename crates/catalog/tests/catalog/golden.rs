@@ -111,7 +111,11 @@ fn next(command: &CatalogCommand) -> Option<CatalogCommand> {
             epoch: Epoch(3),
         },
         CatalogCommand::Release { .. } => set_primary(),
-        CatalogCommand::SetPrimary { .. } => return None,
+        CatalogCommand::SetPrimary { .. } => CatalogCommand::MoveReplica {
+            node: NodeId(0x1122),
+            addresses: vec!["c2:7000".to_owned()],
+        },
+        CatalogCommand::MoveReplica { .. } => return None,
     })
 }
 
@@ -262,7 +266,7 @@ fn kept() -> CatalogRecord {
     })
 }
 
-/// One body of each kind.
+/// One body of each kind that wire version 1 has.
 fn next_body(body: &MessageBody) -> Option<MessageBody> {
     let (index, commit, context) = (300, 299, vec![1, 2]);
     let denied = VoteResult::Rejected {
@@ -300,7 +304,9 @@ fn next_body(body: &MessageBody) -> Option<MessageBody> {
         }),
         MessageBody::SnapshotChunk(_) => MessageBody::ReadIndex { context },
         MessageBody::ReadIndex { .. } => MessageBody::ReadIndexResponse { index, context },
-        MessageBody::ReadIndexResponse { .. } => return None,
+        MessageBody::ReadIndexResponse { .. }
+        | MessageBody::Forward { .. }
+        | MessageBody::ForwardResponse { .. } => return None,
     })
 }
 
@@ -323,6 +329,23 @@ fn messages() -> Vec<u8> {
         .collect()
 }
 
+fn forwarded_messages() -> Vec<u8> {
+    let forward = MessageBody::Forward {
+        number: 300,
+        requester: identity(Role::User, "ada"),
+        timeout: Span::secs(5),
+        operation: Box::new(muster_proto::wire::CatalogOperation::Command(
+            None,
+            CatalogCommand::OpenSession,
+        )),
+    };
+    let response = MessageBody::ForwardResponse {
+        number: 300,
+        response: Box::new(muster_proto::catalog::Response::MembershipChanged),
+    };
+    postcard::to_allocvec(&(forward, response)).expect("plain data")
+}
+
 fn events() -> Vec<(&'static str, CatalogRecord)> {
     let next = |event: &CatalogRecord| match event {
         CatalogRecord::Created(..) => Some(kept()),
@@ -340,6 +363,8 @@ fn released_bytes_are_unchanged() {
     let root = env!("CARGO_MANIFEST_DIR");
     assert_golden_bytes(root, "proposals.1", &proposals(1));
     assert_golden_bytes(root, "proposals.2", &proposals(2));
+    assert_golden_bytes(root, "proposals.3", &proposals(3));
+    assert_golden_bytes(root, "messages.10", &forwarded_messages());
     assert_golden_bytes(root, "directory.1", &directory().to_snapshot());
     assert_golden_bytes(root, "messages.1", &messages());
 }

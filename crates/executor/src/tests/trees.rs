@@ -129,6 +129,31 @@ fn only_what_a_task_adds_to_a_directory_counts_against_its_disk() {
     }
 }
 
+#[test]
+fn known_contents_with_another_time_are_placed_beside_a_directory() {
+    for confinement in all_confinements() {
+        let world = World::confined(&format!("trees-touched-{confinement:?}"), confinement);
+        let mut supervisor = world.supervisor(0);
+        for seconds in [1_500_000_000, 1_600_000_000] {
+            let attributes = FileAttributes {
+                mode: 0o644,
+                modified_ns: seconds * 1_000_000_000,
+            };
+            let mut run = sh("stat -c '%s %Y' sample");
+            run.inputs = directory(&world, TREE_PADDING);
+            run.inputs.push(InputFile {
+                kind: InputKind::File(attributes),
+                ..world.input("sample", &"ACGT".repeat(500_000))
+            });
+
+            let said = text(&supervisor.run(&run).stdout).to_owned();
+
+            assert_eq!(said, format!("2000000 {seconds}\n"), "{confinement:?}");
+        }
+        world.close();
+    }
+}
+
 /// Returns the inputs of the directory `data`. Zeros behind its archive's end make that longer.
 fn directory(world: &World, padding: usize) -> Vec<InputFile> {
     let attributes = |mode| FileAttributes {

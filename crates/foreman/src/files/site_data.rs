@@ -16,6 +16,7 @@ use crate::{Effect, LocalRequest, SiteRules, SpoolEvent};
 
 /// An input that only foremen have.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "both are rare")]
 pub enum ForemanInput {
     /// What the site allows from now on.
     Rules(SiteRules),

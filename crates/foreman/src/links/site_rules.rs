@@ -8,7 +8,7 @@ use muster_proto::outcome::Loss;
 use muster_proto::reason::NoteKind;
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::Template;
-use muster_proto::wire::{Offer, WaitingTasks};
+use muster_proto::wire::{DrainWindow, Offer, WaitingTasks};
 use muster_proto::{LinkId, MasterId, Resources, TaskKey};
 use muster_sched::{Cache, ChildId, ChildRegistry, PoolTracker, Scheduler};
 
@@ -34,6 +34,8 @@ pub struct SiteRules {
     pub projects: Option<ServedProjects>,
     /// The weights of projects, by which masters share the site, in thousandths; 1000 for each that is not named.
     pub weights: BTreeMap<String, u32>,
+    /// The times in which the tasks of all projects are kept away from hosts.
+    pub drains: Vec<DrainWindow>,
     /// What users are told about a site that is not open, and whom to ask.
     pub note: Option<NoteKind>,
 }

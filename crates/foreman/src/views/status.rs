@@ -89,6 +89,10 @@ impl Foreman {
             .into_iter()
             .chain(self.disk.is_full().then_some(NoteKind::ForemanDiskFull))
             .chain(self.policy.rules.note.clone())
+            .chain(
+                (self.leases.sched.site_drained_names())
+                    .map(|name| NoteKind::Drained { name: name.clone() }),
+            )
             .chain(site_rules::share_notes(
                 &self.leases.sched,
                 self.journal.spool(),

@@ -6,7 +6,7 @@ use muster_node::daemon::GivenAddress;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_transport::endpoint::remember_host_name;
 
-/// Resolves `HOST:PORT` to the host's first address of IPv4, at which processes listen unless they are told otherwise, or else of IPv6.
+/// Resolves `HOST:PORT` to the host's first address of IPv4, at which processes of all releases listen, or else of IPv6.
 ///
 /// # Errors
 /// The text is not an address, or the host is unknown.

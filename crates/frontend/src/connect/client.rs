@@ -428,6 +428,16 @@ impl Client {
             .await
     }
 
+    /// Makes the master forget a lost site. The next status shows the result.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn forget_site(&self, site: String) -> Result<(), ClientError> {
+        self.check_allowed(FrameKind::ForgetSite)?;
+        let frame = muster_proto::wire::ForgetSite { site };
+        self.send_request(SessionRequest::ForgetSite(frame)).await
+    }
+
     /// Tells the master or foreman the time of the pools whose jobs the caller starts, for its status.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,18 +107,32 @@ impl MasterLocation {
     /// The address is invalid, or the project is unknown.
     async fn find(&self, credentials: &Arc<Credentials>) -> Result<SocketAddr, CommandError> {
         if let Some(text) = &self.address {
-            return Ok(resolve_master(text)?);
+            let first = resolve_master(text)?;
+            return Ok(choose_address(first, text, credentials).await);
         }
         let name = self.name()?;
         if let Some(catalog) = &self.catalog {
             let found = find_in_catalog(catalog.clone(), &name, credentials).await?;
-            return Ok(found.ok_or(NoMaster::NotRegistered { name })?);
+            let runs_here = find_on_this_host(&name).is_ok_and(|it| it.is_some());
+            return Ok(found.ok_or(if runs_here {
+                NoMaster::WithoutCatalog { name }
+            } else {
+                NoMaster::NotRegistered { name }
+            })?);
         }
         if let Some(found) = find_on_this_host(&name)? {
             return Ok(found);
         }
         let Some(host) = joined::host(self.keys.as_deref()) else {
-            return Err(NoMaster::NotRunning { name }.into());
+            // A standby may have taken over.
+            let found = match joined::catalog(self.keys.as_deref()) {
+                Some(catalog) => find_in_catalog(catalog, &name, credentials)
+                    .await
+                    .ok()
+                    .flatten(),
+                None => None,
+            };
+            return Ok(found.ok_or(NoMaster::NotRunning { name })?);
         };
         let found = joined::find(&host, &name, credentials).await?;
         Ok(found.ok_or(NoMaster::NotInFederation { name })?)
@@ -249,7 +263,7 @@ pub async fn find_in_catalog(
     let client = catalog::CatalogClient::new(catalog, Arc::clone(credentials));
     let found = catalog::find_project::find_project(&client, project, CONNECT_TIMEOUT).await;
     client.close().await;
-    Ok(found?.first().copied())
+    Ok(addresses::first_that_answers(&found?, credentials, &[Role::Master]).await)
 }
 
 /// Returns the address of a master of the user's that runs on this host; `None` if there is none of this project.
@@ -282,13 +296,17 @@ fn resolve_registered(
     let address = resolve_address(lines.next().unwrap_or_default())?;
     match lines.next() {
         Some(host) if host != this_host && address.ip().is_unspecified() => {
-            Ok(resolve_address(&format!("{host}:{}", address.port()))?)
+            let by_name = resolve_address(&format!("{host}:{}", address.port()));
+            let outer = lines
+                .nth(1)
+                .and_then(|line| line.split(',').next()?.parse().ok());
+            Ok(by_name.or_else(|error| outer.ok_or(error))?)
         }
         Some(host) if host != this_host && address.ip().is_loopback() => {
             let (name, host) = (project.to_owned(), host.to_owned());
             Err(NoMaster::OnOtherHost { name, host }.into())
         }
-        _ => Ok(reachable_address(address)),
+        _ => Ok(addresses::near_address(address)),
     }
 }
 
@@ -333,6 +351,16 @@ pub enum NoMaster {
         /// The project.
         name: String,
     },
+    /// The master runs on this host, and the catalog does not know it.
+    #[error(
+        "the master of {name} has registered on this host, but not with the catalog. If it was started \
+         without the catalog, start it again with MUSTER_CATALOG set; `muster service install` does that \
+         for a service"
+    )]
+    WithoutCatalog {
+        /// The project.
+        name: String,
+    },
     /// The catalog does not know this project.
     #[error(
         "no project {name} is registered with the catalog; `muster projects` lists the registered \
@@ -351,7 +379,7 @@ impl Diagnostic for NoMaster {
             | NoMaster::OnOtherHost { .. }
             | NoMaster::NotInFederation { .. } => "MU0309",
             NoMaster::Ambiguous { .. } => "MU0310",
-            NoMaster::NotRegistered { .. } => "MU0710",
+            NoMaster::NotRegistered { .. } | NoMaster::WithoutCatalog { .. } => "MU0710",
         }
     }
 
@@ -361,6 +389,7 @@ impl Diagnostic for NoMaster {
             NoMaster::NotRunning { .. }
             | NoMaster::OnOtherHost { .. }
             | NoMaster::NotInFederation { .. }
+            | NoMaster::WithoutCatalog { .. }
             | NoMaster::NotRegistered { .. } => ExitCode::Unreachable,
         }
     }
@@ -432,7 +461,11 @@ pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
         let Some(address) = address else { continue };
         let host = lines.next().filter(|host| *host != host_name());
         found.extend(match host {
-            Some(host) => vec![format!("{host}:{}", address.port())],
+            Some(host) => {
+                let outer = lines.nth(1).into_iter().flat_map(|line| line.split(','));
+                let named = format!("{host}:{}", address.port());
+                addresses::for_other_hosts(outer.map(str::to_owned).chain([named]).collect())
+            }
             None => addresses::advertised_addresses(address, &[]),
         });
     }
@@ -461,18 +494,20 @@ pub fn projects_here() -> Result<Vec<String>, CommandError> {
 
 /// Resolves a master's address. An unspecified address, such as 0.0.0.0, means this host.
 fn resolve_master(text: &str) -> Result<SocketAddr, BadAddress> {
-    Ok(reachable_address(resolve_address(text)?))
+    Ok(addresses::near_address(resolve_address(text)?))
 }
 
-/// Returns the address at which this host reaches a process of its own that listens at `address`.
-fn reachable_address(mut address: SocketAddr) -> SocketAddr {
-    if address.ip().is_unspecified() {
-        address.set_ip(match address.ip() {
-            IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-        });
-    }
-    address
+/// Returns the address of the name `text` at which a daemon answers; `first` if it has no other.
+pub async fn choose_address(
+    first: SocketAddr,
+    text: &str,
+    credentials: &Credentials,
+) -> SocketAddr {
+    let mut all = addresses::resolve(&[text.to_owned()]).await;
+    all.retain(|it| *it != first && !it.ip().is_unspecified());
+    all.insert(0, first);
+    let roles = &[Role::Master, Role::Foreman, Role::Catalog];
+    (addresses::first_that_answers(&all, credentials, roles).await).unwrap_or(first)
 }
 
 /// Time to connect to a master.

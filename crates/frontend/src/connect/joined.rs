@@ -9,7 +9,7 @@ use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::certificates::life_of_derived;
 use muster_proto::{Peer, Role};
 use muster_transport::identity::Credentials;
-use muster_transport::keys::{JoinedHost, block_on};
+use muster_transport::keys::{JoinedHost, KnownReplicas, block_on};
 
 use crate::connect::find_master::{CONNECT_TIMEOUT, find_in_catalog};
 use crate::records::dirs;
@@ -21,11 +21,15 @@ pub fn host(keys: Option<&Path>) -> Option<JoinedHost> {
     JoinedHost::open(&given.map(Path::to_owned).or_else(|| dirs::keys().ok())?).ok()?
 }
 
-/// Returns the replicas of the token, if it has any.
+/// Returns the replicas that this account knows: by its token or its parents, or because it runs one
+/// as a service.
 pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
-    host(keys)
-        .map(|host| host.replicas())
-        .filter(|replicas| !replicas.is_empty())
+    let given = keys.filter(|keys| !keys.as_os_str().is_empty());
+    let replicas = match host(keys) {
+        Some(host) => host.replicas(),
+        None => KnownReplicas::read(&given.map(Path::to_owned).or_else(|| dirs::keys().ok())?),
+    };
+    Some(replicas).filter(|replicas| !replicas.is_empty())
 }
 
 /// Returns the projects of the token's catalog and masters. A process asks them once. Blocks.
@@ -89,10 +93,8 @@ pub(crate) async fn find(
     if let Ok(None) | Err(_) = registered
         && let Some((text, _)) = masters(host).into_iter().find(|(_, name)| name == project)
     {
-        return Ok(addresses::resolve(&[text])
-            .await
-            .into_iter()
-            .min_by_key(SocketAddr::is_ipv6));
+        let all = addresses::resolve(&[text]).await;
+        return Ok(addresses::first_that_answers(&all, credentials, &[Role::Master]).await);
     }
     registered
 }
@@ -113,9 +115,9 @@ pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
         site: "home".to_owned(),
         name: String::new(),
     };
-    if host(Some(&keys))
-        .is_some_and(|host| life_of_derived(host.credentials.peer(), &master).is_none())
-    {
+    if host(Some(&keys)).is_some_and(|host| {
+        life_of_derived(host.role_for(&master).credentials.peer(), &master).is_none()
+    }) {
         keys.join(LOCAL)
     } else {
         keys
@@ -134,10 +136,11 @@ pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
 /// Returns it for a worker whose parent is on this host, if the federation allows this host no workers.
 pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf> {
     let may_run_none = host(Some(keys)).is_some_and(|host| {
+        let runs_workers = |role| matches!(role, Role::Foreman | Role::Worker);
         matches!(
             host.credentials.peer().role,
             Role::Submitter | Role::Observer
-        )
+        ) && !(host.roles().iter()).any(|it| runs_workers(it.credentials.peer().role))
     });
     local_keys(Some(keys))
         .filter(|_| may_run_none && addresses::is_own_address(parent, parent.port()))

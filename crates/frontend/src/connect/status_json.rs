@@ -121,6 +121,7 @@ fn activity_json(site: &SiteActivity) -> Value {
         "unreachable": load.unreachable,
         "paused_pools": site.paused_pools,
         "is_silent": site.is_silent,
+        "is_lost": site.is_lost(),
     })
 }
 

@@ -81,6 +81,10 @@ pub enum MasterEvent {
     SubmittedBy(TaskId, TaskId, String),
     /// Hosts that the tasks are kept away from: all of them.
     Drained(Vec<DrainWindow>),
+    /// A site has been linked for the first time.
+    SiteLinked(String),
+    /// A user has said that a lost site will not return.
+    SiteForgotten(String),
     /// A part of the state, which a compaction has written in the place of all records before it.
     Restored(StatePart),
 }
@@ -168,6 +172,8 @@ impl Record for MasterEvent {
             MasterEvent::KeysReclaimed(tasks) => write(buffer, 28, PLAIN, tasks),
             MasterEvent::KeysReleased(tasks) => write(buffer, 29, PLAIN, tasks),
             MasterEvent::StreamsPacked(digest, tasks) => write(buffer, 30, PLAIN, &(digest, tasks)),
+            MasterEvent::SiteLinked(site) => write(buffer, 31, PLAIN, site),
+            MasterEvent::SiteForgotten(site) => write(buffer, 32, PLAIN, site),
             MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
@@ -210,6 +216,8 @@ impl Record for MasterEvent {
             (30, 1) => {
                 read(payload).map(|(digest, tasks)| MasterEvent::StreamsPacked(digest, tasks))
             }
+            (31, 1) => read(payload).map(MasterEvent::SiteLinked),
+            (32, 1) => read(payload).map(MasterEvent::SiteForgotten),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
@@ -251,6 +259,8 @@ impl Record for MasterEvent {
             | MasterEvent::KeysReleased(_)
             | MasterEvent::DataRead(..)
             | MasterEvent::SubmittedBy(..)
+            | MasterEvent::SiteLinked(_)
+            | MasterEvent::SiteForgotten(_)
             | MasterEvent::Drained(_) => Vec::new(),
         }
     }

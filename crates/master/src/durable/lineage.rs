@@ -77,6 +77,11 @@ fn weight_of(digests: &[Digest]) -> usize {
 }
 
 impl Lineage {
+    /// Returns the maker with the lowest number.
+    pub(crate) fn first_maker(&self) -> Option<TaskId> {
+        self.makers.keys().next().copied()
+    }
+
     /// The task that made `digest`.
     pub fn maker(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
         let task = *self.made.get(&digest)?;

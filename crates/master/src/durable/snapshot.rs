@@ -149,6 +149,12 @@ impl RecordedState for DurableState {
                     .map(|(task, last)| MasterEvent::Outdated(*task, *last)),
             )
             .chain(drained)
+            .chain(
+                self.known_sites
+                    .iter()
+                    .cloned()
+                    .map(MasterEvent::SiteLinked),
+            )
             .chain(lessees)
             .collect()
     }

@@ -84,6 +84,8 @@ pub struct DurableState {
     pub(crate) packed_streams: BTreeMap<TaskId, Digest>,
     /// Times in which tasks are kept away from hosts.
     pub drains: Vec<DrainWindow>,
+    /// The sites that have been linked, and were not forgotten since.
+    pub known_sites: BTreeSet<String>,
     /// Tasks accepted since the journal began.
     pub submitted: u64,
     /// Outcomes that users have.
@@ -180,6 +182,8 @@ impl DurableState {
             MasterEvent::Restored(part) => self.restore(part),
             MasterEvent::SubmittedBy(first, last, name) => self.add_submitter(*first, *last, name),
             MasterEvent::StreamsPacked(digest, tasks) => self.strip_streams(*digest, tasks),
+            MasterEvent::SiteLinked(site) => drop(self.known_sites.insert(site.clone())),
+            MasterEvent::SiteForgotten(site) => drop(self.known_sites.remove(site)),
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
             MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),
             MasterEvent::Received(task, made) => self.receive_inputs(*task, made),
@@ -373,7 +377,9 @@ impl DurableState {
         if self.submitters.len() >= SUBMITTERS_MAX {
             let open = self.open.keys().next();
             let failed = self.failed.iter().next().map(|(task, _)| task);
-            let oldest = [open, self.undelivered.keys().next(), failed];
+            // Later tasks may read the outputs of these.
+            let (cached, kept) = (self.output_cache.first_task(), self.lineage.first_maker());
+            let oldest = [open, self.undelivered.keys().next(), failed, cached, kept];
             let oldest = oldest.into_iter().flatten().min();
             self.submitters.forget_before(oldest.unwrap_or(first));
         }

@@ -38,6 +38,11 @@ pub(crate) struct CacheEviction {
 }
 
 impl OutputCache {
+    /// Returns the task with the lowest number.
+    pub fn first_task(&self) -> Option<TaskId> {
+        self.outputs.keys().next().copied()
+    }
+
     /// Returns the outputs of a task.
     pub fn get(&self, task: TaskId) -> Option<&[ReturnedFile]> {
         self.outputs.get(&task).map(Vec::as_slice)

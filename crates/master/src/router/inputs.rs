@@ -11,6 +11,7 @@ use crate::users::accept_submit::end_sessions;
 use crate::users::cancellation::RunningTasks;
 use crate::users::drains::change_drains;
 use crate::users::keys::release_keys;
+use crate::users::known_sites::{forget_site, note_sites};
 use crate::users::ownership::{Person, limit_to_own};
 use crate::users::submit_table::send_submit;
 use crate::views::demand::answer_demand;
@@ -112,7 +113,11 @@ impl Master {
         let (person, name) = (users.watchers.person(link), users.watchers.name(link));
         match limit_to_own(now, state, &mut leases.history, person, frame) {
             Frame::Offer(offer) => self.accept_offer(now, link, &offer),
+            Frame::ForgetSite(frame) => forget_site(journal, frame.site, out),
             Frame::Activity(it) => {
+                if views.activity.is_some() {
+                    note_sites(journal, &it, out);
+                }
                 views.note_activity(now, |table| table.set_report(now, link, it))
             }
             Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
@@ -198,6 +203,7 @@ impl Master {
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => self.forward_output(now, link, reply, out),
             Frame::Hello(_)
+            | Frame::Addresses(_)
             | Frame::Demand(_)
             | Frame::Assign(_)
             | Frame::Ack(_)

@@ -16,6 +16,7 @@ use crate::users::accept_submit::{
 };
 use crate::users::amend::{amend_tasks, change_options};
 use crate::users::keys::reclaim_keys;
+use crate::users::ownership::check_reader;
 use crate::users::retry::{Retries, number_retries, record_retried};
 use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted, wall_ms};
 
@@ -38,7 +39,9 @@ impl Master {
         if self.is_draining {
             return out.push(send_now(link, reply(Err(SubmitRefusal::Leaving))));
         }
-        if let Err(refusal) = check_submit(self.state(), &submit, self.config.open_max) {
+        let checked = check_submit(self.state(), &submit, self.config.open_max);
+        let person = self.users.watchers.person(link);
+        if let Err(refusal) = checked.and_then(|()| check_reader(self.state(), person, &submit)) {
             return out.push(send_now(link, reply(Err(refusal))));
         }
         for input in submit.files() {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use muster_proto::certificates::PEOPLE;
+use muster_proto::task::DependencyKind;
 use muster_proto::task_set::TaskRange;
-use muster_proto::wire::Frame;
+use muster_proto::wire::{Frame, Submit, SubmitRefusal};
 use muster_proto::{Peer, Role, TaskId, Time};
 
 use crate::DurableState;
@@ -110,6 +111,28 @@ impl Person {
             is_limited: peer.role != Role::User,
         }
     }
+}
+
+/// Checks that a person may read the output files that new or amended tasks take as inputs.
+pub(crate) fn check_reader(
+    state: &DurableState,
+    person: Option<&Person>,
+    submit: &Submit,
+) -> Result<(), SubmitRefusal> {
+    let Some(person) = person.filter(|it| it.is_limited) else {
+        return Ok(());
+    };
+    let tasks = submit.templates().flat_map(|(_, tasks)| tasks);
+    for dependency in tasks.flat_map(|task| &task.dependencies) {
+        let is_read = match dependency.kind {
+            DependencyKind::Output(_) | DependencyKind::RenamedOutput { .. } => true,
+            DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => false,
+        };
+        if is_read && state.submitters.of(dependency.last) != person.name.as_deref() {
+            return Err(SubmitRefusal::OutputOfOthers(dependency.last));
+        }
+    }
+    Ok(())
 }
 
 /// Returns a frame of a user without the tasks of other people, if the user may touch only their own.

@@ -10,6 +10,7 @@ use crate::DurableState;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::chains::dependents::Dependents;
+use crate::users::known_sites::add_lost_sites;
 
 /// What the phases of tasks are made from.
 #[derive(Clone, Copy)]
@@ -31,7 +32,8 @@ impl PhaseView<'_> {
     /// Returns the tasks by phase, and the sites; none if the activity of children is not kept.
     pub(crate) fn activity_summary(&self) -> Option<Box<ActivitySummary>> {
         self.activity?;
-        let sites = self.site_activities();
+        let mut sites = self.site_activities();
+        add_lost_sites(self.state, &mut sites);
         let phases = self.count_phases(&sites);
         Some(Box::new(ActivitySummary { phases, sites }))
     }

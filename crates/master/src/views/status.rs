@@ -49,11 +49,18 @@ impl StatusView<'_> {
         // Commands know an obstacle by its type. A pool of another release may have sent none.
         let untyped = pool_notes.iter().filter(|note| note.typed().is_none());
         let untyped = untyped.map(Sentence::to_sent_text).collect();
+        let activity = self.phases.activity_summary();
+        let sites = activity.iter().flat_map(|it| &it.sites);
+        // After a start, the sites have yet to connect.
+        let lost = sites.filter(|it| it.is_lost() && self.recovery.is_none());
         let notes = self
             .recovery
             .iter()
             .map(|recovery| NoteKind::Restarted(recovery.to_restart(now)))
             .chain(leases.children.notes(now, &leases.sched))
+            .chain(lost.map(|it| NoteKind::SiteLost {
+                site: it.site.clone(),
+            }))
             .chain(host_notes(now, &leases.sched, |_| true))
             .chain(self.phases.activity.and_then(|it| it.copies_note()))
             .chain(self.cut_tasks.notes(state))
@@ -68,7 +75,7 @@ impl StatusView<'_> {
             .collect();
         StatusReply {
             standby: None,
-            activity: self.phases.activity_summary(),
+            activity,
             epoch: state.epoch.0,
             rss_bytes: 0,
             tasks: Box::new(count_tasks(state, leases)),

@@ -190,6 +190,8 @@ impl LogEntry {
             | MasterEvent::Freed(_)
             | MasterEvent::Dropped(_)
             | MasterEvent::Drained(_)
+            | MasterEvent::SiteLinked(_)
+            | MasterEvent::SiteForgotten(_)
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::Continued(..)
             | MasterEvent::Ready(_)

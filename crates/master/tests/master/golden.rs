@@ -76,7 +76,9 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         MasterEvent::KeysReleased(_) => {
             Some(MasterEvent::StreamsPacked(digest(7), vec![TaskId(300)]))
         }
-        MasterEvent::StreamsPacked(..) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::StreamsPacked(..) => Some(MasterEvent::SiteLinked("campus".to_owned())),
+        MasterEvent::SiteLinked(_) => Some(MasterEvent::SiteForgotten("campus".to_owned())),
+        MasterEvent::SiteForgotten(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
@@ -90,7 +92,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 49] = [
+const NAMES: [&str; 51] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -120,6 +122,8 @@ const NAMES: [&str; 49] = [
     "28-keys-reclaimed.1",
     "29-keys-released.1",
     "30-streams-packed.1",
+    "31-site-linked.1",
+    "32-site-forgotten.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",

@@ -12,7 +12,7 @@ use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::task_set::TaskSet;
 use muster_report::live::LiveProject;
 use muster_report::live::federation::Federation;
-use muster_report::live::metrics::{MetricsFormat, metrics};
+use muster_report::live::metrics::{MetricsFormat, metrics_with_catalog};
 use muster_report::live::pages::{self, TaskChoice, WorkerChoice, value_of};
 use muster_report::markup::{Markup, all};
 use tokio::task::{AbortHandle, spawn_local};
@@ -62,11 +62,26 @@ impl ServedProjects {
 
     /// Returns the metrics at a path; none if there is no such project.
     pub(super) async fn metrics(&self, path: &str, format: MetricsFormat) -> Option<String> {
-        let (follower, "metrics") = self.project_at(path).await? else {
-            return None;
+        let catalog = self.catalog.as_ref().filter(|_| path == "/metrics");
+        let follower = match self.project_at(path).await {
+            Some((follower, "metrics")) => Some(follower),
+            Some(_) | None => catalog.map(|_| None)?,
         };
-        follower.refresh_status().await;
-        Some(metrics(&follower.project(), format))
+        if let Some((catalog, _)) = catalog {
+            catalog.refresh().await;
+        }
+        if let Some(follower) = &follower {
+            follower.refresh_status().await;
+        }
+        let (project, catalog) = (
+            follower.as_ref().map(|it| it.project()),
+            catalog.map(|(it, _)| it.view()),
+        );
+        Some(metrics_with_catalog(
+            project.as_deref(),
+            catalog.as_deref(),
+            format,
+        ))
     }
 
     /// Returns what a page shows; none if there is no such page.

@@ -14,6 +14,9 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 
 use crate::runtime::runtime;
 
+/// The time that a new token waits for the list of replicas.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The addresses of the catalog.
 #[derive(Args, Clone, Debug)]
 pub struct CatalogAddressArgs {
@@ -44,14 +47,37 @@ impl CatalogAddressArgs {
     pub fn token_addresses(
         &self,
         given: &[String],
+        keys: Option<&Path>,
     ) -> Result<(Vec<String>, Vec<String>), CommandError> {
         match given {
             [] => Ok((
-                self.replicas().unwrap_or_default(),
+                self.replicas_for_others(keys)?,
                 find_master::advertised_by_masters_here()?,
             )),
             given => Ok((Vec::new(), given.to_vec())),
         }
+    }
+
+    /// Returns the addresses at which other hosts reach the catalog: those that its members have
+    /// registered, behind the named ones that mean the same everywhere.
+    fn replicas_for_others(&self, keys: Option<&Path>) -> Result<Vec<String>, CommandError> {
+        let Some(mut replicas) = self.replicas_or_joined(keys) else {
+            return Ok(Vec::new());
+        };
+        let credentials = Arc::new(user_credentials(keys.map(Path::to_owned))?);
+        let members = runtime()?.block_on(async {
+            let client = CatalogClient::new(replicas.clone(), credentials);
+            let members = client.members(MEMBERS_TIMEOUT).await;
+            client.close().await;
+            // A token may be made before its catalog runs.
+            members.unwrap_or_default()
+        });
+        for address in members.into_iter().flat_map(|it| it.addresses) {
+            replicas.extend((!replicas.contains(&address)).then_some(address));
+        }
+        replicas = muster_node::catalog::addresses::for_other_hosts(replicas);
+        replicas.truncate(muster_proto::limits::ADDRESSES_MAX);
+        Ok(replicas)
     }
 
     /// Returns the replicas that are named, or else those of the token with which the host of `keys` has joined.

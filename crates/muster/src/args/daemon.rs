@@ -193,6 +193,14 @@ impl DiscoveryArgs {
         self.catalog.replicas().is_some()
     }
 
+    /// Returns the options of discovery for a daemon that knows no catalog yet.
+    pub fn without_catalog(&self) -> Discovery {
+        Discovery {
+            catalog: Vec::new(),
+            advertise: self.advertise.clone(),
+        }
+    }
+
     /// Returns the options of discovery, if there is a catalog.
     pub fn discovery(&self, keys: &Path) -> Option<Discovery> {
         self.catalog

@@ -1,6 +1,7 @@
-//! `muster drain` and `muster undrain`: keep a master's tasks away from hosts and sites for a time.
+//! `muster drain` and `muster undrain`: keep tasks away from hosts and sites for a time.
 
 mod date;
+mod place;
 
 use clap::Args;
 use muster_proto::Span;
@@ -10,16 +11,17 @@ use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 use muster_transport::clock::wall_ms;
 
-use crate::args::MasterAddressArgs;
 use crate::args::values::parse_span;
 use crate::output::{format_minutes, print};
 use date::parse_date;
+use muster_report::escape::escape_control;
+use place::PlaceArgs;
 
 /// Start no tasks at a host, worker or site, for a time or until undrain
 ///
 /// Running tasks continue. Before a drain begins, a task starts there only if it will end in time,
 /// judged by its --time-limit or, without one, by twice the usual time of its category. Without
-/// names, it lists the drains.
+/// names, it lists the drains. A drain covers one project; at the host of a foreman, --site covers all.
 #[derive(Args, Debug)]
 pub struct DrainArgs {
     /// Hosts, workers or sites
@@ -32,7 +34,7 @@ pub struct DrainArgs {
     #[arg(long, value_name = "DATE", value_parser = parse_date, requires = "names")]
     from: Option<u64>,
     #[command(flatten)]
-    master: MasterAddressArgs,
+    place: PlaceArgs,
 }
 
 /// Start tasks again at hosts, workers or sites that are drained
@@ -42,7 +44,7 @@ pub struct UndrainArgs {
     #[arg(value_name = "NAME", required = true)]
     names: Vec<String>,
     #[command(flatten)]
-    master: MasterAddressArgs,
+    place: PlaceArgs,
 }
 
 /// Adds drains, and prints all.
@@ -52,7 +54,7 @@ pub fn drain(args: &DrainArgs) -> Result<ExitCode, CommandError> {
         .span
         .map_or(u64::MAX, |span| begins_ms.saturating_add(span.0 / 1_000));
     change(
-        &args.master,
+        &args.place,
         DrainChange::Add,
         &args.names,
         begins_ms,
@@ -62,11 +64,11 @@ pub fn drain(args: &DrainArgs) -> Result<ExitCode, CommandError> {
 
 /// Ends drains, and prints those that are left.
 pub fn undrain(args: &UndrainArgs) -> Result<ExitCode, CommandError> {
-    change(&args.master, DrainChange::Remove, &args.names, 0, 0)
+    change(&args.place, DrainChange::Remove, &args.names, 0, 0)
 }
 
 fn change(
-    master: &MasterAddressArgs,
+    place: &PlaceArgs,
     change: DrainChange,
     names: &[String],
     begins_ms: u64,
@@ -77,14 +79,26 @@ fn change(
         begins_ms,
         ends_ms,
     });
-    let windows = windows.collect();
-    let master = master.with_runs();
-    let windows = master.with_client(async |client| Ok(client.drain(change, windows).await?))?;
-    let Some(windows) = windows else {
-        eprintln!(" the master is of an earlier release, which cannot drain hosts: upgrade it");
+    let Some(changed) = place.change(change, windows.collect())? else {
+        eprintln!(
+            "muster: the master is of an earlier release, which cannot drain hosts: upgrade it"
+        );
         return Ok(ExitCode::Failed);
     };
-    print(&table(&windows, wall_ms()))
+    if change == DrainChange::Add && !names.is_empty() {
+        let known = changed.known_names.as_ref();
+        for name in names
+            .iter()
+            .filter(|name| known.is_some_and(|it| !it.contains(*name)))
+        {
+            eprintln!(
+                "muster: warning: no worker, host or site has the name {} now; `muster workers` lists them",
+                escape_control(name)
+            );
+        }
+        eprintln!("{}", changed.reach);
+    }
+    print(&table(&changed.windows, wall_ms()))
 }
 
 fn table(windows: &[DrainWindow], now_ms: u64) -> String {

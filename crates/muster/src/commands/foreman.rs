@@ -84,6 +84,9 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         let option = "--parent ADDR:PORT";
         return Err(NoParent { option }.into());
     }
+    // A parent may tell of a catalog later.
+    let discovery = discovery
+        .or_else(|| (!args.daemon.is_embedded()).then(|| args.discovery.without_catalog()));
     let state_dir = match &args.daemon.state_dir {
         Some(dir) => dir.clone(),
         None => dirs::state()?.join("foremen").join(&args.site),

@@ -13,7 +13,7 @@ use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
 use muster_transport::identity::{IdentityError, InvalidToken, Token};
-use muster_transport::keys::{JoinedHost, join_host};
+use muster_transport::keys::{JoinedHost, join_host, joined_by};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::KeysArgs;
@@ -24,6 +24,7 @@ use crate::replace_keys::{check_replaceable, set_aside};
 /// Join a federation by the token that `muster key invite` has printed
 ///
 /// This host makes a key of its own and gets a certificate for it. The token is read from the terminal, or from standard input.
+/// The account keeps its other roles in that federation.
 #[derive(Args, Debug)]
 pub struct JoinArgs {
     /// Read the token from this file
@@ -32,7 +33,7 @@ pub struct JoinArgs {
     /// Name of this host or of yourself, if the invitation has none [default: made of the host's name, or your login name]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
-    /// Move the existing keys of this host aside, even if they are in use
+    /// Move the existing keys of this host aside, with all their roles, even if they are in use
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -75,15 +76,20 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
         .map_err(CannotJoin::Token)?;
     let dir = args.keys.dir()?;
     check_replaceable(&dir, args.replace)?;
-    let joined = match &args.name {
-        Some(name) => join_as(&dir, &token, name)?,
-        None => join_with_free_name(&dir, &token)?,
+    let earlier = joined_by(&dir, &token).filter(|_| !args.replace);
+    let joined = match (earlier, &args.name) {
+        (Some(joined), _) => joined,
+        (None, Some(name)) => join_as(&dir, &token, name, args.replace)?,
+        (None, None) => join_with_free_name(&dir, &token, args.replace)?,
     };
     let peer = joined.credentials.peer();
-    print(&format!(
-        "This host has joined as {peer}.\n{}\n",
-        next_step(&joined, &dir)
-    ))
+    let mut text = format!("This host has joined as {peer}.\n");
+    for other in joined.roles().iter().map(|it| it.credentials.peer()) {
+        if other != peer {
+            text += &format!("It stays {other} too.\n");
+        }
+    }
+    print(&format!("{text}{}\n", next_step(&joined, &dir)))
 }
 
 /// The reason why one attempt to join has failed.
@@ -107,9 +113,9 @@ impl From<JoinError> for CommandError {
     }
 }
 
-fn join_as(dir: &Path, token: &Token, name: &str) -> Result<JoinedHost, JoinError> {
+fn join_as(dir: &Path, token: &Token, name: &str, replaces: bool) -> Result<JoinedHost, JoinError> {
     join_host(dir, token, name, || {
-        if dir.join("authority.key").exists() {
+        if dir.join("authority.key").exists() || replaces && dir.join("identity.pem").exists() {
             set_aside(dir).map_err(JoinError::Other)
         } else {
             Ok(())
@@ -118,15 +124,15 @@ fn join_as(dir: &Path, token: &Token, name: &str) -> Result<JoinedHost, JoinErro
 }
 
 /// Joins under the user's own name, with a number if another person has that.
-fn join_with_free_name(dir: &Path, token: &Token) -> Result<JoinedHost, JoinError> {
+fn join_with_free_name(dir: &Path, token: &Token, replaces: bool) -> Result<JoinedHost, JoinError> {
     let own = own_name();
-    let mut joined = join_as(dir, token, &own);
+    let mut joined = join_as(dir, token, &own, replaces);
     for number in 2..=NUMBERED_NAMES_MAX {
         if !matches!(&joined, Err(JoinError::Identity(IdentityError::Refused(refusal))) if refusal.is_name_taken())
         {
             break;
         }
-        joined = join_as(dir, token, &format!("{own:.58}-{number}"));
+        joined = join_as(dir, token, &format!("{own:.58}-{number}"), replaces);
     }
     joined
 }

@@ -141,6 +141,8 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
         master::MasterEvent::Retried(tasks) => event_json("retried", tasks),
         master::MasterEvent::Dropped(tasks) => event_json("dropped", tasks),
         master::MasterEvent::Restored(part) => event_json("restored", part),
+        master::MasterEvent::SiteLinked(site) => event_json("site_linked", site),
+        master::MasterEvent::SiteForgotten(site) => event_json("site_forgotten", site),
         master::MasterEvent::Drained(windows) => event_json("drained", windows),
         master::MasterEvent::Ready(tasks) => event_json("ready", tasks),
         master::MasterEvent::SubmittedBy(first, last, name) => {

@@ -73,7 +73,9 @@ pub fn run(command: &KeyCommand) -> Result<ExitCode, CommandError> {
 }
 
 fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
-    let (replicas, others) = args.catalog.token_addresses(&args.addresses)?;
+    let (replicas, others) = args
+        .catalog
+        .token_addresses(&args.addresses, args.keys.keys.as_deref())?;
     let addresses = [&replicas[..], &others].concat();
     if addresses.is_empty() {
         eprintln!(

@@ -1,5 +1,8 @@
 //! `muster net check`: finds out why a master or foreman cannot be reached.
 
+mod federation;
+mod probe;
+
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
@@ -36,6 +39,9 @@ pub enum NetCommand {
 pub struct CheckArgs {
     /// HOST:PORT [default: the master of the project]
     address: Option<String>,
+    /// Check the whole federation: replicas, masters, standbys and sites, their versions, clocks and certificates
+    #[arg(long, conflicts_with = "address")]
+    all: bool,
     #[command(flatten)]
     master: MasterAddressArgs,
     /// Print JSON
@@ -64,6 +70,15 @@ enum Verdict {
 struct Steps(Vec<Step>);
 
 impl Steps {
+    fn warn(&mut self, name: &'static str, text: impl Into<String>) {
+        let (verdict, text) = (Verdict::Warning, text.into());
+        self.0.push(Step {
+            name,
+            verdict,
+            text,
+        });
+    }
+
     fn add(&mut self, name: &'static str, is_right: bool, text: impl Into<String>) {
         let text = text.into();
         let verdict = if is_right {
@@ -88,7 +103,11 @@ pub fn run(command: &NetCommand) -> Result<ExitCode, CommandError> {
 
 fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
     let mut steps = Steps::default();
-    runtime()?.block_on(check_steps(args, &mut steps))?;
+    if args.all {
+        runtime()?.block_on(federation::check(&args.master, &mut steps))?;
+    } else {
+        runtime()?.block_on(check_steps(args, &mut steps))?;
+    }
     let is_right = steps.0.iter().all(|step| step.verdict != Verdict::Wrong);
     if args.json {
         let steps = steps.0.iter().map(|step| {
@@ -190,11 +209,7 @@ async fn check_way(
                 "no packet comes back, so TCP is used. {}",
                 request_for(address)
             );
-            steps.0.push(Step {
-                name: "UDP",
-                verdict: Verdict::Warning,
-                text,
-            });
+            steps.warn("UDP", text);
             steps.add("TCP", true, answered);
         }
     }
@@ -220,12 +235,7 @@ async fn check_proxy(proxy: &Proxy, address: SocketAddr, steps: &mut Steps) {
                     "; most proxies allow port 443 only: start the other side with --listen-tcp 0.0.0.0:443, and use that port"
                 }
             };
-            let text = format!("{error}{advice}");
-            steps.0.push(Step {
-                name: "proxy",
-                verdict: Verdict::Warning,
-                text,
-            });
+            steps.warn("proxy", format!("{error}{advice}"));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `muster service`: keeps a master, foreman or catalog replica running on this host.
+//! `muster service`: keeps a master, foreman, catalog replica or web server running on this host.
 
 use std::path::PathBuf;
 
@@ -9,24 +9,27 @@ use muster_report::text_table::TextTable;
 
 use crate::output::{print, shell_quote};
 use crate::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
-use crate::services::{self, Manager};
+use crate::services::own_catalog::{self, CATALOG_SERVICE};
+use crate::services::{self, Manager, converge};
 
-/// Keep a master, foreman or catalog replica running on this host
+/// Keep a master, foreman, catalog replica or web server running on this host
 #[derive(Subcommand, Debug)]
 pub enum Service {
     Install(InstallArgs),
+    Restart(RestartArgs),
     Remove(RemoveArgs),
     List(ListArgs),
     Start(StartArgs),
 }
 
-/// Start a master, foreman or catalog replica now, at each boot, and again whenever it has ended
+/// Start a master, foreman, catalog replica or web server now, at each boot, and again whenever it has ended
 ///
 /// Uses systemd's user units if these may outlive a logout, or else the crontab. The service has the present directory, PATH, and
-/// the variables of Muster, of proxies, of batch systems and for the directories of XDG.
+/// the variables of Muster, of proxies, of batch systems and for the directories of XDG. A service that exists is started
+/// again if any of these differ. The command ends when the service is ready; if it fails, what ran before runs again.
 #[derive(Args, Debug)]
 pub struct InstallArgs {
-    /// The command: `master`, `foreman` or `catalog start`, and its options
+    /// The command: `master`, `foreman`, `catalog start` or `web`, and its options
     #[arg(
         value_name = "COMMAND",
         required = true,
@@ -34,6 +37,13 @@ pub struct InstallArgs {
         allow_hyphen_values = true
     )]
     words: Vec<String>,
+}
+
+/// End the process of a service and start it again, for example after an upgrade
+#[derive(Args, Debug)]
+pub struct RestartArgs {
+    /// The service, as `muster service list` names it
+    name: String,
 }
 
 /// List the services of this user
@@ -65,6 +75,7 @@ impl Service {
     pub fn run(&self, command_line: clap::Command) -> Result<ExitCode, CommandError> {
         match self {
             Service::Install(args) => install(args, command_line),
+            Service::Restart(args) => restart(&args.name),
             Service::Remove(args) => remove(args),
             Service::List(ListArgs {}) => list(),
             Service::Start(args) => Err(definition::open(&args.name, args.dir.as_deref())?.start()),
@@ -77,37 +88,69 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     let parsed = command_line.try_get_matches_from(words);
     let parsed = parsed.unwrap_or_else(|error| error.exit());
     let name = name_of(&parsed).ok_or(NoDaemon)?;
-    services::find_here(&name)?;
     let manager = Manager::find();
     if manager == Manager::None {
         return Err(NoManager.into());
     }
     let definition = ServiceDefinition::new(&name, &args.words)?;
-    manager.install(&definition)?;
-    if manager == Manager::Cron {
-        return print(&format!(
+    let address = converge(manager, &definition)?;
+    let mut text = if manager == Manager::Cron {
+        let log = definition.log();
+        format!(
             "{name} runs, and your crontab starts it again; its log is {}\n",
-            definition.log().display()
-        ));
-    }
-    let mut text = format!("{name} runs as a unit of systemd: systemctl --user status {name}\n");
+            log.display()
+        )
+    } else {
+        format!("{name} runs as a unit of systemd: systemctl --user status {name}\n")
+    };
     if manager == Manager::SystemdUntilLogout {
         text +=
             "This host ends your services when you log out. To keep them: loginctl enable-linger\n";
     }
+    match parsed.subcommand_name() {
+        Some("web") => text += &format!("{address}\n"),
+        Some("catalog") if !args.words.iter().any(|it| it.starts_with("--keys")) => {
+            text += &own_catalog::adopt(manager, &address)?
+        }
+        Some(_) | None => {}
+    }
     print(&text)
+}
+
+fn restart(name: &str) -> Result<ExitCode, CommandError> {
+    let definition = definition::open(name, None)?;
+    services::find_here(name)?;
+    Manager::find()
+        .replace(&definition, &definition)?
+        .wait_until_ready()?;
+    print(&format!("{name} runs again\n"))
 }
 
 /// Returns the name of the service that such a command makes; none if it is no daemon.
 fn name_of(parsed: &ArgMatches) -> Option<String> {
     let (role, args) = parsed.subcommand()?;
     let of = |option: &str| args.get_one::<String>(option).cloned();
+    // Hosts that share a home directory may each have a replica, and one of them the standby.
+    let beside_others = |name: String, own: String| match services::find_here(&name) {
+        Ok(_) if definition::open(&own, None).is_err() => name,
+        Ok(_) | Err(_) => own,
+    };
     match role {
         "master" if args.subcommand_name().is_none() => {
-            Some(services::master_name(&of("project")?))
+            let (project, is_standby) = (of("project")?, args.get_flag("standby"));
+            let name = services::master_name(&project);
+            Some(if is_standby {
+                beside_others(name, format!("muster-standby-{project}"))
+            } else {
+                name
+            })
         }
         "foreman" => Some(services::foreman_name(&of("site")?)),
-        "catalog" if args.subcommand_name() == Some("start") => Some("muster-catalog".to_owned()),
+        "catalog" if args.subcommand_name() == Some("start") => {
+            let own = format!("{CATALOG_SERVICE}-{}", definition::this_host());
+            Some(beside_others(CATALOG_SERVICE.to_owned(), own))
+        }
+        "web" => Some("muster-web".to_owned()),
         _ => None,
     }
 }
@@ -121,7 +164,11 @@ fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
         }
         .into());
     }
+    let address = definition.last_address();
     services::remove(&definition)?;
+    if let Some(address) = address.filter(|_| args.name == CATALOG_SERVICE) {
+        own_catalog::forget(&address)?;
+    }
     Ok(ExitCode::Success)
 }
 
@@ -157,7 +204,7 @@ impl Diagnostic for NoManager {
 /// The command does not stay.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "a service is a `master`, a `foreman` or `catalog start`; workers are started by the batch system"
+    "a service is a `master`, a `foreman`, `catalog start` or `web`; workers are started by the batch system"
 )]
 struct NoDaemon;
 

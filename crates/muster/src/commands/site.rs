@@ -1,6 +1,8 @@
 //! `muster site`: what whoever runs a cluster decides at its foreman, without master or catalog.
 
 mod add;
+mod forget;
+mod redundancy;
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,10 +15,11 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use crate::args::values::parse_name;
 use crate::output::print;
 
-/// Add a site, or decide at the host of its foreman what it does
+/// Add or forget a site, or decide at the host of its foreman what it does
 #[derive(Subcommand, Debug)]
 pub enum SiteCommand {
     Add(Box<add::AddArgs>),
+    Forget(forget::ForgetArgs),
     Stop(StopArgs),
     Start(StartArgs),
     Rules(RulesArgs),
@@ -85,21 +88,26 @@ impl Diagnostic for NoSite {
 
 impl SiteArgs {
     fn dir(&self) -> Result<PathBuf, CommandError> {
-        if let Some(dir) = &self.state_dir {
-            return Ok(dir.clone());
+        match &self.state_dir {
+            Some(dir) => Ok(dir.clone()),
+            None => foreman_dir(self.site.as_ref()),
         }
-        let foremen = dirs::state()?.join("foremen");
-        let entries = fs::read_dir(&foremen).into_iter().flatten().flatten();
-        let mut known: Vec<String> = entries
-            .filter_map(|entry| entry.file_name().into_string().ok())
-            .collect();
-        known.sort();
-        match (&self.site, &known[..]) {
-            (Some(site), _) if known.contains(site) => Ok(foremen.join(site)),
-            (None, [only]) => Ok(foremen.join(only)),
-            (_, []) => Err(NoSite::None.into()),
-            (_, _) => Err(NoSite::Several(known).into()),
-        }
+    }
+}
+
+/// Returns the state directory of the user's foreman of a site, or of the only one.
+pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
+    let foremen = dirs::state()?.join("foremen");
+    let entries = fs::read_dir(&foremen).into_iter().flatten().flatten();
+    let mut known: Vec<String> = entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect();
+    known.sort();
+    match (site, &known[..]) {
+        (Some(site), _) if known.contains(site) => Ok(foremen.join(site)),
+        (None, [only]) => Ok(foremen.join(only)),
+        (_, []) => Err(NoSite::None.into()),
+        (_, _) => Err(NoSite::Several(known).into()),
     }
 }
 
@@ -107,6 +115,7 @@ impl SiteArgs {
 pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
     match command {
         SiteCommand::Add(args) => add::add(args),
+        SiteCommand::Forget(args) => forget::forget(args),
         SiteCommand::Stop(args) => {
             let order = StopOrder {
                 at_once: args.now,

@@ -163,8 +163,6 @@ enum UpError {
         name: String,
         holder: String,
     },
-    #[error("the service {service} has not become ready: {log}")]
-    NotReady { service: String, log: String },
 }
 
 impl Diagnostic for UpError {
@@ -176,7 +174,6 @@ impl Diagnostic for UpError {
         match self {
             UpError::NoBatchSystem | UpError::StartedByHand { .. } => ExitCode::Usage,
             UpError::SilentBatchSystem { .. } => ExitCode::Unreachable,
-            UpError::NotReady { .. } => ExitCode::Failed,
         }
     }
 }

@@ -8,9 +8,12 @@ use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_frontend::{FileError, user_credentials};
 use muster_monitor::web::{Access, ServedProjects, Server, parse_token};
 use muster_monitor::{CatalogFollower, ProjectFollower};
+use muster_node::daemon::service_dir;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_transport::identity::Credentials;
+use muster_transport::keys::keep_renewed;
 use tokio::net::TcpListener;
-use tokio::task::LocalSet;
+use tokio::task::{LocalSet, spawn_local};
 
 use crate::args::{MasterAddressArgs, exit_with_parent};
 use crate::output::print;
@@ -51,12 +54,21 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     LocalSet::new().block_on(&runtime, async {
         let mut interrupt = Interrupt::listen()?;
         let failed = |source| FileError::new(args.listen.to_string(), source);
-        let listener = TcpListener::bind(args.listen).await.map_err(failed)?;
+        let (earlier_address, earlier_token) = earlier_link()
+            .filter(|_| args.with_parent.is_none())
+            .unzip();
+        let earlier_address =
+            earlier_address.filter(|it| args.listen.port() == 0 && it.ip() == args.listen.ip());
+        let candidates = Vec::from_iter(earlier_address.into_iter().chain([args.listen]));
+        let listener = TcpListener::bind(&candidates[..]).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         let name = project.as_deref().unwrap_or("federation");
-        let access = Access::new(name, address, args.token.clone())?;
+        let access = Access::new(name, address, args.token.clone().or(earlier_token))?;
         let views = open_views(&master, project, replicas).await?;
         print(&format!("{}\n", access.link()))?;
+        if args.with_parent.is_none() {
+            service_dir::announce(&access.link());
+        }
         let server = Server::new(views, access);
         tokio::select! {
             () = server.serve(listener) => {}
@@ -64,6 +76,13 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
         }
         Ok(ExitCode::Success)
     })
+}
+
+/// Returns the address and the token that the service had, if this process is one. Its link stays valid.
+fn earlier_link() -> Option<(SocketAddr, String)> {
+    let (_, link) = service_dir::last_ready(&service_dir::own()?)?;
+    let (address, token) = link.strip_prefix("http://")?.split_once("/?token=")?;
+    Some((address.parse().ok()?, token.to_owned()))
 }
 
 /// Connects to the master of `project`, and prepares to ask the catalog at `replicas`.
@@ -81,6 +100,7 @@ async fn open_views(
         return Ok(ServedProjects::new(home, None));
     };
     let credentials = Arc::new(user_credentials(master.keys.clone())?);
+    spawn_local(keep_renewed(Credentials::clone(&credentials)));
     let location = MasterLocation {
         address: None,
         catalog: Some(replicas.clone()),

@@ -13,6 +13,7 @@ use std::time::Duration;
 use muster_frontend::FileError;
 use muster_frontend::records::dirs;
 use muster_node::daemon::DaemonError;
+use muster_node::daemon::service_dir::{self, DEFINITION_FILE as FILE};
 use muster_node::pools::service_variables;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_store::{DirLock, LockError, LockHolder};
@@ -120,14 +121,47 @@ impl ServiceDefinition {
         }
     }
 
-    /// Waits until the service has ended, for as long as a daemon may take.
-    pub fn wait_for_end(&self) -> Result<(), CommandError> {
+    /// Waits until its process `pid` has ended, for as long as a daemon may take. Returns whether it has.
+    pub fn wait_for_end(&self, pid: u32) -> Result<bool, CommandError> {
         let mut waited = Duration::ZERO;
-        while waited < END_TIMEOUT && self.whereabouts()? != Whereabouts::Stopped {
+        while self.whereabouts()? == Whereabouts::Process(pid) {
+            if waited >= END_TIMEOUT {
+                return Ok(false);
+            }
             thread::park_timeout(LOCK_INTERVAL);
             waited += LOCK_INTERVAL;
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Returns its address if it runs and has said that it is ready.
+    pub fn ready_address(&self) -> Option<String> {
+        let (pid, address) = service_dir::last_ready(&self.place)?;
+        (self.whereabouts().ok()? == Whereabouts::Process(pid)).then_some(address)
+    }
+
+    /// Returns the address at which it was ready last.
+    pub fn last_address(&self) -> Option<String> {
+        Some(service_dir::last_ready(&self.place)?.1)
+    }
+
+    /// Whether it runs as `wanted` would, with the program that is at its path now.
+    pub fn runs_as(&self, wanted: &ServiceDefinition) -> bool {
+        let Ok(Whereabouts::Process(pid)) = self.whereabouts() else {
+            return false;
+        };
+        // The link of a program that was replaced ends in "(deleted)".
+        fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|it| it == wanted.program)
+            && (&self.words, &self.directory) == (&wanted.words, &wanted.directory)
+            && self.environment == wanted.environment
+    }
+
+    /// Whether its command or environment names a catalog.
+    pub fn names_catalog(&self) -> bool {
+        self.environment
+            .get("MUSTER_CATALOG")
+            .is_some_and(|it| !it.is_empty())
+            || self.words.iter().any(|word| word.starts_with("--catalog"))
     }
 
     /// Finds out where the service runs.
@@ -308,5 +342,3 @@ const LOCK_ATTEMPTS: u32 = 10;
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
 /// SIGTERM ends a daemon within ten seconds.
 const END_TIMEOUT: Duration = Duration::from_secs(11);
-/// The name of the file in the directory of a service.
-const FILE: &str = "service.json";

@@ -18,14 +18,18 @@ pub fn is_available() -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Writes the unit of a service, and starts it.
-pub fn install(definition: &ServiceDefinition) -> Result<(), CommandError> {
+/// Writes the unit of a service.
+pub fn enable(definition: &ServiceDefinition) -> Result<(), CommandError> {
     let path = unit_path(definition)?;
     let parent = path.parent().unwrap_or(&path);
     let written = fs::create_dir_all(parent).and_then(|()| fs::write(&path, unit(definition)));
     written.map_err(|source| FileError::new(&path, source))?;
     run(&["daemon-reload"])?;
-    run(&["enable", "--quiet", definition.name()])?;
+    run(&["enable", "--quiet", definition.name()])
+}
+
+/// Starts a service, or starts it again.
+pub fn restart(definition: &ServiceDefinition) -> Result<(), CommandError> {
     run(&["restart", definition.name()])
 }
 

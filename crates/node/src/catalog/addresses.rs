@@ -1,10 +1,17 @@
 //! Resolves addresses, and determines those to advertise.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
+use muster_proto::Role;
 use muster_proto::limits::ADDRESSES_MAX;
-use muster_transport::endpoint::remember_host_name;
+use muster_proto::wire::CloseCode;
+use muster_transport::endpoint::{LinkKind, dial, remember_host_name};
+use muster_transport::identity::Credentials;
+use muster_transport::tasks::Tasks;
 use tokio::net::lookup_host;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
 /// Resolves addresses in order; invalid ones are left out.
 pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
@@ -21,7 +28,7 @@ pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
 
 /// Returns the addresses that a process listening at `local` advertises: the address itself, or, if it is
 /// unspecified, those by which the host reaches `far` and the internet. Without such a route, those
-/// of its interfaces.
+/// of its interfaces, and only without these the loopback address.
 ///
 /// Sends nothing: the operating system only looks up its routes.
 pub fn advertised_addresses(local: SocketAddr, far: &[SocketAddr]) -> Vec<String> {
@@ -35,7 +42,8 @@ pub fn advertised_addresses(local: SocketAddr, far: &[SocketAddr]) -> Vec<String
         .then(|| SocketAddr::from((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9)));
     let mut addresses = Vec::new();
     for far in far.iter().chain([&world]).chain(&world_v6) {
-        if let Some(ip) = local_ip_towards(*far) {
+        let is_usable = |ip: &IpAddr| !ip.is_loopback() && (ip.is_ipv4() || local.is_ipv6());
+        if let Some(ip) = local_ip_towards(*far).filter(is_usable) {
             let address = SocketAddr::new(ip, local.port()).to_string();
             if !addresses.contains(&address) && addresses.len() < ADDRESSES_MAX {
                 addresses.push(address);
@@ -71,29 +79,72 @@ pub fn addresses_for_nodes(local: SocketAddr) -> Vec<String> {
     addresses
 }
 
-/// Returns the address at which this host reaches a process that listens at `local`.
+/// Returns those of `texts` that mean the same on other hosts. Loopback addresses and names without
+/// a domain stay only if there is nothing else.
+pub fn for_other_hosts(mut texts: Vec<String>) -> Vec<String> {
+    let is_bare = |text: &String| text.parse::<SocketAddr>().is_err() && !text.contains('.');
+    let rank = |text: &String| (is_loopback(text), is_bare(text));
+    let best = texts.iter().map(rank).min();
+    texts.retain(|text| Some(rank(text)) == best);
+    texts
+}
+
+/// Whether `HOST:PORT` is written as an address of the loopback interface.
+pub fn is_loopback(text: &str) -> bool {
+    let parsed = text.parse::<SocketAddr>();
+    text.starts_with("localhost:") || parsed.is_ok_and(|it| it.ip().to_canonical().is_loopback())
+}
+
+/// Returns the address at which this host reaches a process that listens at `local`. A socket for all
+/// interfaces takes IPv4 in any case.
 pub fn near_address(mut local: SocketAddr) -> SocketAddr {
     if local.ip().is_unspecified() {
-        let has_v6 = local.is_ipv6() && std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
-        local.set_ip(if has_v6 {
-            Ipv6Addr::LOCALHOST.into()
-        } else {
-            Ipv4Addr::LOCALHOST.into()
-        });
+        local.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     local
 }
 
-/// Returns the address for all interfaces: that of IPv4, unless the host has only IPv6.
+/// Returns the address for all interfaces, by IPv4 and IPv6; by IPv4 alone if the host has no other.
 pub fn any_address(port: u16) -> SocketAddr {
-    let any_v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
-    let own = interface_addresses(any_v6);
-    if !own.is_empty() && own.iter().all(SocketAddr::is_ipv6) {
-        any_v6
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    if interfaces.iter().any(|it| it.ip().is_ipv6()) {
+        SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))
     } else {
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
     }
 }
+
+/// Returns the first of `addresses` at which a process of one of these roles answers, or else the
+/// first of all. A single address is not tried.
+pub async fn first_that_answers(
+    addresses: &[SocketAddr],
+    credentials: &Credentials,
+    roles: &'static [Role],
+) -> Option<SocketAddr> {
+    if addresses.len() <= 1 {
+        return addresses.first().copied();
+    }
+    let ((sender, mut answers), mut tasks) = (mpsc::unbounded_channel(), Tasks::new());
+    for (&address, turn) in addresses.iter().take(ADDRESSES_MAX).zip(0..) {
+        let (sender, credentials) = (sender.clone(), credentials.clone());
+        tasks.spawn("probe", async move {
+            sleep(STAGGER * turn).await;
+            if let Ok(link) = dial(address, &credentials, LinkKind::Certificates, roles).await {
+                link.close(CloseCode::Done);
+                // The receiver is gone if another address was faster.
+                sender.send(address).ok();
+            }
+        });
+    }
+    drop(sender);
+    let answered = timeout(PROBE_TIMEOUT, answers.recv()).await.ok().flatten();
+    answered.or(addresses.first().copied())
+}
+
+/// The head start of each address before the next, as in RFC 8305.
+const STAGGER: Duration = Duration::from_millis(250);
+/// The time within which one of several addresses has to answer, also by TCP.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the addresses of this host that others can use, IPv4 first. A socket of IPv6 takes both kinds.
 fn interface_addresses(local: SocketAddr) -> Vec<SocketAddr> {
@@ -138,9 +189,26 @@ mod tests {
     fn an_address_that_means_all_is_told_as_one_that_can_be_dialled() {
         let far = SocketAddr::from(([127, 0, 0, 1], 7));
         let told = advertised_addresses(SocketAddr::from(([0, 0, 0, 0], 9_097)), &[far]);
-        assert_eq!(told.first().map(String::as_str), Some("127.0.0.1:9097"));
+        let has_network = !interface_addresses(SocketAddr::from(([0, 0, 0, 0], 0))).is_empty();
+        assert_eq!(
+            told.iter().any(|it| is_loopback(it)),
+            !has_network,
+            "{told:?}"
+        );
         let one = SocketAddr::from(([10, 1, 2, 3], 5));
         assert_eq!(advertised_addresses(one, &[far]), ["10.1.2.3:5"]);
+    }
+
+    #[test]
+    fn loopback_addresses_and_bare_names_are_passed_on_only_for_lack_of_others() {
+        let passed =
+            |texts: &str| for_other_hosts(texts.split(' ').map(str::to_owned).collect()).join(" ");
+        assert_eq!(
+            passed("localhost:1 head:1 10.0.0.1:1 a.example.org:1 [::1]:1"),
+            "10.0.0.1:1 a.example.org:1"
+        );
+        assert_eq!(passed("127.0.1.1:1 head:1"), "head:1");
+        assert_eq!(passed("127.0.0.1:1 127.0.0.1:2"), "127.0.0.1:1 127.0.0.1:2");
     }
 
     #[test]

@@ -1,24 +1,27 @@
-//! A client of the catalog: sends requests to any replica, follows the leader, and retries until a deadline.
+//! A client of the catalog: sends requests to any replica, and retries until a deadline.
 //!
 //! Commands are numbered within a session, so that one whose response was lost is repeated and applied once (C10).
 //! After the deadline, [`CatalogError`] tells whether a change may still have happened.
 
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_proto::catalog::{
     CatalogCommand, Change, CommandId, CommandReply, Filter, Freshness, Item, ItemPage, Key,
-    Member, MembershipChange, NamedItem, Query, Refusal, ReplicaStatus, RequestError, Response,
-    Revision,
+    KeyKind, Member, MembershipChange, NamedItem, Pattern, Query, Refusal, ReplicaStatus,
+    RequestError, Response, Revision, Value,
 };
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::limits::{ASK_WAIT_MAX, PAGE_ITEMS_MAX};
 use muster_proto::wire::CatalogOperation;
 use muster_proto::{Span, Time};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use super::connection::{self, ClientConnection, PendingRequest, RequestLost, to_span};
+use super::connection::{
+    self, ClientConnection, LearnedFacts, PendingRequest, RequestLost, allowance, to_span,
+};
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
@@ -30,6 +33,7 @@ pub struct CatalogClient {
     requests: mpsc::Sender<PendingRequest>,
     clock: Clock,
     sessions: Arc<Mutex<Vec<Session>>>,
+    learned: Arc<LearnedFacts>,
     connection: Arc<Tasks>,
 }
 
@@ -108,14 +112,46 @@ impl CatalogClient {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let clock = Clock::start();
         let mut tasks = Tasks::new();
-        let line = ClientConnection::new(members, credentials, clock, receiver);
+        let learned = Arc::<LearnedFacts>::default();
+        let line =
+            ClientConnection::new(members, credentials, clock, receiver, Arc::clone(&learned));
         tasks.spawn("catalog client", line.run());
         CatalogClient {
             requests,
             clock,
             sessions: Arc::default(),
+            learned,
             connection: Arc::new(tasks),
         }
+    }
+
+    /// Returns the address from which the catalog sees this process, once it has told that.
+    pub fn seen_from(&self) -> watch::Receiver<Option<IpAddr>> {
+        self.learned.seen_from.subscribe()
+    }
+
+    /// Returns the addresses of the members. The client asks for them while this receiver exists.
+    pub fn follow_members(&self) -> watch::Receiver<Vec<String>> {
+        self.learned.members.subscribe()
+    }
+
+    /// Returns the members, as the connected replica knows them.
+    ///
+    /// # Errors
+    /// See [`CatalogError`].
+    pub async fn members(&self, patience: Duration) -> Result<Vec<Member>, CatalogError> {
+        let filter = Filter {
+            kind: KeyKind::Member,
+            names: Pattern::All,
+        };
+        let (items, _) = self.list(&filter, Freshness::Stale, patience).await?;
+        let member_of = |named: NamedItem| {
+            let Value::Member(member) = named.item.value else {
+                return None;
+            };
+            Some(member)
+        };
+        Ok(items.into_iter().filter_map(member_of).collect())
     }
 
     /// Returns the storage and identity of the replica at `address`.
@@ -348,8 +384,11 @@ impl CatalogClient {
         let mut is_first = true;
         let mut is_open = false;
         loop {
+            let now = self.clock.now();
+            // A command takes the round trips of a connection, of a session and of itself.
+            let until = until + Span(3 * allowance(&self.learned).0);
             let tried = self
-                .request_once(operation.clone(), until.min(self.clock.now() + TRY_TIMEOUT))
+                .request_once(operation.clone(), until.min(now + TRY_TIMEOUT))
                 .await;
             let why = match tried {
                 Ok(Response::Error(RequestError::NotLeader { .. } | RequestError::NoQuorum)) => {

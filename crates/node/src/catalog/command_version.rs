@@ -5,7 +5,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{
     CatalogCommand, Filter, Freshness, KeyKind, Member, Pattern, Refusal, Value,
 };
@@ -18,7 +17,7 @@ use super::addresses::resolve;
 use super::connection::connect_to;
 use super::{CatalogClient, CatalogError};
 
-/// Runs in the replica that listens at `address`, until the catalog has this release's version.
+/// Runs in the replica that listens at `address`, until the catalog knows claims.
 pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Arc<Credentials>) {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -64,7 +63,7 @@ async fn try_to_raise(
         .0
     {
         if let Value::Member(member) = &named.item.value
-            && !is_upgraded(member, credentials).await
+            && wire_version_of(member, credentials).await <= Some(LAST_VERSION)
         {
             return Ok(Step::NotUpgraded);
         }
@@ -72,32 +71,36 @@ async fn try_to_raise(
     client
         .command(
             CatalogCommand::SetCommandVersion {
-                version: COMMAND_VERSION,
+                version: CLAIMS_VERSION,
             },
             TIMEOUT,
         )
         .await?;
     tracing::info!(
-        version = COMMAND_VERSION,
+        version = CLAIMS_VERSION,
         "all replicas are upgraded: the catalog has a new command version"
     );
     Ok(Step::Raised)
 }
 
-/// Whether a replica answers, with a wire version that came with the new commands.
-async fn is_upgraded(member: &Member, credentials: &Credentials) -> bool {
+/// Returns the wire version of a replica; none if it does not answer.
+pub(super) async fn wire_version_of(member: &Member, credentials: &Credentials) -> Option<u16> {
     for address in resolve(&member.addresses).await {
         if let Ok(Ok((link, (_, frames)))) =
-            timeout(TIMEOUT, connect_to(address, credentials)).await
+            timeout(DIAL_TIMEOUT, connect_to(address, credentials)).await
         {
-            let is_upgraded = *link.peer() == member.peer && frames.version() > LAST_VERSION;
+            let version = (*link.peer() == member.peer).then(|| frames.version());
             link.finish(CloseCode::Done).await;
-            return is_upgraded;
+            return version;
         }
     }
-    false
+    None
 }
 
+/// The command version with claims. A later one is set only when a command needs it, so that
+/// replicas can return to the release before for as long as possible.
+const CLAIMS_VERSION: u16 = 2;
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(1);
 const UPGRADE_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);

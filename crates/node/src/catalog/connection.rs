@@ -1,10 +1,11 @@
-//! The single connection of a client to the catalog: to any replica at first, and to the leader once it is known.
+//! The single connection of a client to the catalog: to any replica, or to a leader of an earlier release
+//! when a replica refers to it.
 //!
 //! A replica that does not answer in time is replaced by the next. Its pending requests are returned to their
 //! callers, which know whether they may be repeated.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,10 +14,12 @@ use muster_proto::catalog::{
     Value,
 };
 use muster_proto::legacy::LAST_VERSION;
-use muster_proto::wire::{CatalogCancel, CatalogOperation, CatalogRequest, CloseCode, Frame};
+use muster_proto::wire::{
+    Addresses, CatalogCancel, CatalogOperation, CatalogRequest, CloseCode, Frame,
+};
 use muster_proto::{Peer, Role, Span, Time};
 use quinn::SendStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::addresses::resolve;
@@ -46,6 +49,40 @@ pub(super) enum RequestLost {
     NotSent(String),
 }
 
+/// What a client's connection has learned. The client's clones share it.
+#[derive(Debug, Default)]
+pub(super) struct LearnedFacts {
+    /// The time that a request needs on the network: to the replica, and from there to a majority.
+    pub(super) round_trip: watch::Sender<Span>,
+    /// The address from which the replica sees this process.
+    pub(super) seen_from: watch::Sender<Option<IpAddr>>,
+    /// The addresses of the members. They are asked for while it has a receiver.
+    pub(super) members: watch::Sender<Vec<String>>,
+}
+
+/// A new connection, and its streams.
+type Dialled = (Link, (SendStream, FrameReader));
+
+/// The dials that have not ended. A distant replica answers when later rounds have begun.
+struct OpenDials {
+    tasks: Tasks,
+    sender: mpsc::UnboundedSender<(usize, Result<Dialled, String>)>,
+    results: mpsc::UnboundedReceiver<(usize, Result<Dialled, String>)>,
+    count: usize,
+}
+
+impl Default for OpenDials {
+    fn default() -> OpenDials {
+        let (sender, results) = mpsc::unbounded_channel();
+        OpenDials {
+            tasks: Tasks::new(),
+            sender,
+            results,
+            count: 0,
+        }
+    }
+}
+
 /// The addresses of the replicas and the pending requests.
 pub(super) struct ClientConnection {
     credentials: Arc<Credentials>,
@@ -63,8 +100,12 @@ pub(super) struct ClientConnection {
     unsent: Vec<PendingRequest>,
     sent: BTreeMap<u64, SentRequest>,
     next_request: u64,
-    /// The time-out of the next dial.
+    dials: OpenDials,
+    /// The time after which the next round of dials begins.
     dial_timeout: Duration,
+    /// The time for which the next leader is awaited before other replicas are dialled.
+    leader_timeout: Duration,
+    learned: Arc<LearnedFacts>,
     last_error: String,
     /// The wire version of the connection.
     version: u16,
@@ -89,6 +130,7 @@ impl ClientConnection {
         credentials: Arc<Credentials>,
         clock: Clock,
         requests: mpsc::Receiver<PendingRequest>,
+        learned: Arc<LearnedFacts>,
     ) -> ClientConnection {
         ClientConnection {
             known: KnownReplicas::of(&credentials, &replicas),
@@ -101,7 +143,10 @@ impl ClientConnection {
             unsent: Vec::new(),
             sent: BTreeMap::new(),
             next_request: 1,
+            dials: OpenDials::default(),
             dial_timeout: DIAL_MIN,
+            leader_timeout: DIAL_MIN,
+            learned,
             version: 0,
             last_error: "no replica was tried yet".to_owned(),
         }
@@ -117,9 +162,9 @@ impl ClientConnection {
         loop {
             match self.connect_any().await {
                 Some((link, (sending, frames))) => {
-                    self.dial_timeout = DIAL_MIN;
+                    (self.dials, self.dial_timeout) = (OpenDials::default(), DIAL_MIN);
                     let begun = self.clock.now();
-                    let over = self.exchange(sending, frames).await;
+                    let over = self.exchange(&link, sending, frames).await;
                     self.fail_sent();
                     link.finish(CloseCode::Done).await;
                     if let ConnectionClosed::ClientClosed = over {
@@ -161,11 +206,13 @@ impl ClientConnection {
     /// short intervals, and takes the first that answers.
     async fn connect_any(&mut self) -> Option<(Link, (SendStream, FrameReader))> {
         let hint = resolve(&std::mem::take(&mut self.leader_hint)).await;
-        let dials = hint
-            .into_iter()
-            .map(|address| (self.last_replica, Duration::ZERO, address));
-        if let Some(reached) = self.dial_first(dials.collect()).await {
-            return Some(reached);
+        if !hint.is_empty() {
+            let dials = hint.into_iter();
+            let dials = dials.map(|address| (self.last_replica, Duration::ZERO, address));
+            if let Some(reached) = self.dial_first(dials.collect(), self.leader_timeout).await {
+                return Some(reached);
+            }
+            self.leader_timeout = (self.leader_timeout * 2).min(DIAL_MAX);
         }
         let mut dials = Vec::new();
         for turn in 1..=self.replicas.len() {
@@ -184,47 +231,56 @@ impl ClientConnection {
                     .map(|address| (replica, pause, address)),
             );
         }
-        self.dial_first(dials).await
+        let stagger = STAGGER * u32::try_from(self.replicas.len()).unwrap_or(1);
+        self.dial_first(dials, self.dial_timeout + stagger).await
     }
 
-    /// Dials several addresses, each after a pause, and takes the first that answers.
+    /// Dials several addresses, each after a pause. Takes the first connection within `patience`,
+    /// also of an earlier round.
     async fn dial_first(
         &mut self,
         dials: Vec<(usize, Duration, SocketAddr)>,
-    ) -> Option<(Link, (SendStream, FrameReader))> {
-        let (sender, mut reached) = mpsc::channel(dials.len().max(1));
-        let mut tasks = Tasks::new();
+        patience: Duration,
+    ) -> Option<Dialled> {
         for (replica, pause, address) in dials {
-            let (sender, credentials) = (sender.clone(), Arc::clone(&self.credentials));
-            let patience = self.dial_timeout;
-            tasks.spawn("catalog client dial", async move {
+            let (sender, credentials) = (self.dials.sender.clone(), Arc::clone(&self.credentials));
+            self.last_error = format!("no answer from {address}");
+            self.dials.count += 1;
+            self.dials.tasks.spawn("catalog client dial", async move {
                 sleep(pause).await;
-                let linked = timeout(patience, connect_to(address, &credentials)).await;
-                let linked = linked.unwrap_or_else(|_| Err(format!("no answer from {address}")));
                 // The receiver is gone if another address was faster.
-                sender.send((replica, linked)).await.ok();
+                sender
+                    .send((replica, connect_to(address, &credentials).await))
+                    .ok();
             });
         }
-        drop(sender);
-        while let Some((replica, linked)) = reached.recv().await {
-            match linked {
-                Ok(linked) => {
-                    self.last_replica = replica;
-                    return Some(linked);
+        let first = async {
+            while self.dials.count > 0 {
+                let (replica, linked) = self.dials.results.recv().await?;
+                self.dials.count -= 1;
+                match linked {
+                    Ok(linked) => {
+                        self.last_replica = replica;
+                        return Some(linked);
+                    }
+                    Err(why) => self.last_error = why,
                 }
-                Err(why) => self.last_error = why,
             }
-        }
-        None
+            None
+        };
+        timeout(patience, first).await.ok().flatten()
     }
 
     /// Sends requests and passes on responses, until the connection is lost or another replica is better.
     async fn exchange(
         &mut self,
+        link: &Link,
         mut sending: SendStream,
         mut frames: FrameReader,
     ) -> ConnectionClosed {
         self.version = frames.version();
+        let round_trip = to_span(link.statistics().rtt);
+        self.learned.round_trip.send_replace(round_trip);
         let mut bytes = Vec::new();
         let mut look = interval(TIMEOUT_CHECK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -253,6 +309,7 @@ impl ClientConnection {
                             return ConnectionClosed::ConnectionLost;
                         }
                     }
+                    Ok(Frame::Addresses(told)) => self.learn_addresses(&told, round_trip),
                     Ok(_) | Err(_) => {
                         self.last_error = "the connection to the catalog ended".to_owned();
                         return ConnectionClosed::ConnectionLost;
@@ -271,9 +328,21 @@ impl ClientConnection {
         }
     }
 
+    /// Notes what a replica has told, which is a `round_trip` away.
+    fn learn_addresses(&mut self, told: &Addresses, round_trip: Span) {
+        // A follower asks the leader, which asks a majority.
+        let farther = Span(told.round_trip.0.saturating_mul(2));
+        self.learned
+            .round_trip
+            .send_replace(round_trip + farther.min(ROUND_TRIP_MAX));
+        self.learned
+            .seen_from
+            .send_replace(told.seen_from.parse().ok());
+    }
+
     /// Asks for the members, if this client follows them. Returns the time of the next question.
     fn ask_for_members(&self, bytes: &mut Vec<u8>) -> Time {
-        if self.known.is_some() {
+        if self.known.is_some() || self.learned.members.receiver_count() > 0 {
             let query = Query::List {
                 filter: Filter {
                     kind: KeyKind::Member,
@@ -294,7 +363,7 @@ impl ClientConnection {
     }
 
     fn learn_members(&mut self, response: Response) {
-        let (Response::Found(page), Some(known)) = (response, &self.known) else {
+        let Response::Found(page) = response else {
             return;
         };
         // A replica that is joining knows none yet.
@@ -308,7 +377,14 @@ impl ClientConnection {
                 Vec::new()
             }
         });
-        for address in known.update(addresses) {
+        let members = Vec::from_iter(addresses);
+        let known = self
+            .known
+            .as_ref()
+            .map(|it| it.update(members.iter().cloned()));
+        (self.learned.members)
+            .send_if_modified(|it| std::mem::replace(it, members.clone()) != members);
+        for address in known.unwrap_or(members) {
             self.replicas
                 .extend((!self.replicas.contains(&address)).then_some(address));
         }
@@ -328,6 +404,7 @@ impl ClientConnection {
         }
         let request = self.next_request;
         self.next_request += 1;
+        let deadline = deadline + allowance(&self.learned);
         let timeout = deadline.since(self.clock.now());
         Frame::from(CatalogRequest {
             id: request,
@@ -440,6 +517,12 @@ fn needs_upgrade(operation: &CatalogOperation) -> bool {
     matches!(operation, CatalogOperation::Command(_, command) if command.version() > 1)
 }
 
+/// Returns the time that a try gets in addition for the distance of the catalog.
+pub(super) fn allowance(learned: &LearnedFacts) -> Span {
+    let round_trip = (*learned.round_trip.borrow()).min(ROUND_TRIP_MAX);
+    Span(round_trip.0 * 3 / 2)
+}
+
 /// Converts a duration for state machines.
 pub(super) fn to_span(patience: Duration) -> Span {
     Span(u64::try_from(patience.as_micros()).unwrap_or(u64::MAX))
@@ -450,10 +533,12 @@ const MEMBERS_REQUEST: u64 = 0;
 const MEMBERS_INTERVAL: Span = Span::secs(5);
 /// More than a catalog has.
 const MEMBERS_MAX: u32 = 32;
-/// The first time-out of a dial. QUIC repeats a lost first packet only after a second, and clients of a replica that
+/// The longest time on the network that time-outs follow.
+const ROUND_TRIP_MAX: Span = Span::secs(4);
+/// The time until the second round of dials. QUIC repeats a lost first packet only after a second, and clients of a replica that
 /// has just started would wait that long.
 const DIAL_MIN: Duration = Duration::from_millis(300);
-/// The longest time-out of a dial, after several rounds.
+/// The longest time between two rounds.
 const DIAL_MAX: Duration = Duration::from_secs(3);
 /// The pause before the next replica is dialled in parallel: several round trips within a site.
 const STAGGER: Duration = Duration::from_millis(50);

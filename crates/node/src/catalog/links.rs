@@ -4,14 +4,15 @@
 //! the other link is much younger, it replaces the older one, which its dialer must have lost.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use muster_catalog::CatalogReplica;
+use muster_catalog::{CatalogReplica, ReplicaInput};
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{Member, NodeId};
-use muster_proto::wire::{CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello};
+use muster_proto::wire::{CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello, VERSIONS};
 use muster_proto::{Peer, Role, Span, Time};
 use quinn::SendStream;
 use tokio::sync::mpsc;
@@ -52,6 +53,8 @@ pub(super) enum CatalogLinkEvent {
     ClientLinked {
         client: ClientId,
         peer: Peer,
+        /// The address from which its packets come.
+        address: SocketAddr,
         outbox: Arc<LinkOutbox>,
     },
     /// A client has sent a request.
@@ -205,6 +208,17 @@ impl ReplicaLinks {
             }
             None => InsertResult::New,
         }
+    }
+
+    /// Returns the properties of all links, for the state machine.
+    pub(super) fn measure(&self) -> Vec<ReplicaInput> {
+        let measure =
+            |(node, ActiveLink { link, .. }): (&NodeId, &ActiveLink)| ReplicaInput::LinkMeasured {
+                node: *node,
+                round_trip: super::connection::to_span(link.link.statistics().rtt),
+                takes_forwarded: link.outbox.version() >= VERSIONS.1,
+            };
+        self.links.iter().map(measure).collect()
     }
 
     /// Returns whether this is the current link to a replica.
@@ -420,6 +434,7 @@ impl LinkContext {
         let came = CatalogLinkEvent::ClientLinked {
             client,
             peer,
+            address: link.remote_address(),
             outbox,
         };
         if self.events.send(came).await.is_err() {

@@ -7,6 +7,7 @@ use muster_proto::{Epoch, Span};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
+use super::own_addresses::OwnAddresses;
 use super::{CatalogClient, CatalogError};
 
 /// How a project asks for its name.
@@ -44,7 +45,19 @@ pub async fn keep_claimed(
     client: CatalogClient,
     key: Key,
     claim: Option<Claim>,
+    values: watch::Receiver<Value>,
+) {
+    keep_registered(client, key, claim, values, None).await;
+}
+
+/// Like [`keep_claimed`]. With `own`, the value gets the present addresses, and a change of these
+/// is registered within seconds.
+pub async fn keep_registered(
+    client: CatalogClient,
+    key: Key,
+    claim: Option<Claim>,
     mut values: watch::Receiver<Value>,
+    own: Option<OwnAddresses>,
 ) {
     let mut registration = Registration {
         client,
@@ -57,10 +70,14 @@ pub async fn keep_claimed(
     };
     let mut said = None;
     loop {
-        let (value, was_registered) = (
+        let (mut value, was_registered) = (
             values.borrow_and_update().clone(),
             registration.is_registered,
         );
+        let addresses = own.as_ref().map(OwnAddresses::current);
+        addresses
+            .iter()
+            .for_each(|it| set_addresses(&mut value, it));
         let name = registration.key.name.clone();
         let pause = match registration.update(value).await {
             Ok(()) => {
@@ -85,8 +102,30 @@ pub async fn keep_claimed(
                 RETRY_PAUSE
             }
         };
-        if wait_for_change(&mut values, pause).await {
+        let is_over = tokio::select! {
+            is_over = wait_for_change(&mut values, pause) => is_over,
+            () = wait_for_move(own.as_ref(), addresses) => false,
+        };
+        if is_over {
             return registration.remove().await;
+        }
+    }
+}
+
+fn set_addresses(value: &mut Value, addresses: &[String]) {
+    if let Value::Project(project) = value {
+        addresses.clone_into(&mut project.addresses);
+    } else if let Value::Foreman(site) = value {
+        addresses.clone_into(&mut site.addresses);
+    }
+}
+
+/// Completes when the daemon has other addresses than the `registered` ones.
+async fn wait_for_move(own: Option<&OwnAddresses>, registered: Option<Vec<String>>) {
+    loop {
+        tokio::time::sleep(RETRY_PAUSE).await;
+        if own.map(OwnAddresses::current) != registered {
+            return;
         }
     }
 }

@@ -5,6 +5,7 @@
 //! turn never waits, except while the journal is rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,9 +18,10 @@ use muster_proto::catalog::{NodeId, RequestError, Response};
 use muster_proto::limits::INPUTS_PER_TURN_MAX;
 use muster_proto::machine::{Gate, Machine as _, Record as _};
 use muster_proto::wire::{
-    CatalogOperation, CatalogRequest, CatalogResponse, CloseCode, Frame, RaftMessage,
+    Addresses, CatalogOperation, CatalogRequest, CatalogResponse, CloseCode, Frame, RaftMessage,
+    VERSIONS,
 };
-use muster_proto::{Lsn, Peer, Span};
+use muster_proto::{Lsn, Peer, Span, Time};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -91,6 +93,8 @@ struct Replica {
     link_events: mpsc::Receiver<CatalogLinkEvent>,
     local_requests: mpsc::Receiver<LocalReplicaRequest>,
     stop: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// The time at which the state machine was last told the round trips.
+    measured_at: Time,
     wants_compaction: bool,
     halt: Option<HaltReason>,
     is_leaving: bool,
@@ -149,6 +153,7 @@ impl Replica {
             link_events: event,
             local_requests: setup.local_requests,
             stop: setup.stop,
+            measured_at: Time(0),
             wants_compaction: false,
             halt: None,
             is_leaving: false,
@@ -216,6 +221,9 @@ impl Replica {
     /// Passes the final tick to the state machine, and flushes its outputs.
     fn end_turn(&mut self) -> Result<(), JournalLost> {
         let now = self.clock.now();
+        if now.since(self.measured_at) >= MEASURE_INTERVAL {
+            self.measure_links();
+        }
         if self
             .catalog
             .deadline()
@@ -303,20 +311,18 @@ impl Replica {
             CatalogLinkEvent::ClientLinked {
                 client,
                 peer,
+                address,
                 outbox,
             } => {
                 let requests = BTreeMap::new();
-                if self.clients.len() >= CLIENTS_MAX {
-                    outbox.close(CloseCode::Full);
-                    return;
-                }
-                self.clients.insert(
+                self.add_client(
                     client,
                     ClientState {
                         peer,
                         outbox,
                         requests,
                     },
+                    address,
                 );
             }
             CatalogLinkEvent::ClientRequest { client, request } => {
@@ -348,6 +354,33 @@ impl Replica {
         }
         tracing::info!(%peer, node = node.0, "connected to a replica");
         self.handle_input(ReplicaInput::LinkUp { node, peer });
+        self.measure_links();
+    }
+
+    fn measure_links(&mut self) {
+        self.measured_at = self.clock.now();
+        for measured in self.replica_links.measure() {
+            self.handle_input(measured);
+        }
+    }
+
+    /// Adds a client, and tells it from where it is seen.
+    fn add_client(&mut self, id: ClientId, client: ClientState, address: SocketAddr) {
+        if self.clients.len() >= CLIENTS_MAX {
+            return client.outbox.close(CloseCode::Full);
+        }
+        if client.outbox.version() >= VERSIONS.1 {
+            let told = Addresses {
+                seen_from: address.ip().to_canonical().to_string(),
+                catalog: Vec::new(),
+                round_trip: self.catalog.round_trip(),
+                wall_ms: muster_transport::clock::wall_ms(),
+            };
+            // The outbox is empty.
+            client.outbox.push(&told.into()).ok();
+            self.clients_to_flush.insert(id);
+        }
+        self.clients.insert(id, client);
     }
 
     fn handle_client_request(&mut self, id: ClientId, request: CatalogRequest) {
@@ -467,6 +500,8 @@ impl Replica {
     }
 }
 
+/// The time between two measurements of the round trips.
+const MEASURE_INTERVAL: Span = Span::secs(2);
 /// Connected clients: as many as the directory has names.
 const CLIENTS_MAX: usize = 16_384;
 /// Pending requests of one client.

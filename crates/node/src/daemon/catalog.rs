@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::{DaemonError, DaemonOptions, open_listener, report_ready, runtime, state};
 use crate::catalog::addresses::{advertised_addresses, any_address, is_own_address, resolve};
 use crate::catalog::command_version::raise_when_upgraded;
+use crate::catalog::moved_replica::{ReplicaPlace, keep_addresses_current};
 use crate::catalog::replica::{self, ReplicaResources};
 use crate::catalog::{CatalogClient, CatalogError, gateway};
 use crate::driver::listen_for_shutdown;
@@ -89,6 +90,13 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         let catalog = catalog.map_err(|_| DaemonError::Misfit(common.state_dir.clone()))?;
         let stop = listen_for_shutdown().map_err(DaemonError::System)?;
         let mut tasks = start_upkeep(options, &credentials, address).await;
+        let place = ReplicaPlace {
+            node: catalog.id(),
+            local: address,
+            given: options.advertise.clone(),
+        };
+        let moves = keep_addresses_current(place, Arc::clone(&credentials));
+        tasks.spawn("addresses", moves);
         if !join.is_empty() {
             let client = CatalogClient::new(join, Arc::clone(&credentials));
             let own = Member {
@@ -100,12 +108,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         }
         let (requests, local_requests) = mpsc::channel(LOCAL_REQUESTS_MAX);
         if let Some(http) = options.http {
-            let gateway = gateway::open_gateway(http)
-                .await
-                .map_err(DaemonError::System)?;
-            let address = gateway.address();
-            tracing::info!(%address, "the list of projects is served over HTTP");
-            tasks.spawn("gateway", gateway.serve(requests.clone()));
+            tasks.spawn("gateway", open_gateway(http).await?.serve(requests.clone()));
         }
         let port_file = report_ready(common, &credentials, Some(&listener))?;
         let setup = ReplicaResources {
@@ -120,6 +123,14 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         drop((tasks, requests, port_file));
         halt.map_or(Ok(()), report_halt)
     })
+}
+
+async fn open_gateway(address: SocketAddr) -> Result<gateway::Gateway, DaemonError> {
+    let gateway = gateway::open_gateway(address)
+        .await
+        .map_err(DaemonError::System)?;
+    tracing::info!(address = %gateway.address(), "the list of projects is served over HTTP");
+    Ok(gateway)
 }
 
 /// Starts the tasks that keep the replica's certificate, trusted keys and command version current.

@@ -11,11 +11,12 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::{Discovery, state};
-use crate::catalog::addresses::{advertised_addresses, resolve};
-use crate::catalog::register::{Claim, keep_claimed};
+use crate::catalog::addresses::resolve;
+use crate::catalog::own_addresses::OwnAddresses;
+use crate::catalog::register::{Claim, keep_registered};
 use crate::catalog::watch::{KnownItems, watch_items};
 use crate::catalog::{CatalogClient, NamePattern};
-use crate::driver::{Parent, Parents};
+use crate::driver::{AddressBook, ExpectedSites, Parent, Parents};
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
@@ -37,14 +38,37 @@ impl CatalogSession {
         key: Key,
         claim: Option<Claim>,
         value: Value,
+        own: OwnAddresses,
     ) -> watch::Sender<Value> {
         let (sender, values) = watch::channel(value);
         self.register_tasks.spawn(
             "announcer",
-            keep_claimed(client.clone(), key, claim, values),
+            keep_registered(client.clone(), key, claim, values, Some(own)),
         );
         self.values = Some(sender.clone());
         sender
+    }
+
+    /// Keeps the replicas in `book` current.
+    pub(super) fn follow_members(&mut self, client: &CatalogClient, book: AddressBook) {
+        let mut members = client.follow_members();
+        self.watch_tasks.spawn("members", async move {
+            while members.changed().await.is_ok() {
+                book.add_replicas(&members.borrow_and_update());
+            }
+        });
+    }
+
+    /// Keeps in `book` the sites that should have a link to a master.
+    pub(super) fn expect_sites(
+        &mut self,
+        client: &CatalogClient,
+        own: OwnAddresses,
+        book: AddressBook,
+    ) {
+        let foremen = self.known(client, KeyKind::Foreman);
+        self.watch_tasks
+            .spawn("expected sites", expect_sites(foremen, own, book));
     }
 
     /// Ends all tasks. A registration is removed if the catalog answers in time.
@@ -89,7 +113,7 @@ impl CatalogSession {
             closes_unwanted: false,
             linked: watch::Sender::default(),
             project_rules: Parents::all_projects(),
-            catalog: Vec::new(),
+            addresses: AddressBook::default(),
         }
     }
 
@@ -122,7 +146,7 @@ impl CatalogSession {
             closes_unwanted: true,
             linked,
             project_rules: Parents::all_projects(),
-            catalog: Vec::new(),
+            addresses: AddressBook::default(),
         }
     }
 
@@ -371,20 +395,43 @@ pub(super) async fn open(
     discovery: &Discovery,
     credentials: &Arc<Credentials>,
     local: Option<SocketAddr>,
-) -> (CatalogClient, Vec<String>) {
+) -> (CatalogClient, OwnAddresses) {
     let client = CatalogClient::new(discovery.catalog.clone(), Arc::clone(credentials));
     // Replicas pass on requests for certificates, and the list of trusted keys.
     for address in resolve(&discovery.catalog).await {
         credentials.add_parent(address);
     }
-    let told = match (&discovery.advertise[..], local) {
-        ([], Some(local)) => advertised_addresses(local, &resolve(&discovery.catalog).await),
-        ([], None) => Vec::new(),
-        (told, _) => told.to_vec(),
-    };
-    (client, told)
+    let own = OwnAddresses::new(&discovery.advertise, local, &discovery.catalog, &client).await;
+    (client, own)
 }
 
+/// Keeps in `book` the sites that should have a link to a master: all that have been registered for a
+/// while if the master is behind NAT, and otherwise those that serve no project.
+async fn expect_sites(foremen: watch::Receiver<KnownItems>, own: OwnAddresses, book: AddressBook) {
+    let mut before = BTreeSet::new();
+    loop {
+        sleep(EXPECT_INTERVAL).await;
+        let translated = own.translated();
+        let is_expected = |item: &Item| matches!(&item.value, Value::Foreman(it) if it.projects == 0 || translated.is_some());
+        let now: BTreeSet<String> = {
+            let foremen = foremen.borrow();
+            let items = foremen.iter().flatten().map(|(_, item)| item);
+            items
+                .filter(|it| is_expected(it))
+                .map(|it| it.owner.site.clone())
+                .collect()
+        };
+        book.expected.send_replace(ExpectedSites {
+            sites: now.intersection(&before).cloned().collect(),
+            addresses: own.current(),
+            translated,
+        });
+        before = now;
+    }
+}
+
+/// The time for which a site is registered before a master expects its link.
+const EXPECT_INTERVAL: Duration = Duration::from_secs(10);
 /// The time that a daemon that shuts down waits until its registration is removed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The interval at which a worker without a parent searches again.

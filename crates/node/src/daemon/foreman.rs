@@ -5,26 +5,24 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_foreman::{Foreman, ForemanConfig, ForemanInput, SiteCapacity, SiteRules, Spool};
+use muster_foreman::{Foreman, ForemanConfig, ForemanInput, SiteRules, Spool};
 use muster_proto::Role;
-use muster_proto::catalog::{Key, KeyKind, SiteInfo, Value};
+use muster_proto::catalog::Value;
 use muster_proto::machine::Relation;
 use tokio::sync::{mpsc, watch};
 
 use super::compacting_journal::{JournalHistory, open_state};
-use super::discovery::{self, CatalogSession};
+use super::foreman_discovery::{ForemanDiscovery, FoundInCatalog};
 use super::offered_data::{ForemanEffects, OfferedData};
 use super::store_dir;
 use super::task_log::TaskLog;
 use super::{
-    DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, OBSERVE_INTERVAL, open_acceptor,
-    report_ready, runtime, state,
+    DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, runtime,
+    state,
 };
+use crate::catalog::NamePattern;
 use crate::catalog::watch::KnownItems;
-use crate::catalog::{CatalogClient, NamePattern};
-use crate::driver::{
-    self, DriverConfig, GivenAddress, Observer, Parent, Parents, ProjectRules, listen_for_shutdown,
-};
+use crate::driver::{self, DriverConfig, GivenAddress, Parents, ProjectRules, listen_for_shutdown};
 use muster_transfer::StoreHandle;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
@@ -46,6 +44,7 @@ pub struct ForemanOptions {
     /// The masters and foremen that it always takes work from.
     pub parents: Vec<GivenAddress>,
     /// The catalog in which it registers, and the projects whose masters it finds there, if any.
+    /// Without replicas, it waits until a parent tells it of a catalog.
     pub discovery: Option<(Discovery, Option<NamePattern>)>,
     /// Bytes of its cache beyond what running and waiting tasks need.
     pub cache_bytes_max: u64,
@@ -182,18 +181,18 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let _port_file = report_ready(common, &credentials, listener)?;
         let mut tasks = Tasks::new();
         let (inputs, local_inputs) = mpsc::channel(LOCAL_INPUTS_MAX);
-        let address = acceptor
-            .as_ref()
-            .map(|acceptor| acceptor.listener.local_address());
+        let address = listener.map(|listener| listener.local_address());
         let credentials = Arc::new(credentials);
-        let mut session = CatalogSession::default();
-        let (parents, observer, weights) =
-            find_parents(options, &mut session, &credentials, address).await;
-        let rules = options.rules.clone();
-        let project_rules = follow_rules(rules, weights, &mut tasks, inputs.clone());
-        let log = options
-            .keeps_task_log
-            .then(|| TaskLog::start(&common.state_dir, options.site.clone()));
+        let (discovery, found) = ForemanDiscovery::start(options, &credentials, address);
+        let FoundInCatalog {
+            parents,
+            observer,
+            weights,
+        } = found;
+        let project_rules =
+            follow_rules(options.rules.clone(), weights, &mut tasks, inputs.clone());
+        let start_log = || TaskLog::start(&common.state_dir, options.site.clone());
+        let log = options.keeps_task_log.then(start_log);
         let effects = ForemanEffects {
             data: OfferedData::new(options.data.clone(), &store, inputs),
             log: log.transpose().map_err(DaemonError::System)?,
@@ -221,7 +220,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
             drain_timeout: |_| DRAIN_TIMEOUT,
         };
         driver::run(foreman, setup).await?;
-        session.leave().await;
+        discovery.leave().await;
         Ok(())
     })
 }
@@ -262,65 +261,4 @@ fn load_identity(options: &ForemanOptions) -> Result<Credentials, DaemonError> {
     let parents = options.parents.iter().map(|parent| parent.address);
     let parents: Vec<SocketAddr> = parents.collect();
     state::load_or_issue_identity(&options.common, &wanted, &parents)
-}
-
-/// Returns the parents that were given, and those that the catalog names, if it is used, with the weights of projects.
-/// Registers the foreman there.
-async fn find_parents(
-    options: &ForemanOptions,
-    session: &mut CatalogSession,
-    credentials: &Arc<Credentials>,
-    address: Option<SocketAddr>,
-) -> (
-    Parents,
-    Option<Observer<Foreman>>,
-    watch::Receiver<KnownItems>,
-) {
-    let parent = |given: &GivenAddress| Parent::named(given, &[Role::Master, Role::Foreman]);
-    let given: Vec<Parent> = options.parents.iter().map(parent).collect();
-    let Some((discovery, projects)) = &options.discovery else {
-        let (_, no_weights) = watch::channel(KnownItems::None);
-        return (Parents::fixed(given), None, no_weights);
-    };
-    let (client, addresses) = discovery::open(discovery, credentials, address).await;
-    let name = format!("{}/{}", options.site, credentials.peer().name);
-    let observer = register(session, &client, name, addresses);
-    let parents = match projects {
-        Some(projects) => session.find_masters(&client, projects.clone(), given),
-        None => Parents::fixed(given),
-    };
-    let parents = Parents {
-        catalog: discovery.catalog.clone(),
-        ..parents
-    };
-    let weights = session.known(&client, KeyKind::Weight);
-    (parents, Some(observer), weights)
-}
-
-/// Registers the foreman, and updates the entry as its workers change.
-fn register(
-    session: &mut CatalogSession,
-    client: &CatalogClient,
-    name: String,
-    addresses: Vec<String>,
-) -> Observer<Foreman> {
-    let place = move |capacity: &SiteCapacity| {
-        Value::Foreman(SiteInfo {
-            addresses: addresses.clone(),
-            workers: capacity.children,
-            cores: u64::from(capacity.slots) * 1_000,
-            projects: u32::try_from(capacity.masters).unwrap_or(u32::MAX),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        })
-    };
-    let kind = KeyKind::Foreman;
-    let values = session.announce(
-        client,
-        Key { kind, name },
-        None,
-        place(&SiteCapacity::default()),
-    );
-    Observer::publishing(OBSERVE_INTERVAL, values, move |foreman: &Foreman| {
-        place(&foreman.capacity())
-    })
 }

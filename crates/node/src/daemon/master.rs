@@ -25,6 +25,7 @@ use super::standby_driver::primary::{PrimarySetup, PrimaryTasks};
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, state,
 };
+use crate::catalog::addresses::advertised_addresses;
 use crate::driver::{
     self, Acceptor, Copies, DriverConfig, DriverError, JournalBackend, Observer, Parents,
 };
@@ -110,8 +111,12 @@ impl AddressFile {
     ) -> Result<AddressFile, DaemonError> {
         let host = state::host_name();
         let dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.to_owned());
-        let entry =
-            path.zip(address.map(|address| format!("{address}\n{host}\n{}\n", dir.display())));
+        // The last line is for other hosts with the same home directory.
+        let text = |address| {
+            let outer = advertised_addresses(address, &[]).join(",");
+            format!("{address}\n{host}\n{}\n{outer}\n", dir.display())
+        };
+        let entry = path.zip(address.map(text));
         if let Some((path, text)) = &entry {
             state::write_atomically(path, text)?;
         }
@@ -157,12 +162,8 @@ pub(super) async fn run_primary(
     .await?;
     let events = std::mem::take(&mut known.events);
     let master = Master::new(clock.now(), config, files.iter().copied(), events);
-    store.distrust(
-        files
-            .into_iter()
-            .map(|it| it.digest)
-            .filter(|it| !master.state().is_referenced(*it)),
-    );
+    let digests = files.into_iter().map(|it| it.digest);
+    store.distrust(digests.filter(|it| !master.state().is_referenced(*it)));
     let master = configure(master, clock, options, owner.clone());
     let primary = primary_config(options, &master, &config, &role);
     // The masters of programs and of single commands have a new id at each start.
@@ -186,6 +187,7 @@ pub(super) async fn run_primary(
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
     let (mut session, mut observer) = (CatalogSession::default(), None);
+    let addresses = catalog.as_ref().map(|it| it.book.clone());
     if let Some(catalog) = catalog {
         let (name, kind) = (&options.project, process.kind);
         let registration = catalog.register(&mut session, name, owner, &master, &tasks, kind);
@@ -200,6 +202,7 @@ pub(super) async fn run_primary(
         acceptor,
         copies,
         observer,
+        addresses: addresses.unwrap_or_default(),
     };
     finish(serve(process, master, opened).await, tasks, session).await
 }
@@ -214,6 +217,7 @@ struct OpenedMaster {
     acceptor: Option<Acceptor>,
     copies: Copies,
     observer: Option<Observer<Master>>,
+    addresses: driver::AddressBook,
 }
 
 /// Says that the master is ready, and runs its driver.
@@ -248,7 +252,10 @@ async fn serve(
             .map_err(DaemonError::System)?
             .with_host_share(host_share, false),
         link_rate: common.link_rate,
-        parents: Parents::fixed(Vec::new()),
+        parents: Parents {
+            addresses: opened.addresses,
+            ..Parents::fixed(Vec::new())
+        },
         acceptor,
         copies: Some(opened.copies),
         observer: opened.observer,

@@ -17,14 +17,17 @@ use super::standby_driver::primary::PrimaryTasks;
 use super::{DaemonError, OBSERVE_INTERVAL};
 use crate::catalog::CatalogClient;
 use crate::catalog::find_project::{find_primary, has_standby};
+use crate::catalog::own_addresses::OwnAddresses;
 use crate::catalog::register::Claim;
-use crate::driver::{Observer, SuccessorNotice};
+use crate::driver::{AddressBook, Observer, SuccessorNotice};
 
 /// The catalog as a master uses it.
 pub(super) struct MasterCatalog {
     pub client: CatalogClient,
     /// The addresses to register.
-    addresses: Vec<String>,
+    addresses: OwnAddresses,
+    /// The replicas, for the master's children.
+    pub book: AddressBook,
     /// What had the project's name at the start.
     registered: Registered,
     is_promoted: bool,
@@ -49,7 +52,7 @@ impl MasterCatalog {
             project_name::look_up(
                 &client,
                 credentials,
-                &addresses,
+                &addresses.current(),
                 start == PrimaryStart::TakeOver,
             )
             .await?
@@ -57,6 +60,7 @@ impl MasterCatalog {
         Ok(Some(MasterCatalog {
             client,
             addresses,
+            book: AddressBook::of_catalog(discovery.catalog.clone()),
             registered,
             is_promoted,
         }))
@@ -112,10 +116,16 @@ impl MasterCatalog {
     ) -> Result<Observer<Master>, DaemonError> {
         let MasterCatalog {
             client,
-            addresses,
+            addresses: own,
+            book,
             registered,
             is_promoted,
         } = self;
+        let addresses = own.current();
+        session.follow_members(&client, book.clone());
+        if kind == MasterKind::Daemon {
+            session.expect_sites(&client, own.clone(), book);
+        }
         let claim = Claim {
             project: ProjectClaim {
                 master: master.id(),
@@ -140,6 +150,7 @@ impl MasterCatalog {
             project_name::key_of(name),
             Some(claim),
             project(master),
+            own,
         );
         Ok(Observer::publishing(OBSERVE_INTERVAL, values, project))
     }

@@ -158,7 +158,7 @@ impl ParentSource {
                 };
                 (
                     Parents {
-                        catalog,
+                        addresses: crate::driver::AddressBook::of_catalog(catalog),
                         ..Parents::fixed(vec![parent])
                     },
                     None,

@@ -49,6 +49,7 @@ use muster_transport::tasks::Tasks;
 /// A state machine with everything that it is connected to.
 pub(super) struct Driver<M, L, E, C, H> {
     machine: M,
+    addresses: super::AddressBook,
     effects: H,
     clock: Clock,
     /// Inputs from the driver itself, which go before all others.
@@ -130,6 +131,7 @@ where
             connections: Arc::new(ConnectionPool::default()),
             children: ChildLinks::default(),
             masters: LinkedMasters::new(setup.clock),
+            addresses: setup.parents.addresses.clone(),
             copy_links: setup.copies.as_ref().map(|copies| copies.links.clone()),
             store: setup.store.clone(),
             credentials: setup.credentials,
@@ -138,7 +140,8 @@ where
             shutting_down,
         };
         let connections = Arc::clone(&context.connections);
-        let credentials = Arc::clone(&context.credentials);
+        let (credentials, addresses) =
+            (Arc::clone(&context.credentials), context.addresses.clone());
         let transfers = start_upkeep(&credentials, &setup.store);
         let mut link_tasks = Tasks::new();
         let parents = reconnect::maintain_parents(context.clone(), setup.parents);
@@ -148,6 +151,7 @@ where
         }
         Ok(Driver {
             machine,
+            addresses,
             effects: setup.effects,
             clock: setup.clock,
             queued_inputs: VecDeque::new(),
@@ -515,6 +519,7 @@ where
                 .space_note
                 .warning(self.clock.now(), self.store.contents());
             reply.notes.splice(..0, space.map(Into::into));
+            status::add_unreached_sites(reply, &self.addresses);
             status::add_certificates(reply, &self.credentials);
             status::fill_status(
                 reply,

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::child_links::ChildLinks;
 use super::link_table::NewLink;
 use super::linked_masters::LinkedMasters;
-use super::{Acceptor, Parent};
+use super::{Acceptor, AddressBook, Parent};
 use muster_transfer::fetch_queue::FetchBatch;
 use muster_transfer::serve::serve;
 use muster_transfer::{ConnectionPool, StoreHandle};
@@ -70,6 +70,7 @@ pub(super) struct LinkContext {
     pub(super) connections: Arc<ConnectionPool>,
     pub(super) children: ChildLinks,
     pub(super) masters: LinkedMasters,
+    pub(super) addresses: AddressBook,
     /// Gets the connections that ask about copies of a master's state.
     pub(super) copy_links: Option<mpsc::Sender<Link>>,
     pub(super) store: StoreHandle,
@@ -195,12 +196,13 @@ impl LinkContext {
             return Ok(());
         }
         let mut tasks = Tasks::new();
-        let (writers, writing) = (outbox, link.clone());
+        let (writers, writing) = (Arc::clone(&outbox), link.clone());
         tasks.spawn("link writer", async move {
             outbox::run_writer(&writers, sending, writing).await
         });
         tokio::select! {
-            () = self.read_frames(id, frames, &link) => {}
+            () = self.read_frames(id, frames, &link, relation) => {}
+            () = self.addresses.tell(&link, &outbox), if side == LinkSide::Listener => {}
             () = self.maintain_bulk_connection(&link, parent) => {}
         }
         if self
@@ -249,7 +251,13 @@ impl LinkContext {
     }
 
     /// Reports the peer's frames until the stream ends or the peer violates the protocol.
-    async fn read_frames(&self, id: LinkId, mut frames: FrameReader, link: &Link) {
+    async fn read_frames(
+        &self,
+        id: LinkId,
+        mut frames: FrameReader,
+        link: &Link,
+        relation: Relation,
+    ) {
         let peer = link.peer();
         loop {
             match frames.next(peer.role).await {
@@ -257,6 +265,9 @@ impl LinkContext {
                     tracing::warn!(%peer, "closing a link: repeated Hello");
                     link.close(CloseCode::Protocol);
                     return;
+                }
+                Ok(Frame::Addresses(told)) if relation == Relation::Parent => {
+                    self.addresses.learn(&told, &self.credentials);
                 }
                 Ok(frame) => {
                     if let (Frame::MasterProcess(process), Role::Master) = (&frame, peer.role) {

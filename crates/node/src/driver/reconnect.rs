@@ -29,13 +29,13 @@ pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents)
         closes_unwanted,
         linked,
         project_rules,
-        catalog,
+        addresses,
     } = parents;
     let rules = LinkRules {
         closes_unwanted,
         linked,
         project_rules,
-        catalog,
+        catalog: addresses.catalog.subscribe(),
     };
     let mut tasks = Tasks::new();
     let mut maintained: Vec<(Parent, watch::Sender<Option<Parent>>)> = Vec::new();
@@ -155,7 +155,7 @@ async fn maintain_link(
 async fn look_up_again(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
     if let Some(name) = &parent.name {
         let mut found = resolve(std::slice::from_ref(name)).await;
-        // Processes listen by IPv4, unless they are told otherwise.
+        // Earlier releases listen by IPv4 only.
         found.sort_by_key(SocketAddr::is_ipv6);
         if !found.is_empty() {
             *addresses = found;
@@ -169,7 +169,7 @@ struct LinkRules {
     closes_unwanted: bool,
     linked: watch::Sender<BTreeSet<Peer>>,
     project_rules: watch::Receiver<ProjectRules>,
-    catalog: Vec<String>,
+    catalog: watch::Receiver<Vec<String>>,
 }
 
 impl LinkRules {
@@ -180,9 +180,9 @@ impl LinkRules {
         project: &str,
         credentials: &Arc<Credentials>,
     ) {
-        if !self.catalog.is_empty() {
-            let client =
-                crate::catalog::CatalogClient::new(self.catalog.clone(), Arc::clone(credentials));
+        let replicas = self.catalog.borrow().clone();
+        if !replicas.is_empty() {
+            let client = crate::catalog::CatalogClient::new(replicas, Arc::clone(credentials));
             let mut found = find_project(&client, project, CATALOG_TIMEOUT)
                 .await
                 .unwrap_or_default();
@@ -296,7 +296,7 @@ async fn close_when_moved(
 }
 
 /// The time limit for asking the catalog where a master has gone.
-const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Ends a link by TCP once its peer answers by UDP. The next link is better.
 async fn prefer_udp(by_tcp: Option<Link>, address: SocketAddr, credentials: &Credentials) {

@@ -62,6 +62,16 @@ pub(super) fn fill_status(
     reply.notes.extend(notes.into_iter().map(Sentence::from));
 }
 
+/// Names the sites that should have a link to a master and have none.
+pub(super) fn add_unreached_sites(reply: &mut StatusReply, addresses: &super::AddressBook) {
+    let is_linked = |site: &str| {
+        let peers = reply.links.iter().map(|it| &it.peer);
+        (peers.chain(reply.sites.iter().map(|it| &it.peer))).any(|peer| peer.site == site)
+    };
+    let note = addresses.unreached_note(is_linked);
+    reply.notes.splice(..0, note.map(Sentence::from));
+}
+
 /// Adds when the certificates of this process and its host expire, and what holds up their renewal.
 pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credentials) {
     let report = credentials.report();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use tokio::sync::watch;
 
-use super::{RulesFile, StopOrder, Weight};
+use super::{RulesFile, StopOrder, Weight, drains};
 use crate::daemon::ForemanRules;
 
 /// Reads the rules of the site every second. The first reading must succeed; later, the last valid ones apply.
@@ -21,7 +21,17 @@ pub fn follow_rules(
         Ok(rules)
     };
     let first = read(&state_dir).map_err(BadRules)?;
-    let (sender, rules) = watch::channel(first.now(StopOrder::read(&state_dir).as_ref()));
+    let mut known_drains = drains::read(&state_dir)
+        .map_err(|error| BadRules(format!("the drains in {}: {error}", state_dir.display())))?;
+    let mut present = move |known: &RulesFile, dir: &PathBuf| {
+        if let Ok(read) = drains::read(dir) {
+            known_drains = read;
+        }
+        let mut rules = known.now(StopOrder::read(dir).as_ref());
+        rules.site.drains.clone_from(&known_drains);
+        rules
+    };
+    let (sender, rules) = watch::channel(present(&first, &state_dir));
     thread::spawn(move || {
         let mut last_error = String::new();
         let mut known = first;
@@ -35,7 +45,7 @@ pub fn follow_rules(
                 }
                 Err(_) => {}
             }
-            sender.send_replace(known.now(StopOrder::read(&state_dir).as_ref()));
+            sender.send_replace(present(&known, &state_dir));
         }
     });
     Ok(rules)

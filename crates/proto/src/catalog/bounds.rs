@@ -78,6 +78,9 @@ impl CatalogCommand {
             | CatalogCommand::SetCommandVersion { .. }
             | CatalogCommand::CheckHash { .. }
             | CatalogCommand::Redeem { .. } => true,
+            CatalogCommand::MoveReplica { addresses, .. } => {
+                !addresses.is_empty() && are_valid_addresses(addresses)
+            }
             CatalogCommand::Register { key, value, lease } => {
                 is_valid_pair(key, value) && is_valid_lease(*lease)
             }

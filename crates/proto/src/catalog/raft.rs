@@ -111,6 +111,24 @@ pub enum MessageBody {
         /// The id of the read.
         context: Vec<u8>,
     },
+    /// A client's request that a follower passes on to the leader. Since wire version 10.
+    Forward {
+        /// Its number at the follower.
+        number: u64,
+        /// The client.
+        requester: crate::Peer,
+        /// The time that the follower waits.
+        timeout: crate::Span,
+        /// What the client wants.
+        operation: Box<crate::wire::CatalogOperation>,
+    },
+    /// The response to [`MessageBody::Forward`].
+    ForwardResponse {
+        /// The number of the request.
+        number: u64,
+        /// The response for the client.
+        response: Box<super::Response>,
+    },
 }
 
 /// The kind of a vote.

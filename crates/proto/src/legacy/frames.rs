@@ -234,6 +234,7 @@ fn substitute(frame: &Frame) -> Option<Frame> {
     };
     let known = match refusal {
         SubmitRefusal::NoSpace | SubmitRefusal::Leaving | SubmitRefusal::MissingFile => *refusal,
+        SubmitRefusal::OutputOfOthers(_) => SubmitRefusal::MissingFile,
         SubmitRefusal::TooManyTasks(_)
         | SubmitRefusal::TooManyBytes(_)
         | SubmitRefusal::NoNumbers => SubmitRefusal::NoSpace,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::outcome::{AttemptEnd, Failure, Loss, OutcomeKind, RunResult};
-use crate::wire::{Frame, JobEndCause, Started};
+use crate::wire::{Frame, JobEndCause, Started, SubmitRefusal, Submitted};
 
 /// Returns a frame without the ends of attempts and the kinds that version 10 has added.
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
@@ -31,6 +31,11 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
             }
         }
         Some(frame.into())
+    } else if let Frame::Submitted(frame) = frame
+        && let Err(SubmitRefusal::OutputOfOthers(_)) = frame.result
+    {
+        let (sequence, result) = (frame.sequence, Err(SubmitRefusal::MissingFile));
+        Some(Submitted { sequence, result }.into())
     } else {
         substitute(frame)
     }

@@ -111,6 +111,15 @@ pub enum NoteKind {
     },
     /// The slots of so many workers keep copies of inputs.
     SlotCopies { workers: u64, bytes: u64 },
+    /// Registered `sites` have no link to a master at these `addresses`. The catalog sees the master
+    /// from `translated`, if a router changes its address.
+    NotReached {
+        sites: Vec<String>,
+        addresses: Vec<String>,
+        translated: Option<String>,
+    },
+    /// A site that was linked to the master is not.
+    SiteLost { site: String },
 }
 
 /// The failures of one program at a host or site.

@@ -31,14 +31,14 @@ pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     let text = with_advice(format!("{cause} (on {worker})"), failure);
     if ran.failed_in_user_namespace && lacks_privileges(&ran.stderr.tail) {
         return format!(
-            "{text}; it ran in a user namespace, where setuid programs fail: give its worker or \
-             pool --overlay never"
+            "{text}; it ran in a user namespace, where setuid programs fail, as do `chgrp` and a \
+             rename from TMPDIR: give its worker or pool --overlay never"
         );
     }
     text
 }
 
-/// Returns whether a program complains as it does when setuid has no effect.
+/// Returns whether a program complains as it does in a user namespace with an overlay.
 fn lacks_privileges(stderr: &[u8]) -> bool {
     let stderr = String::from_utf8_lossy(stderr).to_lowercase();
     let words = [
@@ -50,6 +50,8 @@ fn lacks_privileges(stderr: &[u8]) -> bool {
         "not permitted",
         "permission denied",
         "namespace",
+        "cross-device",
+        "changing group",
     ];
     words.iter().any(|word| stderr.contains(word))
 }

@@ -149,6 +149,10 @@ impl Display for NoteKind {
                 "running tasks are estimated from slots for workers and sites that run an earlier release",
             ),
             NoteKind::HostFails(failure) => failure.fmt(f),
+            NoteKind::SiteLost { site } => write_lost_site(f, site),
+            NoteKind::NotReached { sites, addresses, translated } => {
+                write_not_reached(f, sites, addresses, translated.as_deref())
+            }
             NoteKind::SlotCopies { workers, bytes } => write!(
                 f,
                 "the slots of {workers} worker(s) keep {} of copies of inputs; with --overlay always they share one",
@@ -170,6 +174,35 @@ impl Display for NoteKind {
                 advice_for_job(job)
             ),
         }
+    }
+}
+
+fn write_lost_site(f: &mut Formatter<'_>, site: &str) -> fmt::Result {
+    let site = escape_control(site);
+    write!(
+        f,
+        "site {site} is lost; if it is gone for good, run `muster site forget {site}`"
+    )
+}
+
+fn write_not_reached(
+    f: &mut Formatter<'_>,
+    sites: &[String],
+    addresses: &[String],
+    translated: Option<&str>,
+) -> fmt::Result {
+    let [sites, addresses] = [sites, addresses].map(|list| list.join(", "));
+    let [sites, addresses] = [&sites, &addresses].map(|text| escape_control(text));
+    write!(
+        f,
+        "site {sites} is in the catalog and does not reach this master at {addresses}; "
+    )?;
+    match translated.map(escape_control) {
+        Some(ip) => write!(
+            f,
+            "the master is behind NAT ({ip}): forward its port there, or give --advertise, or run it on a public host"
+        ),
+        None => f.write_str("`muster net check` at that site names the step that fails"),
     }
 }
 

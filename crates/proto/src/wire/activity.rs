@@ -68,7 +68,7 @@ pub struct SiteActivity {
     pub loads: Vec<(MasterId, Load)>,
     /// Its pools that start no workers, because an operator has paused them.
     pub paused_pools: Vec<String>,
-    /// Whether the link to it is lost, while it has tasks.
+    /// Whether the link to it is lost.
     pub is_silent: bool,
     /// Whether it has workers or a foreman of an earlier release. Their running tasks are estimated
     /// from their slots.
@@ -149,6 +149,11 @@ impl Load {
 }
 
 impl SiteActivity {
+    /// Whether it has no link, and its tasks have been given to others.
+    pub fn is_lost(&self) -> bool {
+        self.is_silent && self.workers == 0 && self.load().unreachable == 0
+    }
+
     /// Returns the sum of its loads.
     pub fn load(&self) -> Load {
         let mut sum = Load::default();

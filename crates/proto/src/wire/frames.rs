@@ -17,6 +17,7 @@ use crate::tagged::{self, DecodeError};
 use crate::task::{Basis, InputFile, TaskBody, Template};
 use crate::time::Span;
 use crate::wire::activity::Activity;
+use crate::wire::addresses::Addresses;
 use crate::wire::backlog::Backlog;
 use crate::wire::catalog::{
     CatalogCancel, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
@@ -28,6 +29,7 @@ use crate::wire::interruptions::{Speculate, Vacate};
 use crate::wire::job_ends::JobEnded;
 use crate::wire::keys::{KeyedTasks, KeysReleased, ReleaseKeys, WorkKey};
 use crate::wire::live_output::{Follow, ReadOutput, ReadOutputReply};
+use crate::wire::lost_sites::ForgetSite;
 use crate::wire::pools::Pools;
 use crate::wire::project::ProjectInfo;
 use crate::wire::retry::RetryChanged;
@@ -153,6 +155,8 @@ frames! {
     Backlog = 25,
     /// The attempts that the end of a batch job has cut short. Since version 10.
     JobEnded = 26,
+    /// The catalog, and the address from which the receiver is seen. Since version 10.
+    Addresses = 27,
     /// New tasks from a user.
     Submit = 32,
     /// The reply to [`Frame::Submit`]: the tasks are durable, or refused.
@@ -229,6 +233,8 @@ frames! {
     RaftMessage = 68,
     /// Runs ended tasks again with other options. Since version 10.
     RetryChanged = 69,
+    /// A lost site that will not return. Since version 10.
+    ForgetSite = 70,
 }
 
 /// The first frame each way: settles the version.
@@ -551,6 +557,9 @@ pub enum SubmitRefusal {
     /// The task numbers are used up.
     #[error("task numbers would exceed the limit of {TASK_NUMBER_MAX}: start a new project")]
     NoNumbers,
+    /// A person who may take only their own results names an output of this task. Since version 10.
+    #[error("{0} is another person's task, and its output files are theirs alone")]
+    OutputOfOthers(TaskId),
 }
 
 /// Asks for the outcomes of these tasks, those that are there and those to come; replaces the watch before it.

@@ -21,6 +21,8 @@ fn senders(kind: FrameKind) -> &'static str {
         FrameKind::ProjectInfo => "mf     ",
         FrameKind::Follow => "    uso",
         FrameKind::Backlog | FrameKind::JobEnded => " f     ",
+        FrameKind::Addresses => "mf c   ",
+        FrameKind::ForgetSite => "    u  ",
         FrameKind::Activity => " fw    ",
         FrameKind::Inspect => "mf  uso",
         FrameKind::InspectReply => "mf     ",

@@ -24,7 +24,7 @@ fn json(frame: &Frame) -> Value {
         Hello Offer Assign Reports Ack Cancel Stop Vacate Speculate Recall Pools TimeLeft PoolCapacity Demand Trust MasterProcess FindData FoundData Inventory Started RetireTemplates RetainFiles Submit Submitted Watch Outcomes
         Delivered CancelTasks StopTasks RetryTasks Retried CancelWaiting Drains Cancelled Status StatusReply Explain ExplainReply ReadOutput ReadOutputReply CatalogRequest CatalogCancel CatalogResponse
         ReplicaHello RaftMessage CopyStarted RaiseEpoch DescribeQueue QueueInfo QueryStates TaskStates QuerySubmit SubmitInfo ProjectInfo Follow Activity Inspect InspectReply
-        KeyedTasks ReleaseKeys KeysReleased RetryChanged Backlog JobEnded
+        KeyedTasks ReleaseKeys KeysReleased RetryChanged Backlog JobEnded Addresses ForgetSite
     );
     value.expect("plain data has a form in JSON")
 }

@@ -12,6 +12,7 @@ mod interruption_samples;
 mod json;
 mod key_samples;
 mod later_samples;
+mod network_samples;
 mod output_list;
 mod output_samples;
 mod reason_samples;

@@ -92,6 +92,7 @@ pub fn demand(drained: &[&str], features: &str) -> Frame {
 }
 
 /// Frames of this kind that together use every variant its payload has. A new kind does not build without its own.
+#[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
 pub fn samples(kind: FrameKind) -> Vec<Frame> {
     match kind {
         FrameKind::Hello => vec![hello()],
@@ -130,6 +131,8 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::RetryChanged => crate::key_samples::of(kind),
         FrameKind::Backlog => vec![crate::waste_samples::backlog()],
         FrameKind::JobEnded => crate::waste_samples::job_ends(),
+        FrameKind::Addresses => crate::network_samples::addresses(),
+        FrameKind::ForgetSite => crate::network_samples::forget_site(),
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
         FrameKind::TimeLeft => time_left(),

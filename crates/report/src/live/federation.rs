@@ -154,7 +154,8 @@ impl<'a> Federation<'a> {
         }
         for (name, site) in &self.sites {
             let subject = || Subject::Site((*name).to_owned());
-            if site.summary.is_silent {
+            // A note of the project names a lost site.
+            if site.summary.is_silent && !site.summary.is_lost() {
                 warn(subject(), format!("Site {name} is silent."));
             }
             for pool in &site.summary.paused_pools {

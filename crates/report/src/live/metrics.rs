@@ -6,9 +6,10 @@ use std::fmt::Write as _;
 use muster_proto::certificates::life_cycle::WARNING_MS;
 use muster_proto::outcome::Loss;
 use muster_proto::phase::Phase;
-use muster_proto::wire::{LinkStatus, SiteActivity, StatusReply};
+use muster_proto::wire::{LinkStatus, PoolSummary, SiteActivity, StandbyState, StatusReply};
 
 use super::LiveProject;
+use super::federation::CatalogView;
 
 /// The format of the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,18 +81,34 @@ impl Writer {
 
 /// Returns the metrics of a project. While its master does not answer, there is only `muster_up`.
 pub fn metrics(live: &LiveProject, format: MetricsFormat) -> String {
+    metrics_with_catalog(Some(live), None, format)
+}
+
+/// Returns the metrics of a project, of a catalog, or of both.
+pub fn metrics_with_catalog(
+    live: Option<&LiveProject>,
+    catalog: Option<&CatalogView>,
+    format: MetricsFormat,
+) -> String {
     let mut writer = Writer {
         text: String::new(),
         format,
     };
-    let project = ("project", live.name.as_str());
-    writer.begin("muster_up", "gauge", "1 if the master answers.");
-    writer.sample("muster_up", &[project], live.trouble.is_none().into());
-    if live.trouble.is_none() {
-        write_phases(&mut writer, project, live);
-        write_attempts(&mut writer, project, &live.overview.status);
-        write_links(&mut writer, project, &live.status);
-        write_certificates(&mut writer, project, &live.status);
+    if let Some(live) = live {
+        let project = ("project", live.name.as_str());
+        writer.begin("muster_up", "gauge", "1 if the master answers.");
+        writer.sample("muster_up", &[project], live.trouble.is_none().into());
+        if live.trouble.is_none() {
+            write_phases(&mut writer, project, live);
+            write_attempts(&mut writer, project, &live.overview.status);
+            write_links(&mut writer, project, &live.status);
+            write_certificates(&mut writer, project, &live.status);
+            write_standby(&mut writer, project, &live.status);
+            write_pools(&mut writer, project, live);
+        }
+    }
+    if let Some(catalog) = catalog {
+        write_catalog(&mut writer, catalog);
     }
     if format == MetricsFormat::OpenMetrics {
         writer.text.push_str("# EOF\n");
@@ -201,10 +218,95 @@ fn write_certificates(writer: &mut Writer, project: Label<'_>, status: &StatusRe
     writer.sample(name, &[project], (left.0 / 1_000 <= WARNING_MS).into());
 }
 
+fn write_standby(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
+    let standby = status.standby.as_ref();
+    let name = "muster_standby_in_sync";
+    writer.begin(name, "gauge", "1 if a standby would take over.");
+    let is_in_sync = standby.is_some_and(|it| it.state == StandbyState::InSync);
+    writer.sample(name, &[project], is_in_sync.into());
+    if let Some(standby) = standby {
+        let name = "muster_standby_lag_records";
+        writer.begin(name, "gauge", "Records that the standby has not confirmed.");
+        writer.sample(name, &[project], standby.lag_records);
+    }
+}
+
+fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
+    let pools = live.status.pools.iter().filter(|it| !it.name.is_empty());
+    let is_paused = |pool: &PoolSummary| {
+        let mut sites = live.sites().iter();
+        sites.any(|it| it.site == pool.site && it.paused_pools.contains(&pool.name))
+    };
+    let is_idle = |pool: &PoolSummary| {
+        let mut notes = live.status.notes.iter();
+        notes.any(|it| it.is_about_pool(&pool.site, &pool.name))
+    };
+    let mut write = |name, help, value: &dyn Fn(&PoolSummary) -> u64| {
+        writer.begin(name, "gauge", help);
+        for pool in pools.clone() {
+            writer.sample(
+                name,
+                &[project, ("site", &pool.site), ("pool", &pool.name)],
+                value(pool),
+            );
+        }
+    };
+    write(
+        "muster_pool_workers",
+        "Connected workers of a pool.",
+        &|it| it.size.workers.into(),
+    );
+    write(
+        "muster_pool_queued_jobs",
+        "Jobs of a pool that wait in the batch system.",
+        &|it| it.queued_jobs.into(),
+    );
+    write(
+        "muster_pool_paused",
+        "1 if an operator has paused a pool.",
+        &|it| is_paused(it).into(),
+    );
+    write(
+        "muster_pool_blocked",
+        "1 if tasks wait and a pool starts no workers for them.",
+        &|it| is_idle(it).into(),
+    );
+}
+
+fn write_catalog(writer: &mut Writer, catalog: &CatalogView) {
+    let name = "muster_catalog_up";
+    writer.begin(
+        name,
+        "gauge",
+        "1 if a majority of the catalog's replicas answers.",
+    );
+    let answering = catalog
+        .replicas
+        .iter()
+        .filter(|(_, role)| role.is_some())
+        .count();
+    writer.sample(name, &[], (2 * answering > catalog.replicas.len()).into());
+    let name = "muster_catalog_replica_up";
+    writer.begin(name, "gauge", "1 if a replica answers.");
+    // Hosts at several sites may have one name.
+    let mut replicas = BTreeMap::new();
+    for (replica, role) in &catalog.replicas {
+        *replicas.entry(replica.as_str()).or_insert(true) &= role.is_some();
+    }
+    for (replica, is_up) in replicas {
+        writer.sample(name, &[("replica", replica)], is_up.into());
+    }
+}
+
 /// A metric of a site: its name, meaning and value.
 type SiteMetric = (&'static str, &'static str, fn(&SiteActivity) -> u64);
 
-const SITE_METRICS: [SiteMetric; 2] = [
+const SITE_METRICS: [SiteMetric; 3] = [
+    (
+        "muster_site_up",
+        "1 if a site is linked; 0 until it returns or is forgotten.",
+        |site| (!site.is_silent).into(),
+    ),
     (
         "muster_site_running_tasks",
         "Tasks of the project that run at a site.",

@@ -33,7 +33,8 @@ pub fn sites(sites: &[SiteActivity]) -> Table {
             .iter()
             .map(|pool| format!("pool {pool} paused"));
         let states = [
-            site.is_silent.then(|| "silent".to_owned()),
+            site.is_silent
+                .then(|| if site.is_lost() { "lost" } else { "silent" }.to_owned()),
             (load.unreachable > 0).then(|| format!("{} unreachable", count(load.unreachable))),
             (!site.parent_site.is_empty()).then(|| format!("below {}", site.parent_site)),
             site.is_estimate.then(|| "estimated".to_owned()),

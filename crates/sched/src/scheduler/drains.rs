@@ -1,4 +1,4 @@
-//! Drains: times in which a master's tasks are kept away from hosts and sites. And workers that end by themselves, with their batch
+//! Drains: times in which the tasks of one master or of all are kept away from hosts and sites. And workers that end by themselves, with their batch
 //! job for example.
 //!
 //! Before a drain begins, only tasks start that will have ended by then: by their time limit or, without one, by twice the
@@ -34,6 +34,27 @@ impl Drain {
 impl Scheduler {
     /// Replaces the drains for the tasks of a master.
     pub fn set_drains(&mut self, owner: MasterId, windows: &[DrainWindow], wall: WallStart) {
+        self.replace_drains(Some(owner), windows, wall);
+    }
+
+    /// Replaces the drains for the tasks of all masters.
+    pub fn set_site_drains(&mut self, windows: &[DrainWindow], wall: WallStart) {
+        self.replace_drains(None, windows, wall);
+    }
+
+    /// Returns the names that are drained now for the tasks of all masters.
+    pub fn site_drained_names(&self) -> impl Iterator<Item = &String> {
+        let drains = self.drains.get(&None).into_iter().flatten();
+        let present = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
+        present.map(|drain| &drain.name)
+    }
+
+    fn replace_drains(
+        &mut self,
+        owner: Option<MasterId>,
+        windows: &[DrainWindow],
+        wall: WallStart,
+    ) {
         let drains = windows.iter().map(|window| Drain {
             name: window.name.clone(),
             begins: wall.time_of(window.begins_ms),
@@ -95,16 +116,13 @@ impl Scheduler {
         if self.drains.is_empty() {
             return false;
         }
-        let Some(drains) = self.drains.get(&self.classes.get(class).spec.owner) else {
-            return false;
-        };
         let class = self.classes.get(class);
+        let owners = [None, Some(class.spec.owner)];
+        let mut drains = owners.iter().filter_map(|it| self.drains.get(it)).flatten();
         let recent = self.categories.get(class.category).run_times.recent();
         let usual = recent.map_or(Span::ZERO, |recent| recent + recent);
         let span = class.spec.policy.wall_max.unwrap_or(usual);
-        drains
-            .iter()
-            .any(|drain| drain.forbids(self.now, span, child))
+        drains.any(|drain| drain.forbids(self.now, span, child))
     }
 
     /// Notes that a child will end by itself in so much time.

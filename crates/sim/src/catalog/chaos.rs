@@ -13,6 +13,7 @@ use muster_proto::wire::CatalogOperation;
 use super::clients::{Clients, revisions_by_name};
 use super::conditions::{CatalogMutant, Conditions, GOOD};
 use super::event::CatalogEvent;
+use super::geography::Geography;
 use super::operator::{CatalogOperator, OPERATOR_ID};
 use super::world::{CatalogWorld, ReplicaHost, identity};
 use crate::chaos::FailedSeed;
@@ -84,6 +85,7 @@ impl ChaosRun {
         if target == CatalogMutant::ForgetMembership {
             world.compact_entries = 20;
         }
+        world.geography = Geography::draw(seed, hosts, target, mutant);
         world.start_all();
         let operator = CatalogOperator::new(&mut world, hosts);
         let (count, keys) = match target {
@@ -92,6 +94,7 @@ impl ChaosRun {
             | CatalogMutant::ForgetMembership
             | CatalogMutant::AckBeforeSync
             | CatalogMutant::VoteAfterWipe
+            | CatalogMutant::ReferToLeader
             | CatalogMutant::FoundAfterWipe => (8, 2),
         };
         let clients = Clients::new(&mut world, count, keys);
@@ -107,7 +110,8 @@ impl ChaosRun {
     }
 
     fn run(&mut self) -> Result<CatalogChaosReport, String> {
-        let formed = self.world.now + 20 * SECOND;
+        let second = SECOND * self.world.geography.slowness();
+        let formed = self.world.now + 20 * second;
         self.run_until(formed, |run| {
             run.operator.is_membership_complete(&run.world)
         })?;
@@ -118,12 +122,12 @@ impl ChaosRun {
         self.world.conditions = self.draw_conditions();
         self.world
             .schedule(self.world.now, CatalogEvent::Wake { client: FAULTS_ID });
-        let end = self.world.now + 25 * SECOND;
+        let end = self.world.now + 25 * second;
         self.run_until(end, |_| false)?;
         self.end_faults();
         let healed = self.world.now;
         (self.clients.slowest_call_us, self.clients.healed_at) = (0, healed);
-        self.run_until(healed + 30 * SECOND, |run| {
+        self.run_until(healed + 30 * second, |run| {
             run.operator.is_membership_complete(&run.world)
         })?;
         self.require(
@@ -131,11 +135,11 @@ impl ChaosRun {
             "the membership is not what it should be after healing",
         )?;
         // Calls made from here on must be answered at once.
-        self.run_until(self.world.now + 5 * SECOND, |_| false)?;
+        self.run_until(self.world.now + 5 * second, |_| false)?;
         self.clients.is_closing = true;
-        self.run_until(self.world.now + 10 * SECOND, |run| run.clients.are_idle())?;
+        self.run_until(self.world.now + 10 * second, |run| run.clients.are_idle())?;
         self.require(self.clients.are_idle(), "calls do not return after healing")?;
-        self.run_until(self.world.now + 3 * SECOND, |_| false)?;
+        self.run_until(self.world.now + 3 * second, |_| false)?;
         self.check_end_state()
     }
 
@@ -206,7 +210,7 @@ impl ChaosRun {
         if self.is_healed {
             return;
         }
-        let gap = self.rng.between(200, 2_500) * 1_000;
+        let gap = self.rng.between(200, 2_500) * 1_000 * self.world.geography.slowness();
         self.world.schedule(
             self.world.now + gap,
             CatalogEvent::Wake { client: FAULTS_ID },
@@ -221,6 +225,7 @@ impl ChaosRun {
             | CatalogMutant::ForgetMembership
             | CatalogMutant::AckBeforeSync
             | CatalogMutant::VoteAfterWipe
+            | CatalogMutant::ReferToLeader
             | CatalogMutant::FoundAfterWipe => 400,
         };
         let host = if self.rng.permille(often) {
@@ -231,7 +236,7 @@ impl ChaosRun {
         // Only faults that can expose the target.
         let kinds: &[u64] = match self.target {
             CatalogMutant::None => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11],
-            CatalogMutant::LeaseRead => &[3, 5],
+            CatalogMutant::LeaseRead | CatalogMutant::ReferToLeader => &[3, 5],
             CatalogMutant::ForgetMembership => &[0, 5, 9],
             CatalogMutant::AckBeforeSync => &[0, 10, 11],
             CatalogMutant::VoteAfterWipe | CatalogMutant::FoundAfterWipe => &[0, 5, 8],
@@ -346,13 +351,11 @@ impl ChaosRun {
             ));
         }
         self.clients.check_histories()?;
-        if self.clients.slowest_call_us > 5 * SECOND {
-            let late = self.clients.slowest_call_us / 1_000;
-            self.require(
-                self.report.wipes > 0 || late < 6_500,
-                &format!("a call took {late} ms around the healing"),
-            )?;
-        }
+        let late = self.clients.slowest_call_us / 1_000;
+        self.require(
+            self.report.wipes > 0 || late < 6_500 * self.world.geography.slowness(),
+            &format!("a call took {late} ms around the healing"),
+        )?;
         Ok(CatalogChaosReport {
             calls: self.clients.call_count(),
             changes: self.operator.change_count,
@@ -421,10 +424,11 @@ pub fn report_seed(seed: u64, profile: &'static str) -> crate::chaos::ChaosRepor
 pub fn describe_seed(seed: u64) -> String {
     let run = ChaosRun::new(seed, CatalogMutant::None, FaultMode::NotInjected);
     format!(
-        "{} replica(s), a snapshot every {} entries, {} client(s)",
+        "{} replica(s), a snapshot every {} entries, {} client(s), {:?}",
         run.world.hosts.len(),
         run.world.compact_entries,
-        run.clients.client_count()
+        run.clients.client_count(),
+        run.world.geography
     )
 }
 

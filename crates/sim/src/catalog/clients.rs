@@ -1,4 +1,4 @@
-//! Simulated clients: they read and write settings at any replica, follow hints to the leader, and repeat commands
+//! Simulated clients: they read and write settings at the replicas that they reach, follow hints to the leader, and repeat commands
 //! until they know the result. Each call is recorded for the linearizability check.
 
 use std::collections::BTreeMap;
@@ -151,11 +151,18 @@ impl Clients {
         }
         let operation = self.next_operation(number);
         let client = &mut self.clients[number];
-        let request = world.request(client.host, &client.peer, REQUEST_TIMEOUT, operation);
+        let only_host = world.geography.only_host_of(number, world.hosts.len());
+        let timeout = Span(REQUEST_TIMEOUT.0 * world.geography.slowness());
+        let request = world.request(
+            only_host.unwrap_or(client.host),
+            &client.peer,
+            timeout,
+            operation,
+        );
         client.request = Some(request);
         self.requests.insert(request, number);
         world.schedule(
-            world.now + REQUEST_TIMEOUT.0 + 50_000,
+            world.now + timeout.0 + 50_000,
             CatalogEvent::Wake { client: who },
         );
     }
@@ -295,7 +302,7 @@ impl CatalogWatcher {
 
     fn wake(&mut self, world: &mut CatalogWorld) {
         world.schedule(
-            world.now + 700_000,
+            world.now + 700_000 * world.geography.slowness(),
             CatalogEvent::Wake { client: WATCHER_ID },
         );
         // Repeats a lost request from the last known revision.
@@ -309,7 +316,7 @@ impl CatalogWatcher {
         self.watch_request = Some(world.request(
             host,
             &identity(Role::User, "watcher"),
-            Span::millis(600),
+            Span::millis(600 * world.geography.slowness()),
             operation,
         ));
     }
@@ -353,7 +360,7 @@ impl CatalogWatcher {
                 self.list_request = Some(world.request(
                     host,
                     &identity(Role::User, "watcher"),
-                    Span::millis(600),
+                    Span::millis(600 * world.geography.slowness()),
                     operation,
                 ));
             }

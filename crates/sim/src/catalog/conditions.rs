@@ -15,6 +15,8 @@ pub enum CatalogMutant {
     VoteAfterWipe,
     /// A replica that has lost its disk founds a catalog of its own instead of joining the others.
     FoundAfterWipe,
+    /// A follower refers its clients to the leader, which they may not reach.
+    ReferToLeader,
 }
 
 /// The quality of the network and the disks.

@@ -74,7 +74,7 @@ impl CatalogOperator {
             self.request = Some(world.request(
                 leader,
                 &user,
-                Span::secs(3),
+                Span::secs(3 * world.geography.slowness()),
                 CatalogOperation::ChangeMembership(change),
             ));
         }

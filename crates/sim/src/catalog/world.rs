@@ -17,6 +17,7 @@ use muster_proto::{Lsn, Peer, Role, Span, Time};
 
 use super::conditions::{CatalogMutant, Conditions};
 use super::event::CatalogEvent;
+use super::geography::Geography;
 use muster_proto::rng::Rng;
 
 /// A host with its replica and its disk.
@@ -63,6 +64,8 @@ pub struct CatalogWorld {
     pub mutant: CatalogMutant,
     /// The quality of its network and disks.
     pub conditions: Conditions,
+    /// Its distances and firewalls.
+    pub geography: Geography,
     /// Entries after which a replica makes a snapshot.
     pub compact_entries: u64,
     /// Cut directions, and when they heal.
@@ -94,6 +97,7 @@ impl CatalogWorld {
             hosts: Vec::new(),
             mutant,
             conditions,
+            geography: Geography::default(),
             compact_entries: 1_000_000,
             cuts: BTreeMap::new(),
             violation: None,
@@ -384,6 +388,12 @@ impl CatalogWorld {
             self.handle_input(host, ReplicaInput::LinkDown { node });
         }
         self.handle_input(host, ReplicaInput::LinkUp { node, peer });
+        let measured = ReplicaInput::LinkMeasured {
+            node,
+            round_trip: Span(2 * self.geography.delay_us(host, other)),
+            takes_forwarded: self.geography.forwards,
+        };
+        self.handle_input(host, measured);
     }
 
     /// Kills a process; unsynced records may be lost.
@@ -638,6 +648,7 @@ impl CatalogWorld {
         for _ in 0..times {
             let (low, high) = self.conditions.latency_ms;
             let at = self.now + self.rng.between(low * 300, high * 1_000);
+            let at = at + self.geography.delay_us(from, host);
             let last = self.last_arrival.entry((from, host)).or_insert(0);
             *last = at.max(*last);
             let (at, boot) = (*last, self.hosts[host].boot);

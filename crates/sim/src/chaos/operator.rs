@@ -210,6 +210,7 @@ impl Operator {
                     allows: Arc::new(move |name| name != banned),
                 }
             }),
+            drains: Vec::new(),
             weights: [("master0".to_owned(), *rng.pick(&[250, 1_000, 4_000]))].into(),
             note: rng
                 .permille(500)

@@ -92,6 +92,8 @@ impl JournaledRun {
             | MasterEvent::Freed(_)
             | MasterEvent::Dropped(_)
             | MasterEvent::Drained(_)
+            | MasterEvent::SiteLinked(_)
+            | MasterEvent::SiteForgotten(_)
             | MasterEvent::Received(..)
             | MasterEvent::Checkpointed(..)
             | MasterEvent::AttemptFailed(..)

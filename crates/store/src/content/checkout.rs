@@ -1,6 +1,7 @@
 //! Places contents of the store in a sandbox.
 
 use crate::publish::{Durability, flush};
+use crate::sparse::SparseWriter;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
@@ -201,7 +202,7 @@ impl ContentStore {
     /// Copies an object and verifies it on the way.
     fn copy_to(&self, digest: Digest, target: &Path, mode: u32) -> Result<(), ContentError> {
         let mut source = self.open_source(digest)?;
-        let mut file = OpenOptions::new()
+        let file = OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(0o600)
@@ -217,7 +218,7 @@ impl ContentStore {
                 }
             })
         } else {
-            copy_verified(&mut source, &mut file, digest)
+            copy_verified(&mut source, &file, digest)
         };
         let copied = copied.and_then(|()| Ok(flush(&file, Durability::Unsynced)?));
         let copied = copied.and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));
@@ -269,14 +270,16 @@ impl FileUse {
 
 fn copy_verified(
     source: &mut SourceFile,
-    target: &mut File,
+    target: &File,
     wanted: Digest,
 ) -> Result<(), ContentError> {
     let mut hasher = blake3::Hasher::new();
+    let mut writer = SparseWriter::new(target.try_clone()?);
     source.read(|piece| {
         hasher.update(piece);
-        Ok(io::Write::write_all(target, piece)?)
+        Ok(io::Write::write_all(&mut writer, piece)?)
     })?;
+    writer.finish()?;
     let found = Digest(*hasher.finalize().as_bytes());
     if found == wanted {
         Ok(())

@@ -20,7 +20,9 @@ use super::tuning::{self, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Route};
 use super::{EndpointError, LinkKind, PeerPolicy, kind_of, log_refusal, tls};
 use crate::clock::Clock;
 use crate::identity::Credentials;
+use crate::identity::contacts;
 use crate::tasks::Tasks;
+use muster_proto::certificates::PEOPLE;
 
 /// Accepts connections at an address until it is closed or dropped. Accepted links stay open.
 ///
@@ -238,7 +240,16 @@ impl HandshakeContext {
                 let limits = tuning::streams_from_dialer(admitted.kind);
                 connection.set_max_concurrent_bi_streams(limits.bidirectional);
                 connection.set_max_concurrent_uni_streams(limits.unidirectional);
-                return Some(Arrived::Link(Link::new(connection, admitted, carrier)));
+                let link = Link::new(connection, admitted, carrier);
+                // Commands of the owner have a new key each, and workers are on other hosts.
+                let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
+                if let Some(key) = link
+                    .member_key()
+                    .filter(|_| is_member && link.peer().role != Role::Worker)
+                {
+                    contacts::note(&self.credentials, key, remote.ip());
+                }
+                return Some(Arrived::Link(link));
             }
             Ok(Err(quinn::ConnectionError::LocallyClosed)) => {}
             Ok(Err(error)) => log_refusal(remote.ip(), &CloseReason::from(error)),

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::certificate_requests::{connect, exchange, read, write};
 use super::{Link, chain_of};
 use crate::identity::requests::{Applicant, check_signer};
-use crate::identity::{Credentials, keys_of, members};
+use crate::identity::{Credentials, contacts, keys_of, members};
 use crate::tasks::Tasks;
 
 /// Exchanges lists with the parents of `credentials` as long as the process runs.
@@ -130,6 +130,9 @@ pub(super) async fn answer(
                 connection.remote_address().ip().to_canonical(),
                 port,
             ));
+        }
+        if let Some(key) = keys.get(1) {
+            contacts::note(own, *key, connection.remote_address().ip());
         }
         if let (Some(dir), Some(key)) = (own.authority_dir(), keys.get(1).copied())
             && query.number >= number

@@ -204,6 +204,10 @@ fn socket(address: SocketAddr) -> std::io::Result<Socket> {
         Type::DGRAM,
         Some(Protocol::UDP),
     )?;
+    if address.is_ipv6() {
+        // Whatever the host's default is, all interfaces include those of IPv4.
+        socket.set_only_v6(false)?;
+    }
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
     socket.bind(&address.into())?;

@@ -62,6 +62,11 @@ impl Authority {
         Ok(members)
     }
 
+    /// Returns the last connection of a member to a daemon of this host, if one is recorded.
+    pub fn last_contact(&self, member: &JoinedMember) -> Option<super::Contact> {
+        super::contacts::read(self.dir().ok()?, &member.key)
+    }
+
     fn member_of(&self, leaf: &CertificateDer<'_>) -> Option<JoinedMember> {
         let key = key_digest(leaf)?;
         Some(JoinedMember {

@@ -7,6 +7,8 @@
 //! commands/        the credentials of its commands, if the host is no person
 //! workers/SITE/    the credentials that workers share while the authority is not reached
 //! attempts         the back-off of commands that could not renew
+//! invitation       the digest of the token by which it joined
+//! roles/ROLE/      the same for each further role, without the addresses
 //! ```
 
 use std::fs;
@@ -22,6 +24,7 @@ use tokio::time::timeout;
 
 use super::block_on;
 use super::renewal::meet_need;
+use super::roles::{self, root_of};
 use crate::certificates::{derive, join, peer_at, renew, renew_by};
 use crate::clock::wall_ms;
 use crate::identity::{Credentials, IdentityError, Token};
@@ -32,7 +35,7 @@ use crate::tasks::Tasks;
 pub struct JoinedHost {
     /// Its own credentials.
     pub credentials: Credentials,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 /// Credentials that a host keeps beside its own.
@@ -52,11 +55,17 @@ impl Kept {
 }
 
 impl JoinedHost {
-    /// Opens what [`join_host`] wrote into `dir`; `None` if this host has not joined.
+    /// Opens what [`join_host`] wrote into `dir`; `None` if this host has not joined. Of several
+    /// roles, it is the one that allows commands the most.
     ///
     /// # Errors
     /// The directory or a key is accessible to others, belongs to another user or is damaged; the disk.
     pub fn open(dir: &Path) -> Result<Option<JoinedHost>, IdentityError> {
+        Ok(roles::open_all(dir)?.into_iter().next())
+    }
+
+    /// Opens the directory of one role.
+    pub(super) fn open_role(dir: &Path) -> Result<Option<JoinedHost>, IdentityError> {
         if dir.join("authority.key").exists() || !dir.join("identity.pem").exists() {
             return Ok(None);
         }
@@ -67,15 +76,29 @@ impl JoinedHost {
         }))
     }
 
+    /// Returns all roles of its account.
+    pub fn roles(&self) -> Vec<JoinedHost> {
+        roles::open_all(root_of(&self.dir)).unwrap_or_default()
+    }
+
+    /// Returns the role of its account that may ask for the certificate of `who`, or else this one.
+    #[must_use]
+    pub fn role_for(&self, who: &Peer) -> JoinedHost {
+        let may_ask = |it: &JoinedHost| life_of_derived(it.credentials.peer(), who).is_some();
+        let able = self.roles().into_iter().filter(may_ask);
+        let best = able.min_by_key(|it| it.credentials.peer().role != who.role);
+        best.unwrap_or_else(|| self.clone())
+    }
+
     /// The addresses by which it joined, as texts.
     pub fn address_texts(&self) -> Vec<String> {
-        read_lines(&self.dir.join(ADDRESSES)).unwrap_or_default()
+        read_lines(&root_of(&self.dir).join(ADDRESSES)).unwrap_or_default()
     }
 
     /// The addresses by which it joined, and those of later replicas of the catalog.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let mut texts = self.address_texts();
-        let later = read_lines(&self.dir.join(CATALOG)).unwrap_or_default();
+        let later = read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_default();
         texts.extend(Vec::from_iter(
             later.into_iter().filter(|it| !texts.contains(it)),
         ));
@@ -85,12 +108,12 @@ impl JoinedHost {
     /// Those that are replicas of the catalog. A host that has joined with an earlier release asks
     /// the processes there once. Blocks then.
     pub fn replicas(&self) -> Vec<String> {
-        read_lines(&self.dir.join(CATALOG)).unwrap_or_else(|| {
+        read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_else(|| {
             let peers = self.peers_at(self.address_texts());
             let replicas = replicas_of(&peers);
             if !replicas.is_empty() || peers.iter().all(|(_, peer)| peer.is_some()) {
                 // Otherwise the next command asks again.
-                write_lines(&self.dir.join(CATALOG), &replicas).ok();
+                write_lines(&root_of(&self.dir).join(CATALOG), &replicas).ok();
             }
             replicas
         })
@@ -326,12 +349,44 @@ pub struct KnownReplicas {
 impl KnownReplicas {
     /// Returns those of the host of `credentials`, if one of `given` is among them.
     pub fn of(credentials: &Credentials, given: &[String]) -> Option<KnownReplicas> {
-        let dir = credentials.host_dir().or_else(|| credentials.saved_in())?;
+        let dir = account_dir(credentials)?;
         let known = read_lines(&dir.join(CATALOG))?;
         given
             .iter()
             .any(|it| known.contains(it))
             .then_some(KnownReplicas { dir })
+    }
+
+    /// Adds replicas that a parent has told to those of the host of `credentials`, if it has joined.
+    pub fn learn(credentials: &Credentials, told: &[String]) {
+        let dir = account_dir(credentials);
+        let Some(dir) = dir.filter(|dir| !told.is_empty() && dir.join(ADDRESSES).exists()) else {
+            return;
+        };
+        let mut known = read_lines(&dir.join(CATALOG)).unwrap_or_default();
+        // Clients of the catalog keep a list current in which one replica is right.
+        if told
+            .iter()
+            .all(|it| !known.contains(it) && !it.contains(char::is_whitespace))
+        {
+            known.splice(..0, told.iter().cloned());
+            known.truncate(muster_proto::limits::ADDRESSES_MAX);
+            // Otherwise the next link tells them again.
+            write_lines(&dir.join(CATALOG), &known).ok();
+        }
+    }
+
+    /// Returns the replicas that the account with the keys in `dir` remembers.
+    pub fn read(dir: &Path) -> Vec<String> {
+        read_lines(&dir.join(CATALOG)).unwrap_or_default()
+    }
+
+    /// Makes these the replicas of the account with the keys in `dir`.
+    ///
+    /// # Errors
+    /// The disk.
+    pub fn write(dir: &Path, replicas: &[String]) -> Result<(), IdentityError> {
+        write_lines(&dir.join(CATALOG), replicas)
     }
 
     /// Replaces them with the addresses of the present members. Those of the token stay, because
@@ -351,8 +406,14 @@ impl KnownReplicas {
     }
 }
 
-/// Joins a federation, and writes what the host needs into `dir`. `prepare` is called before that,
-/// when the authority has agreed. Blocks.
+/// Returns the directory of the keys of the account that a process belongs to.
+fn account_dir(credentials: &Credentials) -> Option<PathBuf> {
+    let dir = credentials.host_dir().or_else(|| credentials.saved_in())?;
+    Some(root_of(&dir).to_owned())
+}
+
+/// Joins a federation, and writes what the host needs into `dir`. Its other roles in that federation
+/// stay. `prepare` is called before anything is written, when the authority has agreed. Blocks.
 ///
 /// # Errors
 /// Nobody answers, or the authority refuses; the disk.
@@ -365,18 +426,39 @@ pub fn join_host<E: From<IdentityError>>(
     let addresses = resolve(&token.addresses);
     let credentials = block_on(join(token, &addresses, None, name))??;
     prepare()?;
-    credentials.save(dir)?;
+    let place = roles::make_place(dir, &credentials)?;
+    credentials.save(&place)?;
     let host = JoinedHost {
         credentials,
-        dir: dir.to_owned(),
+        dir: place,
     };
     let replicas = match token.replicas {
         0 => replicas_of(&host.peers_at(token.addresses.clone())),
         count => token.addresses[..count].to_vec(),
     };
-    write_lines(&dir.join(ADDRESSES), &token.addresses)?;
-    write_lines(&dir.join(CATALOG), &replicas)?;
+    let has_other_roles = host.roles().len() > 1;
+    for (file, mut lines) in [(ADDRESSES, token.addresses.clone()), (CATALOG, replicas)] {
+        let earlier = read_lines(&dir.join(file)).filter(|_| has_other_roles);
+        for line in earlier.unwrap_or_default() {
+            lines.extend((!lines.contains(&line)).then_some(line));
+        }
+        write_lines(&dir.join(file), &lines)?;
+    }
+    write_lines(&host.dir.join(INVITATION), &[digest_of(token)])?;
     Ok(host)
+}
+
+/// Returns the role for which the account with the keys in `dir` has used this token already.
+pub fn joined_by(dir: &Path, token: &Token) -> Option<JoinedHost> {
+    let wanted = Some(vec![digest_of(token)]);
+    let mut roles = roles::open_all(dir).ok()?.into_iter();
+    roles.find(|it| {
+        read_lines(&it.dir.join(INVITATION)) == wanted && it.credentials.need().is_usable()
+    })
+}
+
+fn digest_of(token: &Token) -> String {
+    blake3::hash(token.to_string().as_bytes()).to_string()
 }
 
 fn replicas_of(peers: &[(String, Option<Peer>)]) -> Vec<String> {
@@ -411,6 +493,7 @@ fn resolve(addresses: &[String]) -> Vec<SocketAddr> {
 
 const ADDRESSES: &str = "addresses";
 const CATALOG: &str = "catalog";
+const INVITATION: &str = "invitation";
 const ATTEMPTS: &str = "attempts";
 /// The time that a command with usable credentials waits for their renewal.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);

@@ -48,7 +48,7 @@ pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
     }
     let host = credentials
         .host_dir()
-        .map(|dir| JoinedHost::open(&dir))
+        .map(|dir| JoinedHost::open_role(&dir))
         .transpose()?
         .flatten();
     let recovered = block_on(meet_need(
@@ -96,7 +96,7 @@ struct HostUpkeep {
 
 impl HostUpkeep {
     fn load(process: &Credentials) -> Option<HostUpkeep> {
-        let host = JoinedHost::open(&process.host_dir()?).ok()??;
+        let host = JoinedHost::open_role(&process.host_dir()?).ok()??;
         if host.credentials.federation() != process.federation() {
             return None;
         }

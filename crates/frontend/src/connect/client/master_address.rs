@@ -60,6 +60,8 @@ struct Known {
     id: Option<MasterId>,
     /// Whether there is a control connection.
     is_connected: bool,
+    /// The replicas of the catalog that the master has told.
+    catalog: Vec<String>,
     bulk_link: Option<Link>,
 }
 
@@ -71,6 +73,7 @@ impl MasterAddress {
             has_standby: false,
             id: None,
             is_connected: false,
+            catalog: Vec::new(),
             bulk_link: None,
         };
         MasterAddress {
@@ -112,6 +115,11 @@ impl MasterAddress {
                 .take()
                 .inspect(|link| link.close(CloseCode::Done));
         }
+    }
+
+    /// Notes the catalog in which the master is looked for, besides the one that was given.
+    pub fn learn_catalog(&self, replicas: Vec<String>) {
+        self.lock().catalog = replicas;
     }
 
     /// Notes that the control connection has ended.
@@ -184,13 +192,22 @@ impl MasterAddress {
     }
 
     async fn look_up(&self, project: &str) -> Vec<SocketAddr> {
-        let replicas = match &self.relocation {
+        let mut replicas = self.lock().catalog.clone();
+        let mut here = Vec::new();
+        match &self.relocation {
+            Relocation::None => return Vec::new(),
             Relocation::ThisHost if self.is_named => {
-                return find_on_this_host(project).into_iter().flatten().collect();
+                here.extend(find_on_this_host(project).into_iter().flatten());
             }
-            Relocation::None | Relocation::ThisHost => return Vec::new(),
-            Relocation::Catalog(replicas) => replicas.clone(),
-        };
+            Relocation::ThisHost => {}
+            Relocation::Catalog(given) => {
+                replicas.retain(|it| !given.contains(it));
+                replicas.splice(..0, given.iter().cloned());
+            }
+        }
+        if replicas.is_empty() {
+            return here;
+        }
         let client = catalog::CatalogClient::new(replicas, Arc::clone(&self.credentials));
         let mut found = Vec::new();
         let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
@@ -206,7 +223,8 @@ impl MasterAddress {
             }
         }
         client.close().await;
-        found
+        found.retain(|address| !here.contains(address));
+        [here, found].concat()
     }
 
     fn lock(&self) -> MutexGuard<'_, Known> {

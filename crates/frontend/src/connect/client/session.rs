@@ -12,7 +12,7 @@ use muster_proto::task::FileRef;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     Answer, CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow,
-    ExplainSubject, FoundData, Frame, InspectReply, KeyedTasks, Outcomes, OutputChunk,
+    ExplainSubject, ForgetSite, FoundData, Frame, InspectReply, KeyedTasks, Outcomes, OutputChunk,
     OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange, Status, StatusReply,
     SubmitRecord, SubmitRefusal, Submitted, VERSIONS,
 };
@@ -28,6 +28,7 @@ use super::outcome_digests::OutcomeDigests;
 use super::{ClientError, ClientOptions, TaskRange, to_ranges};
 use muster_transport::endpoint::{CloseReason, Link};
 use muster_transport::frames::FrameReader;
+use muster_transport::keys::KnownReplicas;
 
 /// A request of the client to its session.
 #[derive(Debug)]
@@ -41,6 +42,8 @@ pub(super) enum SessionRequest {
     Delivered(Delivered),
     /// Tell the master or foreman the time of pools. It is not repeated on a new connection.
     Pools(Pools),
+    /// A lost site. It has no reply.
+    ForgetSite(ForgetSite),
 }
 
 /// The receiver of the reply to a frame.
@@ -331,6 +334,8 @@ impl Session {
                 });
             }
             SessionRequest::Pools(_) if self.version == FIRST_VERSION => {}
+            SessionRequest::ForgetSite(_) if self.version < VERSIONS.1 => {}
+            SessionRequest::ForgetSite(frame) => Frame::from(frame).encode(bytes),
             SessionRequest::Pools(pools) => Frame::from(pools).encode(bytes),
             SessionRequest::Delivered(delivered) => {
                 for task in &delivered.tasks {
@@ -467,9 +472,14 @@ impl Session {
     }
 
     /// Handles a frame from the master.
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_frame(&mut self, frame: Frame, bytes: &mut Vec<u8>) -> Result<(), UnexpectedFrame> {
         // Sending a reply fails if the caller has stopped waiting.
         match frame {
+            Frame::Addresses(told) => {
+                KnownReplicas::learn(&self.options.credentials, &told.catalog);
+                self.files.address.learn_catalog(told.catalog);
+            }
             Frame::Submitted(submitted) => self.answer_new_tasks(&submitted),
             Frame::KeyedTasks(keyed) => self.answer_keyed_tasks(keyed),
             Frame::KeysReleased(_) => self.answer_release(),
@@ -529,6 +539,7 @@ impl Session {
             | Frame::StopTasks(_)
             | Frame::RetryTasks(_)
             | Frame::RetryChanged(_)
+            | Frame::ForgetSite(_)
             | Frame::ReleaseKeys(_)
             | Frame::CancelWaiting(_)
             | Frame::Status(_)

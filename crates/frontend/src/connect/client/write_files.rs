@@ -1,6 +1,7 @@
 //! Writes files into a user's directory. A file appears whole, under its own name, and where the user's links lead.
 
 mod direct_outputs;
+mod replaced_access;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -275,7 +276,8 @@ impl TempFile {
         }
         let there = rustix::fs::statat(&self.dir, &self.name, AtFlags::SYMLINK_NOFOLLOW).ok();
         if let Some(attributes) = self.attributes {
-            self.set_attributes(attributes, there.map(|there| there.st_mode & 0o777))?;
+            let before = there.map(|there| self.keep_access(&there));
+            self.set_attributes(attributes, before)?;
         }
         Ok(self)
     }

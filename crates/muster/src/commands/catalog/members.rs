@@ -188,6 +188,6 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Time limit for a single replica.
-pub const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
+pub const REPLICA_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time between attempts to promote a replica that catches up.
 const PAUSE: Duration = Duration::from_millis(100);

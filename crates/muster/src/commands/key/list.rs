@@ -8,7 +8,7 @@ use muster_report::escape::escape_control;
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 use muster_transport::clock::wall_ms;
-use muster_transport::identity::JoinedMember;
+use muster_transport::identity::{Authority, JoinedMember};
 use serde_json::json;
 
 use super::{KEY_DIGITS, described};
@@ -31,7 +31,10 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let is_rotating = authority.is_rotating();
     if args.json {
         let members = members.iter().map(|member| {
+            let contact = authority.last_contact(member);
             json!({
+                "host": contact.map(|it| it.host),
+                "last_contact_ms": contact.map(|it| it.at_ms),
                 "name": member.peer.to_string(),
                 "key": member.key.to_string(),
                 "expires_ms": member.expires_ms,
@@ -60,7 +63,7 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let mut text = if members.is_empty() {
         "No host has joined by an invitation.\n".to_owned()
     } else {
-        member_table(&members, is_rotating)
+        member_table(&authority, &members)
     };
     for (invitation, uses) in &invitations {
         let left = invitation.expires_ms.saturating_sub(wall_ms());
@@ -81,9 +84,10 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     print(&text)
 }
 
-fn member_table(members: &[JoinedMember], is_rotating: bool) -> String {
-    let mut table = TextTable::new([Left; 3]);
-    table.row([&"name", &"key", &"certificate"]);
+fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
+    let is_rotating = authority.is_rotating();
+    let mut table = TextTable::new([Left; 5]);
+    table.row([&"name", &"key", &"host", &"last contact", &"certificate"]);
     for member in members {
         let left = member.expires_ms.saturating_sub(wall_ms());
         let state = match (&member.revoked, left) {
@@ -105,7 +109,11 @@ fn member_table(members: &[JoinedMember], is_rotating: bool) -> String {
             (None, left) => format!("valid for {}, then renewed", format_minutes(left)),
         };
         let key = member.key.to_string()[..KEY_DIGITS].to_owned();
-        table.row([&member.peer, &key, &state]);
+        let contact = authority.last_contact(member);
+        let host = contact.map_or("-".to_owned(), |it| it.host.to_string());
+        let ago = |at_ms| format!("{} ago", format_minutes(wall_ms().saturating_sub(at_ms)));
+        let last = contact.map_or("-".to_owned(), |it| ago(it.at_ms));
+        table.row([&member.peer, &key, &host, &last, &state]);
     }
     table.to_string()
 }

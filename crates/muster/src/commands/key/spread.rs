@@ -47,7 +47,7 @@ impl Spread {
         args: &MasterAddressArgs,
     ) -> Result<Spread, CommandError> {
         let credentials = Arc::new(user_credentials(args.keys.clone())?);
-        let mut replicas = args.catalog.replicas();
+        let mut replicas = args.catalog.replicas_or_joined(args.keys.as_deref());
         let named = replicas.iter().flatten().chain(&args.master);
         let mut targets: Vec<Target> = named
             .map(|address| (address.clone(), vec![address.clone()]))
@@ -64,8 +64,10 @@ impl Spread {
         if replicas.is_none() {
             replicas = spread.find_catalog(authority, &credentials, args).await;
         }
+        let mut has_all_projects = false;
         if let Some(replicas) = replicas {
             let mut targets = registered(replicas, &credentials).await;
+            has_all_projects = !targets.is_empty();
             targets.retain(|(name, _)| !spread.told.keys().any(|peer| peer.to_string() == *name));
             spread.tell_all(targets, &credentials, args).await;
         }
@@ -80,7 +82,19 @@ impl Spread {
         };
         timeout(CONFIRMATION_TIMEOUT, confirmed).await.ok();
         spread.report(authority, &hosts);
-        hosts.retain(|it| it.peer.role == Role::Master && authority.has_confirmed(it));
+        // A host with the role of a master may have no project, as that of a standby.
+        let master_prefix = |it: &JoinedMember| format!("{}/master/", it.peer.site);
+        let may_be_silent = |it: &JoinedMember| {
+            spread
+                .silent
+                .iter()
+                .any(|name| name.starts_with(&master_prefix(it)))
+        };
+        hosts.retain(|it| {
+            it.peer.role == Role::Master
+                && authority.has_confirmed(it)
+                && (!has_all_projects || may_be_silent(it))
+        });
         spread.unknown_masters = hosts.into_iter().map(|it| it.peer).collect();
         Ok(spread)
     }
@@ -168,7 +182,19 @@ impl Spread {
             .map(ToString::to_string)
             .chain(named(true))
             .collect();
-        let silent: Vec<String> = self.silent.iter().cloned().chain(named(false)).collect();
+        // Nobody can connect to a foreman behind NAT. It confirms by itself.
+        let has_confirmed = |name: &String| {
+            let is_its_host = |it: &&JoinedMember| {
+                name.starts_with(&format!("{}/foreman/", it.peer.site))
+                    && it.peer.role == Role::Foreman
+            };
+            hosts
+                .iter()
+                .filter(is_its_host)
+                .any(|it| authority.has_confirmed(it))
+        };
+        let silent = self.silent.iter().filter(|name| !has_confirmed(name));
+        let silent: Vec<String> = silent.cloned().chain(named(false)).collect();
         if confirmed.is_empty() {
             eprintln!("Nobody has confirmed the change: no master, foreman or replica was reached.")
         } else {

@@ -102,11 +102,15 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
             .iter()
             .flat_map(|_| ["--state-dir".to_owned(), dir.clone()]),
     );
+    let replicas = muster_frontend::queue::catalog_addresses(None);
+    if !replicas.is_empty() {
+        start.extend(["--catalog".to_owned(), replicas.join(",")]);
+    }
     print(&format!(
         "{}Tasks that were submitted after the backup are lost. Tasks that ended after the backup \
          run again, and results that were delivered after it are delivered again.\nOn a new host, \
          first run `muster key restore` or `muster join`. Give --take-over only at the first \
-         start.\nThe state is in {}. Start it with: {}\n",
+         start, and --catalog if the federation has one.\nThe state is in {}. Start it with: {}\n",
         describe(&coverage),
         escape_control(&dir),
         escape_control(&shell_quote(&start))

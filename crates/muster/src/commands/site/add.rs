@@ -12,12 +12,15 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, Invitation};
 
+use super::redundancy::{allow_standby, has_standby, has_voter, standby_name};
 use crate::args::KeysArgs;
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
 use crate::output::{print, shell_quote};
 use crate::runtime::runtime;
+use crate::services::own_catalog;
 use crate::site_probe::probe_site;
+use muster_frontend::records::dirs;
 
 /// Set up a foreman on another host: install this program, join, start it, and add a pool for the batch system there
 ///
@@ -33,6 +36,12 @@ pub struct AddArgs {
     /// The pool to add: slurm, sge, condor, local, none, or what is found there
     #[arg(long, value_name = "SYSTEM", default_value = "auto")]
     pool: String,
+    /// Run a replica of the catalog there too; without a catalog, the first replica is started here
+    #[arg(long)]
+    replica: bool,
+    /// Run the project's standby there too
+    #[arg(long)]
+    standby: bool,
     /// Where that host reaches the master [default: the catalog, and the masters of this host]
     #[arg(long = "address", value_name = "ADDR:PORT", value_delimiter = ',')]
     addresses: Vec<String>,
@@ -44,47 +53,116 @@ pub struct AddArgs {
 const SCRIPT: &str = include_str!("add.sh");
 /// The life of the invitation: the time to log in, and to send the program over a slow line.
 const VALID_MS: u64 = 3_600_000;
-/// The seconds in which the foreman has to connect.
-const LINK_SECONDS: u32 = 30;
+/// The times that each daemon is looked for, a second apart.
+const LOOKS_MAX: u32 = 60;
 
 /// Sets up a foreman, and waits until its master has it.
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
-    let (replicas, others) = args.master.catalog.token_addresses(&args.addresses)?;
+    let knows_catalog = args
+        .master
+        .catalog
+        .replicas_or_joined(args.master.keys.as_deref())
+        .is_some();
+    let project = args.standby.then(|| args.master.name()).transpose()?;
+    if (args.replica || args.standby) && !knows_catalog {
+        if args
+            .master
+            .keys
+            .as_ref()
+            .is_some_and(|keys| dirs::keys().is_ok_and(|own| own != *keys))
+        {
+            eprintln!("muster: with --keys, start the first replica yourself, and give --catalog");
+            return Ok(ExitCode::Usage);
+        }
+        print(&format!(
+            "started the first replica of the catalog on this host\n{}",
+            own_catalog::found()?
+        ))?;
+    }
+    let (replicas, others) = args
+        .master
+        .catalog
+        .token_addresses(&args.addresses, args.master.keys.as_deref())?;
     if replicas.is_empty() && others.is_empty() {
         eprintln!(
             "muster: no master of yours runs on this host: start one, or give --address ADDR:PORT"
         );
         return Ok(ExitCode::Usage);
     }
-    let invitation = Invitation {
-        role: Role::Foreman,
-        site: args.site.clone(),
-        name: None,
-        expires_ms: wall_ms() + VALID_MS,
-    };
     let keys = KeysArgs {
         keys: args.master.keys.clone(),
     };
     let authority = Authority::open_or_create(&keys.dir()?)?;
-    let token = authority.invite(&invitation, 1, &replicas, &others)?;
-    if !run_there(args, &token.to_string())? {
+    let mut tokens = String::new();
+    for invitation in invitations(args) {
+        tokens += &format!(
+            "{}\n",
+            authority.invite(&invitation, 1, &replicas, &others)?
+        );
+    }
+    if !run_there(args, project.as_deref(), &tokens)? {
         eprintln!("muster: setting up the host failed; it is safe to run this command again");
         return Ok(ExitCode::Failed);
     }
-    for _ in 0..LINK_SECONDS {
-        if is_linked(args)? {
-            return try_task(args);
+    if args.standby {
+        allow_standby(&authority, &args.site, &args.master)?;
+    }
+    let is_complete = wait_for("the foreman has not connected", || is_linked(args))?
+        && (!args.replica
+            || wait_for("the replica has no vote", || {
+                has_voter(&args.site, &args.master)
+            })?)
+        && (!args.standby || wait_for("the standby is not in sync", || has_standby(&args.master))?);
+    if is_complete {
+        try_task(args)
+    } else {
+        Ok(ExitCode::Failed)
+    }
+}
+
+/// Returns an invitation for each role of the host.
+fn invitations(args: &AddArgs) -> Vec<Invitation> {
+    let of_site = |role| Invitation {
+        role,
+        site: args.site.clone(),
+        name: None,
+        expires_ms: wall_ms() + VALID_MS,
+    };
+    let standby = Invitation {
+        site: "home".to_owned(),
+        name: Some(standby_name(&args.site)),
+        ..of_site(Role::Master)
+    };
+    let further = [
+        args.replica.then(|| of_site(Role::Catalog)),
+        args.standby.then_some(standby),
+    ];
+    Vec::from_iter(
+        [of_site(Role::Foreman)]
+            .into_iter()
+            .chain(further.into_iter().flatten()),
+    )
+}
+
+/// Waits until something is so. Says what is `missing` otherwise.
+fn wait_for(
+    missing: &str,
+    is_so: impl Fn() -> Result<bool, CommandError>,
+) -> Result<bool, CommandError> {
+    for _ in 0..LOOKS_MAX {
+        if is_so()? {
+            return Ok(true);
         }
         std::thread::park_timeout(std::time::Duration::from_secs(1));
     }
     eprintln!(
-        "muster: the foreman has not connected yet. On its host, `muster net check ADDR:PORT` names the step that fails"
+        "muster: {missing} yet. `muster net check --all`, here or on that host, names the step that fails"
     );
-    Ok(ExitCode::Failed)
+    Ok(false)
 }
 
-/// Runs the script on the host, and gives it the token and this program.
-fn run_there(args: &AddArgs, token: &str) -> Result<bool, CommandError> {
+/// Runs the script on the host, and gives it the tokens and this program.
+fn run_there(args: &AddArgs, standby_of: Option<&str>, tokens: &str) -> Result<bool, CommandError> {
     let machine = std::env::consts::ARCH;
     let words = [
         "sh",
@@ -94,6 +172,8 @@ fn run_there(args: &AddArgs, token: &str) -> Result<bool, CommandError> {
         &args.site,
         machine,
         &args.pool,
+        if args.replica { "replica" } else { "" },
+        standby_of.unwrap_or_default(),
     ];
     let words = words.map(str::to_owned);
     let failed = |source: io::Error| FileError::new("ssh", source);
@@ -106,7 +186,7 @@ fn run_there(args: &AddArgs, token: &str) -> Result<bool, CommandError> {
     let mut program = File::open("/proc/self/exe").map_err(failed)?;
     if let Some(mut input) = ssh.stdin.take() {
         // The host may refuse before it has read everything. It says why.
-        writeln!(input, "{token}")
+        writeln!(input, "{tokens}")
             .and_then(|()| io::copy(&mut program, &mut input).map(drop))
             .ok();
     }

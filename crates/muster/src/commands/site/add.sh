@@ -1,12 +1,14 @@
-# Runs on the host of a new foreman: site, architecture and pool come as arguments, the token and the program by standard input.
+# Runs on the host of a new foreman: site, architecture, pool, whether it has a replica and the project of its standby come as arguments.
+# Standard input has a token in each line, an empty line, and the program.
 set -eu
-site=$1 machine=$2 pool=$3
+site=$1 machine=$2 pool=$3 replica=$4 standby=$5
 say() { echo "$*"; }
 fail() { echo "$*" >&2; exit 1; }
 [ "$(uname -s)" = Linux ] || fail "this host has no Linux"
 [ "$(uname -m)" = "$machine" ] || fail "this host is a $(uname -m), and the program is for $machine: install Muster there, and use muster join"
-# It takes one line and leaves the rest.
-IFS= read -r token
+# It takes these lines and leaves the rest.
+tokens=
+while IFS= read -r token && [ -n "$token" ]; do tokens="$tokens $token"; done
 bin=$HOME/.local/bin
 mkdir -p "$bin"
 cat > "$bin/muster.new"
@@ -14,15 +16,24 @@ chmod 755 "$bin/muster.new"
 mv "$bin/muster.new" "$bin/muster"
 say "installed $("$bin/muster" version) in $bin"
 # Not as a word of a command, which others could see.
-printf '%s\n' "$token" | "$bin/muster" join --token-file -
-if "$bin/muster" service install foreman --site "$site" 2> /dev/null; then
-  :
-else
+for token in $tokens; do
+  joined=$(printf '%s\n' "$token" | "$bin/muster" join --token-file -)
+  printf '%s\n' "$joined" | head -n 1
+done
+# Starts a daemon: the name of its log, then its command.
+keep() {
+  name=$1
+  shift
+  if said=$("$bin/muster" service install "$@" 2>&1); then return; fi
+  case $said in *"neither systemd"*) ;; *) fail "$said" ;; esac
   state=${MUSTER_STATE:-${XDG_STATE_HOME:-$HOME/.local/state}/muster}
   mkdir -p "$state"
-  setsid "$bin/muster" foreman --site "$site" > "$state/foreman-$site.log" 2>&1 < /dev/null &
-  say "started the foreman; neither systemd nor cron keeps it running here, so start it again after a reboot"
-fi
+  setsid "$bin/muster" "$@" >> "$state/$name.log" 2>&1 < /dev/null &
+  say "started the $1; neither systemd nor cron keeps it running here, so start it again after a reboot"
+}
+keep "foreman-$site" foreman --site "$site"
+[ -z "$replica" ] || keep catalog catalog start --site "$site"
+[ -z "$standby" ] || keep "standby-$standby" master --project "$standby" --standby
 if [ "$pool" = auto ]; then
   pool=none
   for known in slurm:sbatch pbs:pbsnodes sge:qsub condor:condor_submit; do

@@ -3,18 +3,15 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::Duration;
 
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::{find_on_this_host, state_dir_here};
 use muster_frontend::records::dirs;
 use muster_node::catalog::addresses::any_address;
+use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::StatusReply;
-use muster_proto::{Role, Span};
 use muster_store::{DirLock, LockError};
-use muster_transport::clock::Clock;
 
 use super::UpError;
 use crate::defaults::{FOREMAN_PORT, MASTER_PORT};
@@ -22,6 +19,7 @@ use crate::pool_link::connect;
 use crate::pool_site::Site;
 use crate::runtime::runtime;
 use crate::services::definition::{ServiceDefinition, Whereabouts};
+use crate::services::launch::Launch;
 use crate::services::{self, Manager};
 
 /// The master and the foreman of one name.
@@ -81,8 +79,8 @@ impl Daemons {
         // Port 0 is the port of the last time, or else a free one.
         let listen = any_address(0).to_string();
         let words = ["master", "--project", name, "--listen", &listen];
-        let master = self.master.start(manager, &words)?;
-        let address = master.wait(|| {
+        let mut master = self.master.start(manager, &words)?;
+        let address = master.launch.wait(|| {
             let address = find_on_this_host(name).ok()??;
             ask_status(address, &keys).map(|_| address)
         })?;
@@ -90,8 +88,8 @@ impl Daemons {
         let words = [
             "foreman", "--site", name, "--listen", &listen, "--parent", &parent,
         ];
-        let foreman = self.foreman.start(manager, &words)?;
-        let port = foreman.wait(|| {
+        let mut foreman = self.foreman.start(manager, &words)?;
+        let port = foreman.launch.wait(|| {
             // Only a foreman that runs answers, while a link may be that of its predecessor.
             let sites = ask_status(address, &keys)?.sites;
             sites.iter().find(|it| it.peer.site == name)?;
@@ -105,7 +103,7 @@ impl Daemons {
 impl Daemon {
     /// Starts the service unless it runs. `usual` is its command; one that the user has installed
     /// keeps its own.
-    fn start(&self, manager: Manager, usual: &[&str]) -> Result<Service<'_>, CommandError> {
+    fn start(&self, manager: Manager, usual: &[&str]) -> Result<Service, CommandError> {
         let usual = Vec::from_iter(usual.iter().map(|word| (*word).to_owned()));
         let all_but_parent = |words: &[String]| {
             let is_address = |word: &&String| {
@@ -119,7 +117,11 @@ impl Daemon {
             let is_users = all_but_parent(installed.words()) != all_but_parent(&usual);
             let is_current = is_users || installed.words() == usual;
             if is_current && installed.whereabouts()? != Whereabouts::Stopped {
-                return Ok(self.service(installed.clone(), Start::Earlier));
+                return Ok(Service {
+                    role: self.role,
+                    launch: Launch::earlier(installed),
+                    was_running: true,
+                });
             }
             if is_users {
                 definition = installed.clone();
@@ -130,17 +132,11 @@ impl Daemon {
             }
         }
         self.prefer_default_port()?;
-        let log_bytes = fs::metadata(definition.log()).map_or(0, |log| log.len());
-        manager.install(&definition)?;
-        Ok(self.service(definition, Start::Now { manager, log_bytes }))
-    }
-
-    fn service(&self, definition: ServiceDefinition, start: Start) -> Service<'_> {
-        Service {
-            daemon: self,
-            definition,
-            start,
-        }
+        Ok(Service {
+            role: self.role,
+            launch: manager.install(&definition)?,
+            was_running: false,
+        })
     }
 
     /// Makes a new daemon try the default port first, as if it had had that before.
@@ -156,68 +152,20 @@ impl Daemon {
 }
 
 /// A service that runs, or is starting.
-struct Service<'a> {
-    daemon: &'a Daemon,
-    definition: ServiceDefinition,
-    start: Start,
+struct Service {
+    role: &'static str,
+    launch: Launch,
+    was_running: bool,
 }
 
-enum Start {
-    Earlier,
-    Now {
-        manager: Manager,
-        /// The length of its log before.
-        log_bytes: u64,
-    },
-}
-
-impl Service<'_> {
-    /// Waits until `look` finds something. Fails if the service ends, or takes too long.
-    fn wait<T>(&self, look: impl Fn() -> Option<T>) -> Result<T, CommandError> {
-        let clock = Clock::start();
-        let (started, mut seen) = (clock.now(), clock.now());
-        loop {
-            if let Some(found) = look() {
-                return Ok(found);
-            }
-            if self.definition.whereabouts()? != Whereabouts::Stopped {
-                seen = clock.now();
-            }
-            let now = clock.now();
-            if now.since(seen) > SPAWN_TIMEOUT || now.since(started) > READY_TIMEOUT {
-                let (service, log) = (self.daemon.service.clone(), self.describe_log());
-                return Err(UpError::NotReady { service, log }.into());
-            }
-            thread::park_timeout(INTERVAL);
-        }
-    }
-
-    fn describe_log(&self) -> String {
-        let path = self.definition.log();
-        let before = match self.start {
-            Start::Now {
-                manager: Manager::Systemd,
-                ..
-            } => usize::MAX,
-            Start::Now { log_bytes, .. } => usize::try_from(log_bytes).unwrap_or(usize::MAX),
-            Start::Earlier => 0,
-        };
-        let log = fs::read(&path).ok();
-        let Some(log) = log.as_ref().and_then(|log| log.get(before..)) else {
-            return format!("see `journalctl --user --unit {}`", self.daemon.service);
-        };
-        let log = String::from_utf8_lossy(log);
-        let lines = Vec::from_iter(log.lines());
-        let end = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-        format!("its log {} ends with:\n{end}", path.display())
-    }
-
+impl Service {
     fn describe(&self, port: u16) -> String {
-        let state = match self.start {
-            Start::Earlier => "was running",
-            Start::Now { .. } => "started",
+        let state = if self.was_running {
+            "was running"
+        } else {
+            "started"
         };
-        format!("{:<8} port {port} ({state})\n", self.daemon.role)
+        format!("{:<8} port {port} ({state})\n", self.role)
     }
 }
 
@@ -233,9 +181,3 @@ fn ask_status(address: SocketAddr, keys: &Path) -> Option<StatusReply> {
 
 /// The file of a state directory in which a daemon keeps its port.
 const PORT_FILE: &str = "port";
-const INTERVAL: Duration = Duration::from_millis(100);
-/// The time without a process after which a service counts as ended.
-const SPAWN_TIMEOUT: Span = Span::secs(10);
-/// A master may have a long journal to read.
-const READY_TIMEOUT: Span = Span::secs(180);
-const LOG_LINES: usize = 5;

@@ -61,7 +61,7 @@ pub(in crate::daemon) async fn run_standby(
         project: options.project.clone(),
         credentials,
         catalog: catalog.clone(),
-        own_addresses: resolve(&own_addresses).await,
+        own_addresses: resolve(&own_addresses.current()).await,
         dir: Arc::clone(&dir),
         events,
     };

@@ -419,6 +419,8 @@ impl Draw {
             | FrameKind::Activity
             | FrameKind::Backlog
             | FrameKind::JobEnded
+            | FrameKind::ForgetSite
+            | FrameKind::Addresses
             | FrameKind::Inspect
             | FrameKind::InspectReply
             | FrameKind::Pools

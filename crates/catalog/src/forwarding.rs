@@ -1,0 +1,168 @@
+//! Passes commands and membership changes on to the leader, so that one reachable replica is enough (C11).
+//!
+//! ```text
+//! client ──request──> follower ──Forward──> leader
+//!        <─response──          <─ForwardResponse──
+//! ```
+//!
+//! A request is passed on once. If its leader or the link to it is lost, its outcome is unknown, and
+//! the client repeats it under the same number (C10). A leader of an earlier release gets no such
+//! message: the client is referred to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::catalog::raft::{Message, MessageBody};
+use muster_proto::catalog::{NodeId, RequestError, Response};
+use muster_proto::machine::Gate;
+use muster_proto::wire::CatalogOperation;
+use muster_proto::{Peer, Span, Time};
+
+use crate::requests::RequestStage;
+use crate::{CatalogReplica, IncomingRequest, ReplicaOutput, RequestId};
+
+/// The requests that this replica has passed on, and those that it has got from others.
+#[derive(Debug, Default)]
+pub(crate) struct Forwarding {
+    /// The linked replicas that take forwarded requests.
+    pub takers: BTreeSet<NodeId>,
+    /// The leader to which the requests in `sent` went.
+    leader: Option<NodeId>,
+    sent: BTreeSet<RequestId>,
+    /// The sender of each received request, and its number there.
+    received: BTreeMap<RequestId, (NodeId, u64)>,
+    received_count: u64,
+}
+
+/// A request with the time at which it must be answered.
+pub(crate) struct ForwardedRequest {
+    pub id: RequestId,
+    pub until: Time,
+    pub requester: Peer,
+    pub operation: CatalogOperation,
+}
+
+impl CatalogReplica {
+    /// Whether a request may go to the leader, which is another replica.
+    pub(crate) fn can_forward(&self, request: RequestId) -> bool {
+        let leader = NodeId(self.raft_node.raft.leader_id);
+        self.forwarding.takers.contains(&leader) && !self.forwarding.received.contains_key(&request)
+    }
+
+    /// Sends a request to the leader.
+    pub(crate) fn forward(
+        &mut self,
+        now: Time,
+        request: ForwardedRequest,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
+        self.give_up_forwarded(out);
+        let leader = NodeId(self.raft_node.raft.leader_id);
+        self.requests.remove(request.id);
+        (self.requests).insert(request.id, request.until, RequestStage::Proposed);
+        self.forwarding.leader = Some(leader);
+        self.forwarding.sent.insert(request.id);
+        let body = MessageBody::Forward {
+            number: self.number_on_links(request.id),
+            requester: request.requester,
+            timeout: request.until.since(now),
+            operation: Box::new(request.operation),
+        };
+        out.push(self.send_now(leader, body));
+    }
+
+    /// Handles a request that a follower has passed on.
+    pub(crate) fn receive_forwarded(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        asked: IncomingRequest,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
+        self.forwarding.received_count += 1;
+        let id = RequestId(RECEIVED_FIRST + self.forwarding.received_count);
+        self.forwarding.received.insert(id, (from, asked.id.0));
+        self.handle_request(now, IncomingRequest { id, ..asked }, out);
+    }
+
+    /// Passes the leader's response on to the client.
+    pub(crate) fn receive_response(
+        &mut self,
+        from: NodeId,
+        number: u64,
+        response: Response,
+        out: &mut Vec<ReplicaOutput>,
+    ) {
+        let request = RequestId(self.number_on_links(RequestId(number)));
+        if self.forwarding.leader != Some(from) || !self.forwarding.sent.remove(&request) {
+            return;
+        }
+        let response = if let Response::Error(RequestError::NotLeader { .. }) = response {
+            // Nothing was changed. The client asks again here, when the next leader is known.
+            Response::Error(RequestError::Busy)
+        } else {
+            response
+        };
+        self.requests.respond(request, response, out);
+    }
+
+    /// Answers the forwarded requests whose leader is replaced or no longer linked, and forgets those
+    /// that have ended.
+    pub(crate) fn give_up_forwarded(&mut self, out: &mut Vec<ReplicaOutput>) {
+        let (forwarding, leader) = (&mut self.forwarding, NodeId(self.raft_node.raft.leader_id));
+        if forwarding.leader != Some(leader) || !forwarding.takers.contains(&leader) {
+            for request in std::mem::take(&mut forwarding.sent) {
+                let response = Response::Error(RequestError::OutcomeUnknown);
+                self.requests.respond(request, response, out);
+            }
+        }
+        while (forwarding.sent.first()).is_some_and(|oldest| !self.requests.contains(*oldest)) {
+            forwarding.sent.pop_first();
+        }
+    }
+
+    /// Turns the responses to received requests into messages to their senders.
+    pub(crate) fn return_responses(&mut self, outputs: &mut [ReplicaOutput]) {
+        for output in outputs {
+            if let ReplicaOutput::Respond { request, response } = output
+                && let Some((node, number)) = self.forwarding.received.remove(request)
+            {
+                let response = Box::new(response.clone());
+                *output = self.send_now(node, MessageBody::ForwardResponse { number, response });
+            }
+        }
+    }
+
+    /// Converts between the number of a request here and on links. A response to an earlier process
+    /// of this replica fits no request.
+    fn number_on_links(&self, request: RequestId) -> u64 {
+        request.0 ^ self.process_run
+    }
+
+    fn send_now(&self, node: NodeId, body: MessageBody) -> ReplicaOutput {
+        let message = Message {
+            from: self.id,
+            to: node,
+            term: self.raft_node.raft.term,
+            body,
+        };
+        let gate = Gate::Now;
+        ReplicaOutput::Send {
+            node,
+            message,
+            gate,
+        }
+    }
+
+    /// Returns the longest round trip to another replica, as far as it was measured.
+    pub fn round_trip(&self) -> Span {
+        let of_members =
+            (self.round_trips.iter()).filter(|(node, _)| self.member(**node).is_some());
+        let longest = of_members.map(|(_, time)| *time).max();
+        longest.unwrap_or_default().min(ROUND_TRIP_MAX)
+    }
+}
+
+/// The numbers of received requests are above those of a driver.
+const RECEIVED_FIRST: u64 = 1 << 63;
+/// The longest round trip that time-outs follow.
+const ROUND_TRIP_MAX: Span = Span::millis(1_500);

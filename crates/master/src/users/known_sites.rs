@@ -1,0 +1,44 @@
+//! The sites that a project has had. One without a link is shown as lost until a user forgets it.
+
+use muster_proto::limits::SITES_LISTED_MAX;
+use muster_proto::wire::{Activity, SiteActivity};
+
+use crate::journal::MasterJournal;
+use crate::{DurableState, Effect, MasterEvent};
+
+/// Records the new sites of a foreman's report.
+pub(crate) fn note_sites(journal: &mut MasterJournal, activity: &Activity, out: &mut Vec<Effect>) {
+    let Activity::Sites(sites) = activity else {
+        return;
+    };
+    for site in sites.iter().filter(|site| !site.is_silent) {
+        let known = &journal.state().known_sites;
+        if known.len() < SITES_LISTED_MAX && !known.contains(&site.site) {
+            journal.record(MasterEvent::SiteLinked(site.site.clone()), out);
+        }
+    }
+}
+
+/// Forgets a site. Its next report makes it known again.
+pub(crate) fn forget_site(journal: &mut MasterJournal, site: String, out: &mut Vec<Effect>) {
+    if journal.state().known_sites.contains(&site) {
+        journal.record(MasterEvent::SiteForgotten(site), out);
+    }
+}
+
+/// Adds the known sites that `sites` lacks, and removes the lost ones that were forgotten.
+pub(crate) fn add_lost_sites(state: &DurableState, sites: &mut Vec<SiteActivity>) {
+    sites.retain(|it| !it.is_lost() || state.known_sites.contains(&it.site));
+    for name in &state.known_sites {
+        if let Err(at) = sites.binary_search_by(|it| it.site.cmp(name))
+            && sites.len() < SITES_LISTED_MAX
+        {
+            let site = SiteActivity {
+                site: name.clone(),
+                is_silent: true,
+                ..SiteActivity::default()
+            };
+            sites.insert(at, site);
+        }
+    }
+}

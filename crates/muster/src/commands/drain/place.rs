@@ -1,0 +1,140 @@
+//! Where drains are kept: at a master for its project, or at a foreman for all projects.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use muster_frontend::connect::joined;
+use muster_frontend::records::dirs;
+use muster_frontend::{Client, FileError};
+use muster_node::site_rules::drains;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::wire::{DrainChange, DrainWindow, Drains};
+use muster_proto::{MasterId, Role};
+use muster_transport::clock::wall_ms;
+
+use crate::args::MasterAddressArgs;
+use crate::args::values::parse_name;
+use crate::commands::site::foreman_dir;
+use crate::pool_link::connect;
+use crate::runtime::runtime;
+
+/// The master or foreman that has the drains.
+#[derive(Args, Debug)]
+pub struct PlaceArgs {
+    /// Drain for all projects, at your foreman of this site on this host [default: your only one, if you own no project]
+    #[arg(long, value_name = "NAME", value_parser = parse_name, conflicts_with = "master")]
+    site: Option<String>,
+    #[command(flatten)]
+    master: MasterAddressArgs,
+}
+
+/// The state after a change.
+pub struct ChangedDrains {
+    pub windows: Vec<DrainWindow>,
+    /// The names of all workers, hosts and sites; none if they are not known.
+    pub known_names: Option<BTreeSet<String>>,
+    /// A sentence that says which projects are covered.
+    pub reach: String,
+}
+
+impl PlaceArgs {
+    /// Changes the drains. Returns none if the master's release has no drains.
+    pub fn change(
+        &self,
+        change: DrainChange,
+        windows: Vec<DrainWindow>,
+    ) -> Result<Option<ChangedDrains>, CommandError> {
+        if let Some(dir) = self.foreman_dir()? {
+            let master = MasterId(0);
+            return self
+                .change_at_foreman(
+                    &dir,
+                    &Drains {
+                        master,
+                        change,
+                        windows,
+                    },
+                )
+                .map(Some);
+        }
+        let master = self.master.with_runs();
+        let project = master.name()?;
+        master.with_client(async |client| {
+            let Some(windows) = client.drain(change, windows).await? else {
+                return Ok(None);
+            };
+            Ok(Some(ChangedDrains {
+                windows,
+                known_names: known_names(client).await,
+                reach: format!(
+                    "This covers the project {project} only. For all projects, run `muster drain --site SITE` on the host of the site's foreman."
+                ),
+            }))
+        })
+    }
+
+    /// Returns the state directory of the foreman that is meant, if one is.
+    fn foreman_dir(&self) -> Result<Option<PathBuf>, CommandError> {
+        if self.site.is_some() {
+            return foreman_dir(self.site.as_ref()).map(Some);
+        }
+        let is_operator = joined::host(self.master.keys.as_deref()).is_some_and(|host| {
+            let has = |role| {
+                host.roles()
+                    .iter()
+                    .any(|it| it.credentials.peer().role == role)
+            };
+            has(Role::Foreman) && !has(Role::User)
+        });
+        let names_master = self.master.project.is_some() || self.master.master.is_some();
+        (is_operator && !names_master)
+            .then(|| foreman_dir(None))
+            .transpose()
+    }
+
+    fn change_at_foreman(
+        &self,
+        dir: &Path,
+        change: &Drains,
+    ) -> Result<ChangedDrains, CommandError> {
+        let windows = drains::update(dir, |windows| {
+            windows.retain(|it| it.ends_ms > wall_ms());
+            change.apply_to(windows);
+        });
+        let keys = self.master.keys.clone().map_or_else(dirs::keys, Ok)?;
+        let ask = async {
+            let port = fs::read_to_string(dir.join("port"))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()?;
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+            let client = connect(address, Role::Foreman, &keys).await.ok()?;
+            let names = known_names(&client).await;
+            client.close().await;
+            names
+        };
+        Ok(ChangedDrains {
+            windows: windows.map_err(|source| FileError::new(dir, source))?,
+            known_names: runtime()?.block_on(ask),
+            reach: "This covers all projects at this site.".to_owned(),
+        })
+    }
+}
+
+async fn known_names(client: &Client) -> Option<BTreeSet<String>> {
+    let workers = client.workers().await.ok()??.workers.into_iter();
+    let mut names = BTreeSet::from_iter(workers.flat_map(|it| [it.host, it.key.name, it.key.site]));
+    let sites = client
+        .status()
+        .await
+        .ok()?
+        .activity
+        .into_iter()
+        .flat_map(|it| it.sites);
+    names.extend(sites.map(|it| it.site));
+    Some(names)
+}

@@ -1,0 +1,341 @@
+//! `muster net check --all`: compares what the catalog, the masters and this host know of a federation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_frontend::connect::find_master::{self, CONNECT_TIMEOUT, MasterLocation};
+use muster_frontend::connect::joined;
+use muster_frontend::user_credentials;
+use muster_node::catalog::CatalogClient;
+use muster_proto::Role;
+use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
+use muster_proto::certificates::life_cycle::WARNING_MS;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::reason::NoteKind;
+use muster_proto::wire::{StandbyState, StatusReply};
+use muster_transport::identity::Credentials;
+
+use super::Steps;
+use super::probe::Probe;
+use crate::args::MasterAddressArgs;
+use crate::output::format_minutes;
+
+/// What the catalog lists.
+#[derive(Default)]
+struct Registrations {
+    members: Vec<Member>,
+    /// The addresses of each project's master.
+    projects: BTreeMap<String, Vec<String>>,
+    /// Those of each foreman, by `SITE/NAME`.
+    foremen: BTreeMap<String, Vec<String>>,
+}
+
+/// Adds a step for each daemon, and one for each fault.
+pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), CommandError> {
+    let credentials = Arc::new(user_credentials(args.keys.clone())?);
+    let replicas = args.catalog.replicas_or_joined(args.keys.as_deref());
+    let mut listed = None;
+    match replicas {
+        Some(replicas) => listed = read_catalog(replicas, &credentials, steps).await,
+        None => steps.warn("catalog", "this account knows none, so no master can have a standby; `muster service install catalog start` starts one"),
+    }
+    if let Some(listed) = &listed {
+        check_replicas(&listed.members, &credentials, steps).await;
+    }
+    let projects = projects(args, listed.as_ref())?;
+    if projects.is_empty() {
+        steps.add(
+            "master",
+            false,
+            "none is found: start one, or give --master or --catalog",
+        );
+    }
+    for (name, addresses) in &projects {
+        let Some(status) = ask_master(name, addresses, args, &credentials, steps).await else {
+            continue;
+        };
+        if listed
+            .as_ref()
+            .is_some_and(|it| !it.projects.contains_key(name))
+            && args.master.is_none()
+        {
+            let text = format!(
+                "{name} is not in the catalog: start its master again with --catalog, or check the catalog from its host"
+            );
+            steps.add("catalog", false, text);
+        }
+        check_standby(name, &status, steps);
+        check_sites(name, &status, listed.as_ref(), steps);
+        check_notes(name, &status, steps);
+    }
+    check_foremen(&listed.unwrap_or_default().foremen, &credentials, steps).await;
+    Ok(())
+}
+
+async fn read_catalog(
+    replicas: Vec<String>,
+    credentials: &Arc<Credentials>,
+    steps: &mut Steps,
+) -> Option<Registrations> {
+    let client = CatalogClient::new(replicas, Arc::clone(credentials));
+    let list = async |kind, freshness| {
+        let names = Pattern::All;
+        let listed = client
+            .list(&Filter { kind, names }, freshness, ANSWER_TIMEOUT)
+            .await;
+        listed.map(|(items, _)| items)
+    };
+    let (members, projects, foremen, confirmed) = tokio::join!(
+        list(KeyKind::Member, Freshness::Stale),
+        list(KeyKind::Project, Freshness::Stale),
+        list(KeyKind::Foreman, Freshness::Stale),
+        list(KeyKind::Member, Freshness::Linearizable),
+    );
+    client.close().await;
+    match confirmed {
+        Ok(_) => steps.add("catalog", true, "a majority of its replicas answers"),
+        Err(error) => steps.add(
+            "catalog",
+            false,
+            format!("{error}; start the replicas that are down, and open their port"),
+        ),
+    }
+    let mut listed = Registrations::default();
+    for NamedItem { key, item } in [members.ok()?, projects.ok()?, foremen.ok()?].concat() {
+        if let Value::Member(member) = item.value {
+            listed.members.push(member);
+        } else if let Value::Project(project) = item.value {
+            listed.projects.insert(key.name, project.addresses);
+        } else if let Value::Foreman(foreman) = item.value {
+            listed.foremen.insert(key.name, foreman.addresses);
+        }
+    }
+    Some(listed)
+}
+
+async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &mut Steps) {
+    let probes = members
+        .iter()
+        .map(|it| Probe::of(&it.addresses, Role::Catalog, credentials));
+    for (member, probe) in members.iter().zip(join_all(probes).await) {
+        let who = member.peer.to_string();
+        match probe {
+            Ok(probe) => {
+                steps.add(
+                    "replica",
+                    true,
+                    format!("{who} answers {}", probe.describe()),
+                );
+                probe.judge(&who, steps);
+            }
+            Err(why) => {
+                let at = member.addresses.join(", ");
+                let text = format!(
+                    "{who} is not reached at {at} ({why}): start it, or open its port; if it is gone for good, use `muster catalog remove`"
+                );
+                steps.add("replica", false, text);
+            }
+        }
+    }
+    if members.len() < 3 {
+        let text = format!(
+            "it has {} of the three replicas with which it survives the loss of a host; `muster site add --replica` adds one",
+            members.len()
+        );
+        steps.warn("catalog", text);
+    }
+}
+
+/// Returns the addresses of all masters that the options, the catalog, this host or its token name.
+fn projects(
+    args: &MasterAddressArgs,
+    listed: Option<&Registrations>,
+) -> Result<BTreeMap<String, Vec<String>>, CommandError> {
+    if let Some(address) = &args.master {
+        return Ok(BTreeMap::from([(address.clone(), vec![address.clone()])]));
+    }
+    let mut projects = listed.map(|it| it.projects.clone()).unwrap_or_default();
+    for name in find_master::projects_here()? {
+        if let Ok(Some(address)) = find_master::find_on_this_host(&name) {
+            projects
+                .entry(name)
+                .or_insert_with(|| vec![address.to_string()]);
+        }
+    }
+    if let Some(host) = joined::host(args.keys.as_deref()).filter(|_| projects.is_empty()) {
+        for (address, peer) in host.peers_at(host.parents()) {
+            let name = peer.filter(|it| it.role == Role::Master).map(|it| it.name);
+            projects.extend(name.map(|name| (name, vec![address])));
+        }
+    }
+    projects.retain(|name, _| args.project.as_ref().is_none_or(|wanted| wanted == name));
+    Ok(projects)
+}
+
+async fn ask_master(
+    name: &str,
+    addresses: &[String],
+    args: &MasterAddressArgs,
+    credentials: &Credentials,
+    steps: &mut Steps,
+) -> Option<StatusReply> {
+    let who = format!("the master of {name}");
+    let asked = async {
+        let probe = Probe::of(addresses, Role::Master, credentials).await?;
+        let location = MasterLocation {
+            address: Some(probe.address.to_string()),
+            keys: args.keys.clone(),
+            ..MasterLocation::default()
+        };
+        let client = location
+            .connect(CONNECT_TIMEOUT)
+            .await
+            .map_err(|it| it.to_string())?;
+        let status = client.status().await.map_err(|it| it.to_string());
+        client.close().await;
+        Ok::<_, String>((probe, status?))
+    };
+    match asked.await {
+        Ok((probe, status)) => {
+            steps.add(
+                "master",
+                true,
+                format!("{who} answers {}", probe.describe()),
+            );
+            probe.judge(&who, steps);
+            Some(status)
+        }
+        Err(why) => {
+            let text = format!(
+                "{who} is not reached at {} ({why}): start it, open its port, or give it --advertise",
+                addresses.join(", ")
+            );
+            steps.add("master", false, text);
+            None
+        }
+    }
+}
+
+fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
+    let Some(standby) = &status.standby else {
+        return steps.warn(
+            "standby",
+            format!("{project} has none; `muster site add --standby` adds one"),
+        );
+    };
+    let who = format!("the standby of {project} on {}", standby.host);
+    match standby.state {
+        StandbyState::InSync => steps.add("standby", true, format!("{who} is in sync")),
+        StandbyState::CatchingUp => steps.warn(
+            "standby",
+            format!("{who} is catching up, and would not take over yet"),
+        ),
+        StandbyState::Blocking | StandbyState::Lost => steps.add(
+            "standby",
+            false,
+            format!("{who} does not answer: start it, or check the master from there"),
+        ),
+    }
+}
+
+fn check_sites(
+    project: &str,
+    status: &StatusReply,
+    listed: Option<&Registrations>,
+    steps: &mut Steps,
+) {
+    let registered = listed
+        .map(|it| BTreeSet::from_iter(it.foremen.keys().filter_map(|key| key.split('/').next())));
+    for site in status.activity.iter().flat_map(|it| &it.sites) {
+        let name = &site.site;
+        if site.is_silent {
+            let text = format!(
+                "{name} has lost its link to {project}: start its foreman, or run this check there; if it is gone for good, run `muster site forget {name}`"
+            );
+            steps.add("site", false, text);
+        } else if status.sites.iter().any(|it| it.peer.site == *name) {
+            steps.add(
+                "site",
+                true,
+                format!("{name} reaches {project}, with {} worker(s)", site.workers),
+            );
+            if site.parent_site.is_empty()
+                && registered
+                    .as_ref()
+                    .is_some_and(|it| !it.contains(name.as_str()))
+            {
+                let text = format!(
+                    "the foreman of {name} is not in it, and would not follow a standby: run this check there, and upgrade an earlier release"
+                );
+                steps.warn("catalog", text);
+            }
+        }
+    }
+}
+
+/// Adds the notes of a master and its sites that concern links and certificates.
+fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
+    for note in &status.notes {
+        let Some(kind) = note.typed().map(|it| &it.kind) else {
+            continue;
+        };
+        let text = format!("{project}: {note}");
+        if matches!(
+            kind,
+            NoteKind::NotReached { .. } | NoteKind::LinkSilent { .. }
+        ) {
+            steps.add("link", false, text);
+        } else if matches!(
+            kind,
+            NoteKind::LinkByTcp { .. } | NoteKind::LinkLossy { .. }
+        ) {
+            steps.warn("link", text);
+        } else if matches!(
+            kind,
+            NoteKind::ListsNoWorkers { .. } | NoteKind::RunningEstimated
+        ) {
+            steps.warn("version", text);
+        } else if matches!(
+            kind,
+            NoteKind::CertificateExpires { .. }
+                | NoteKind::RenewalWaits { .. }
+                | NoteKind::CertificateRefused { .. }
+                | NoteKind::StandbyRefused { .. }
+        ) {
+            steps.warn("certificate", text);
+        }
+    }
+    if let Some(left_ms) = status.certificates_left.map(|it| it.0 / 1_000) {
+        let is_right = left_ms > WARNING_MS;
+        let remedy = if is_right {
+            ""
+        } else {
+            ": start a daemon on the host of the key, which renews it"
+        };
+        let text = format!(
+            "the first one of {project} and its sites expires in {}{remedy}",
+            format_minutes(left_ms)
+        );
+        steps.add("certificate", is_right, text);
+    }
+}
+
+/// Judges the foremen that this host reaches. Nobody has to reach a foreman from outside its site.
+async fn check_foremen(
+    foremen: &BTreeMap<String, Vec<String>>,
+    credentials: &Credentials,
+    steps: &mut Steps,
+) {
+    let probes = foremen
+        .values()
+        .map(|it| Probe::of(it, Role::Foreman, credentials));
+    for (name, probe) in foremen.keys().zip(join_all(probes).await) {
+        if let Ok(probe) = probe {
+            probe.judge(&format!("the foreman {name}"), steps);
+        }
+    }
+}
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);

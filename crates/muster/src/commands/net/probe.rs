@@ -1,0 +1,124 @@
+//! Connects once to a daemon, and judges its version, its clock and the way there.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use muster_node::catalog::addresses::resolve;
+use muster_proto::Role;
+use muster_proto::wire::{CloseCode, Frame, VERSIONS};
+use muster_transport::clock::wall_ms;
+use muster_transport::endpoint::{Carrier, LinkKind, dial};
+use muster_transport::frames::{LinkSide, exchange_hello};
+use muster_transport::identity::Credentials;
+use tokio::time::timeout;
+
+use super::Steps;
+
+/// What a daemon has shown of itself.
+pub struct Probe {
+    pub address: SocketAddr,
+    version: u16,
+    carrier: Carrier,
+    round_trip: Duration,
+    /// The time by which its clock is ahead of this host's.
+    ahead_ms: i64,
+}
+
+impl Probe {
+    /// Connects to the first of the addresses at which a daemon of this role answers.
+    ///
+    /// # Errors
+    /// The reason why the last one has failed, for people.
+    pub async fn of(
+        addresses: &[String],
+        role: Role,
+        credentials: &Credentials,
+    ) -> Result<Probe, String> {
+        let resolved = resolve(addresses).await;
+        if resolved.is_empty() {
+            return Err("its name has no address".to_owned());
+        }
+        let probes = resolved
+            .into_iter()
+            .map(|address| Box::pin(Probe::at(address, role, credentials)));
+        let first = timeout(PROBE_TIMEOUT, select_ok(probes)).await;
+        first
+            .map_err(|_| "no answer".to_owned())?
+            .map(|(probe, _)| probe)
+    }
+
+    async fn at(
+        address: SocketAddr,
+        role: Role,
+        credentials: &Credentials,
+    ) -> Result<Probe, String> {
+        let link = dial(address, credentials, LinkKind::Control, &[role]).await;
+        let link = link.map_err(|error| error.to_string())?;
+        let hello = exchange_hello(&link, LinkSide::Dialer).await;
+        let (_sending, mut frames) = hello.map_err(|error| error.to_string())?;
+        let version = frames.version();
+        let mut told = None;
+        while version >= VERSIONS.1 && told.is_none() {
+            if let Frame::Addresses(it) =
+                frames.next(role).await.map_err(|error| error.to_string())?
+            {
+                told = Some(it);
+            }
+        }
+        let probe = Probe {
+            address,
+            version,
+            carrier: link.carrier(),
+            round_trip: link.statistics().rtt,
+            ahead_ms: told
+                .as_ref()
+                .map_or(0, |it| it.wall_ms.wrapping_sub(wall_ms()).cast_signed()),
+        };
+        link.finish(CloseCode::Done).await;
+        Ok(probe)
+    }
+
+    /// Says how it is reached.
+    pub fn describe(&self) -> String {
+        let by = if self.carrier == Carrier::Tcp {
+            " by TCP"
+        } else {
+            ""
+        };
+        format!(
+            "at {}{by}, {} ms away",
+            self.address,
+            self.round_trip.as_millis()
+        )
+    }
+
+    /// Adds what is wrong with the version and the clock of the daemon `who`.
+    pub fn judge(&self, who: &str, steps: &mut Steps) {
+        if self.version < VERSIONS.1 {
+            let text = format!(
+                "{who} speaks wire version {}, and this program {}: upgrade it",
+                self.version, VERSIONS.1
+            );
+            steps.warn("version", text);
+        }
+        let seconds = self.ahead_ms.abs() / 1_000;
+        let side = if self.ahead_ms > 0 {
+            "ahead of"
+        } else {
+            "behind"
+        };
+        let text = format!("{who} is {seconds} s {side} this host: run NTP on both");
+        match seconds {
+            ..CLOCK_NOTED_S => {}
+            CLOCK_NOTED_S..CLOCK_WRONG_S => steps.warn("clock", text),
+            _ => steps.add("clock", false, text),
+        }
+    }
+}
+
+/// It allows for a connection by TCP between continents.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
+const CLOCK_NOTED_S: i64 = 10;
+/// Certificates tolerate a day.
+const CLOCK_WRONG_S: i64 = 3_600;

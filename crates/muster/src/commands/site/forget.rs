@@ -1,0 +1,48 @@
+//! `muster site forget`: ends the warnings about a site that is gone for good.
+
+use clap::Args;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::wire::StatusReply;
+
+use crate::args::MasterAddressArgs;
+use crate::args::values::parse_name;
+use crate::output::print;
+
+/// Remove a lost site from the status, the pages and the metrics of a project
+///
+/// If the site connects again, it is known again. `muster key revoke` keeps it out.
+#[derive(Args, Debug)]
+pub struct ForgetArgs {
+    /// Name of the site
+    #[arg(value_name = "SITE", value_parser = parse_name)]
+    site: String,
+    #[command(flatten)]
+    master: MasterAddressArgs,
+}
+
+/// Forgets a site that is lost.
+pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
+    let name = &args.site;
+    let is_lost = |status: StatusReply| {
+        let mut sites = status.activity?.sites.into_iter();
+        Some(sites.find(|it| it.site == *name)?.is_lost())
+    };
+    let refusal = args.master.with_client(async |client| {
+        match is_lost(client.status().await?) {
+            None => {
+                return Ok(Some(
+                    "is not known to this project; `muster status` lists the sites",
+                ));
+            }
+            Some(false) => return Ok(Some("is linked, or its tasks may still return")),
+            Some(true) => client.forget_site(name.clone()).await?,
+        }
+        Ok(is_lost(client.status().await?)
+            .map(|_| "is still known: the master may be of an earlier release"))
+    })?;
+    if let Some(refusal) = refusal {
+        eprintln!("muster: the site {name} {refusal}");
+        return Ok(ExitCode::Failed);
+    }
+    print(&format!("{name} is forgotten.\n"))
+}

@@ -1,0 +1,64 @@
+//! The catalog that an account founds as a service. Its commands and daemons use it without
+//! `MUSTER_CATALOG`.
+
+use std::net::SocketAddr;
+
+use muster_frontend::connect::joined;
+use muster_frontend::records::dirs;
+use muster_node::catalog::addresses::{is_own_address, near_address};
+use muster_proto::diagnostic::CommandError;
+use muster_transport::keys::KnownReplicas;
+
+use super::definition::{self, ServiceDefinition, Whereabouts};
+use super::{MASTER_PREFIX, Manager, converge};
+
+/// The name of the service of a replica.
+pub const CATALOG_SERVICE: &str = "muster-catalog";
+
+/// Starts a catalog on this host. Returns what else has changed, for people.
+pub fn found() -> Result<String, CommandError> {
+    let words = ["catalog", "start"].map(str::to_owned);
+    let wanted = ServiceDefinition::new(CATALOG_SERVICE, &words)?.without_directory();
+    let manager = Manager::find();
+    let wanted = super::find_here(CATALOG_SERVICE)?.unwrap_or(wanted);
+    adopt(manager, &converge(manager, &wanted)?)
+}
+
+/// Makes the replica at `address` the account's catalog, unless it has one. Masters that are
+/// services and have none start again, and register. Returns what has changed, for people.
+pub fn adopt(manager: Manager, address: &str) -> Result<String, CommandError> {
+    let (Ok(address), None) = (address.parse(), joined::catalog(None)) else {
+        return Ok(String::new());
+    };
+    KnownReplicas::write(&dirs::keys()?, &[near_address(address).to_string()])?;
+    let mut text = String::new();
+    for master in definition::all(None)? {
+        let runs_here = matches!(master.whereabouts()?, Whereabouts::Process(_));
+        if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
+            manager.replace(&master, &master)?.wait_until_ready()?;
+            text += &format!(
+                "{} has started again, and uses this catalog\n",
+                master.name()
+            );
+        }
+    }
+    Ok(text)
+}
+
+/// Forgets the account's catalog if its only replica was the one at `address`.
+pub fn forget(address: &str) -> Result<(), CommandError> {
+    let (dir, Ok(address)) = (dirs::keys()?, address.parse::<SocketAddr>()) else {
+        return Ok(());
+    };
+    let is_own = |text: &String| {
+        text.parse().map_or_else(
+            |_| text.starts_with(&definition::this_host()),
+            |it| is_own_address(it, address.port()),
+        )
+    };
+    let known = KnownReplicas::read(&dir);
+    if !known.is_empty() && known.iter().all(is_own) {
+        KnownReplicas::write(&dir, &[])?;
+    }
+    Ok(())
+}

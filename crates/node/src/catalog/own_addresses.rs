@@ -1,0 +1,63 @@
+//! The addresses that a daemon registers. They are looked up anew each time, because a host may get
+//! another address while the daemon runs.
+
+use std::net::{IpAddr, SocketAddr};
+
+use muster_proto::limits::ADDRESSES_MAX;
+use tokio::sync::watch;
+
+use super::CatalogClient;
+use super::addresses::{advertised_addresses, is_own_address, resolve};
+
+/// The sources of a daemon's addresses.
+#[derive(Clone, Debug)]
+pub struct OwnAddresses {
+    /// Those of `--advertise`. If there are any, no other counts.
+    given: Vec<String>,
+    /// The address at which it listens.
+    local: Option<SocketAddr>,
+    /// The replicas of the catalog. The routes to them show which interfaces lead outwards.
+    replicas: Vec<SocketAddr>,
+    /// The address from which the catalog sees it.
+    seen_from: watch::Receiver<Option<IpAddr>>,
+}
+
+impl OwnAddresses {
+    /// Returns the addresses of a daemon that listens at `local`, and uses the catalog at `replicas`.
+    pub async fn new(
+        given: &[String],
+        local: Option<SocketAddr>,
+        replicas: &[String],
+        client: &CatalogClient,
+    ) -> OwnAddresses {
+        OwnAddresses {
+            given: given.to_vec(),
+            local,
+            replicas: resolve(replicas).await,
+            seen_from: client.seen_from(),
+        }
+    }
+
+    /// Returns the present addresses. That of a NAT router comes last: it works if the port is forwarded.
+    pub fn current(&self) -> Vec<String> {
+        let Some(local) = self.local.filter(|_| self.given.is_empty()) else {
+            return self.given.clone();
+        };
+        let mut addresses = advertised_addresses(local, &self.replicas);
+        if let Some(ip) = self
+            .translated()
+            .filter(|_| addresses.len() < ADDRESSES_MAX)
+        {
+            addresses.push(SocketAddr::new(ip, local.port()).to_string());
+        }
+        addresses
+    }
+
+    /// Returns the address from which the catalog sees the daemon, if its host does not have that.
+    pub fn translated(&self) -> Option<IpAddr> {
+        let listens_everywhere = self.local.is_some_and(|it| it.ip().is_unspecified());
+        let seen =
+            (*self.seen_from.borrow()).filter(|_| listens_everywhere && self.given.is_empty());
+        seen.filter(|ip| !is_own_address(SocketAddr::new(*ip, 0), 0))
+    }
+}

@@ -1,0 +1,155 @@
+//! A foreman's use of the catalog. It begins as soon as a catalog is known: at the start, or when a
+//! parent tells of one.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use muster_foreman::{Foreman, SiteCapacity};
+use muster_proto::Role;
+use muster_proto::catalog::{Key, KeyKind, SiteInfo, Value};
+use muster_transport::identity::Credentials;
+use muster_transport::tasks::Tasks;
+use tokio::sync::{oneshot, watch};
+
+use super::discovery::{self, CatalogSession};
+use super::{Discovery, ForemanOptions, OBSERVE_INTERVAL};
+use crate::catalog::NamePattern;
+use crate::catalog::watch::KnownItems;
+use crate::driver::{AddressBook, Observer, Parent, Parents};
+
+/// The task that uses the catalog.
+pub(super) struct ForemanDiscovery {
+    tasks: Tasks,
+    /// Dropped to end the task.
+    stop: oneshot::Sender<()>,
+}
+
+/// What a foreman's driver gets from the catalog, and gives to it.
+pub(super) struct FoundInCatalog {
+    /// The parents that were given, and those that the catalog names.
+    pub parents: Parents,
+    /// Updates the registration as the workers change.
+    pub observer: Option<Observer<Foreman>>,
+    /// The weights of projects.
+    pub weights: watch::Receiver<KnownItems>,
+}
+
+/// The state of that task.
+struct CatalogUser {
+    /// The name of the registration.
+    name: String,
+    advertise: Vec<String>,
+    projects: Option<NamePattern>,
+    credentials: Arc<Credentials>,
+    local: Option<SocketAddr>,
+    book: AddressBook,
+    entry: watch::Receiver<Value>,
+    parents: watch::Sender<Vec<Parent>>,
+    weights: watch::Sender<KnownItems>,
+}
+
+impl ForemanDiscovery {
+    /// Starts the task for a foreman that listens at `local`.
+    pub fn start(
+        options: &ForemanOptions,
+        credentials: &Arc<Credentials>,
+        local: Option<SocketAddr>,
+    ) -> (ForemanDiscovery, FoundInCatalog) {
+        let roles = [Role::Master, Role::Foreman];
+        let given = options.parents.iter().map(|it| Parent::named(it, &roles));
+        let (parents, wanted) = watch::channel(Vec::from_iter(given));
+        let (weights, known_weights) = watch::channel(KnownItems::None);
+        let ((stop, stopped), mut tasks) = (oneshot::channel(), Tasks::new());
+        let mut found = FoundInCatalog {
+            parents: Parents {
+                wanted,
+                ..Parents::fixed(Vec::new())
+            },
+            observer: None,
+            weights: known_weights,
+        };
+        if let Some((discovery, projects)) = &options.discovery {
+            let (entries, entry) = watch::channel(describe(&SiteCapacity::default()));
+            let describe = |foreman: &Foreman| describe(&foreman.capacity());
+            found.observer = Some(Observer::publishing(OBSERVE_INTERVAL, entries, describe));
+            found.parents.addresses = AddressBook::of_catalog(discovery.catalog.clone());
+            let user = CatalogUser {
+                name: format!("{}/{}", options.site, credentials.peer().name),
+                advertise: discovery.advertise.clone(),
+                projects: projects.clone(),
+                credentials: Arc::clone(credentials),
+                local,
+                book: found.parents.addresses.clone(),
+                entry,
+                parents,
+                weights,
+            };
+            tasks.spawn("catalog", async move {
+                let mut session = CatalogSession::default();
+                tokio::select! {
+                    _ = stopped => {}
+                    () = user.run(&mut session) => {}
+                }
+                session.leave().await;
+            });
+        }
+        (ForemanDiscovery { tasks, stop }, found)
+    }
+
+    /// Ends the task. The registration is removed if the catalog answers in time.
+    pub async fn leave(mut self) {
+        drop(self.stop);
+        self.tasks.join().await;
+    }
+}
+
+impl CatalogUser {
+    /// Waits for a catalog, registers the foreman, and passes on changes in both directions.
+    async fn run(mut self, session: &mut CatalogSession) {
+        let mut replicas = self.book.catalog.subscribe();
+        let Ok(catalog) = replicas
+            .wait_for(|it| !it.is_empty())
+            .await
+            .map(|it| it.clone())
+        else {
+            return;
+        };
+        let discovery = Discovery {
+            catalog,
+            advertise: self.advertise,
+        };
+        let (client, own) = discovery::open(&discovery, &self.credentials, self.local).await;
+        let key = Key {
+            kind: KeyKind::Foreman,
+            name: self.name,
+        };
+        let entry = self.entry.borrow().clone();
+        let registered = session.announce(&client, key, None, entry, own);
+        session.follow_members(&client, self.book);
+        let given = self.parents.borrow().clone();
+        let mut masters = match self.projects {
+            Some(projects) => session.find_masters(&client, projects, given).wanted,
+            None => Parents::fixed(given).wanted,
+        };
+        let mut weights = session.known(&client, KeyKind::Weight);
+        loop {
+            tokio::select! {
+                Ok(()) = self.entry.changed() => drop(registered.send_replace(self.entry.borrow().clone())),
+                Ok(()) = masters.changed() => drop(self.parents.send_replace(masters.borrow().clone())),
+                Ok(()) = weights.changed() => drop(self.weights.send_replace(weights.borrow().clone())),
+                else => return,
+            }
+        }
+    }
+}
+
+/// Returns the entry of a foreman. Its registration adds the addresses.
+fn describe(capacity: &SiteCapacity) -> Value {
+    Value::Foreman(SiteInfo {
+        addresses: Vec::new(),
+        workers: capacity.children,
+        cores: u64::from(capacity.slots) * 1_000,
+        projects: u32::try_from(capacity.masters).unwrap_or(u32::MAX),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    })
+}

@@ -1,0 +1,39 @@
+//! How a daemon that is a service says that it is ready.
+//!
+//! A service has the lock of its directory as its standard input. The file `ready` there has the
+//! number of the process and its address, a line each.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The file of a service's directory that says what it runs.
+pub const DEFINITION_FILE: &str = "service.json";
+const READY_FILE: &str = "ready";
+
+/// Returns the directory of the service that this process is, if it is one.
+pub fn own() -> Option<PathBuf> {
+    let lock = fs::read_link("/proc/self/fd/0").ok()?;
+    let dir = lock
+        .parent()
+        .filter(|dir| dir.join(DEFINITION_FILE).exists());
+    dir.map(Path::to_owned)
+}
+
+/// Says that this process is ready at `address`, if it is a service.
+pub fn announce(address: &str) {
+    if let Some(dir) = own()
+        && let Err(error) = fs::write(
+            dir.join(READY_FILE),
+            format!("{}\n{address}\n", std::process::id()),
+        )
+    {
+        tracing::warn!(%error, "cannot record that the service is ready");
+    }
+}
+
+/// Returns the process of a service that was ready last, and its address.
+pub fn last_ready(dir: &Path) -> Option<(u32, String)> {
+    let text = fs::read_to_string(dir.join(READY_FILE)).ok()?;
+    let (pid, address) = text.strip_suffix('\n')?.split_once('\n')?;
+    Some((pid.parse().ok()?, address.to_owned()))
+}

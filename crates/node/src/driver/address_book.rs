@@ -1,0 +1,109 @@
+//! What a daemon has learned about addresses, and tells those who connect to it.
+
+use std::net::IpAddr;
+
+use muster_proto::limits::ADDRESSES_MAX;
+use muster_proto::reason::NoteKind;
+use muster_proto::wire::{Addresses, Frame, VERSIONS};
+use muster_transport::endpoint::Link;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::KnownReplicas;
+use muster_transport::outbox::LinkOutbox;
+use tokio::sync::watch;
+
+use crate::catalog::addresses::for_other_hosts;
+
+/// The addresses that a daemon knows. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct AddressBook {
+    /// The replicas of the catalog; none as long as no catalog is known.
+    pub catalog: watch::Sender<Vec<String>>,
+    /// The address from which a parent has last seen this process.
+    pub seen_from: watch::Sender<Option<IpAddr>>,
+    /// Of a master: the sites that should have a link to it.
+    pub expected: watch::Sender<ExpectedSites>,
+}
+
+/// The sites that the catalog has listed for a while, and that may not reach a master.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExpectedSites {
+    /// Their names.
+    pub sites: Vec<String>,
+    /// The addresses that the master has registered.
+    pub addresses: Vec<String>,
+    /// The address from which the catalog sees the master, if the host does not have that itself.
+    pub translated: Option<IpAddr>,
+}
+
+impl AddressBook {
+    /// Returns a book that knows these replicas.
+    pub fn of_catalog(replicas: Vec<String>) -> AddressBook {
+        AddressBook {
+            catalog: watch::Sender::new(replicas),
+            ..AddressBook::default()
+        }
+    }
+
+    /// Puts these replicas before those that are known.
+    pub fn add_replicas(&self, replicas: &[String]) {
+        self.catalog.send_if_modified(|known| {
+            let is_new = replicas.iter().any(|it| !known.contains(it));
+            if is_new {
+                known.retain(|it| !replicas.contains(it));
+                known.splice(..0, replicas.iter().cloned());
+                known.truncate(ADDRESSES_MAX);
+            }
+            is_new
+        });
+    }
+
+    /// Notes what a parent has told. A host that has joined remembers the catalog.
+    pub(super) fn learn(&self, told: &Addresses, credentials: &Credentials) {
+        self.add_replicas(&told.catalog);
+        KnownReplicas::learn(credentials, &told.catalog);
+        let seen_from = told.seen_from.parse().ok();
+        (self.seen_from).send_if_modified(|known| std::mem::replace(known, seen_from) != seen_from);
+    }
+
+    /// Tells the peer of an accepted link the addresses, now and after each change. Never completes.
+    pub(super) async fn tell(&self, link: &Link, outbox: &LinkOutbox) {
+        let mut catalog = self.catalog.subscribe();
+        while outbox.version() >= VERSIONS.1 {
+            let ip = link.remote_address().ip().to_canonical();
+            let mut replicas = catalog.borrow_and_update().clone();
+            if !ip.is_loopback() {
+                replicas = for_other_hosts(replicas);
+                replicas.retain(|it| !crate::catalog::addresses::is_loopback(it));
+            }
+            replicas.truncate(ADDRESSES_MAX);
+            let told = Addresses {
+                seen_from: ip.to_string(),
+                catalog: replicas,
+                wall_ms: muster_transport::clock::wall_ms(),
+                ..Addresses::default()
+            };
+            // The event loop closes a link whose peer does not read.
+            outbox.push(&Frame::from(told)).ok();
+            outbox.flush();
+            if catalog.changed().await.is_err() {
+                break;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Names the expected sites for which `is_linked` is false.
+    pub(super) fn unreached_note(&self, is_linked: impl Fn(&str) -> bool) -> Option<NoteKind> {
+        let expected = self.expected.borrow();
+        let missing = expected.sites.iter().filter(|site| !is_linked(site));
+        let sites = Vec::from_iter(missing.take(NAMED_SITES_MAX).cloned());
+        (!sites.is_empty()).then(|| NoteKind::NotReached {
+            sites,
+            addresses: expected.addresses.clone(),
+            translated: expected.translated.map(|ip| ip.to_string()),
+        })
+    }
+}
+
+/// Sites that a note names.
+const NAMED_SITES_MAX: usize = 8;

@@ -1,0 +1,58 @@
+//! Where the hosts of a simulated catalog are, and which of them each client reaches (C11).
+
+use muster_proto::rng::Rng;
+
+use super::conditions::CatalogMutant;
+
+/// The distances and firewalls of one test.
+#[derive(Clone, Debug, Default)]
+pub struct Geography {
+    /// The continent of each host. Hosts beyond the list are on the first.
+    continents: Vec<u64>,
+    /// The one-way delay between two continents, in microseconds.
+    pub distance_us: u64,
+    /// Whether some clients reach one replica only.
+    pub has_firewalls: bool,
+    /// Whether replicas pass requests on to the leader. Those of release 0.3 do not.
+    pub forwards: bool,
+}
+
+impl Geography {
+    /// Draws a geography that can expose `target`; `mutant` is the active one.
+    pub fn draw(seed: u64, hosts: usize, target: CatalogMutant, mutant: CatalogMutant) -> Self {
+        let mut rng = Rng::new(seed ^ 0x6e0_6a9);
+        if target == CatalogMutant::ReferToLeader {
+            return Self {
+                has_firewalls: true,
+                forwards: mutant != target,
+                ..Self::default()
+            };
+        }
+        if target != CatalogMutant::None {
+            return Self::default();
+        }
+        let forwards = !rng.permille(150);
+        Self {
+            continents: (0..hosts).map(|_| rng.below(3)).collect(),
+            distance_us: [0, 0, 0, 90_000, 500_000][rng.below(5) as usize],
+            has_firewalls: forwards && rng.permille(500),
+            forwards,
+        }
+    }
+
+    /// Returns the one-way delay between two hosts that their distance causes, in microseconds.
+    pub fn delay_us(&self, from: usize, to: usize) -> u64 {
+        let [from, to] = [from, to].map(|host| self.continents.get(host).copied().unwrap_or(0));
+        if from == to { 0 } else { self.distance_us }
+    }
+
+    /// Returns the factor by which the distance makes elections and calls longer.
+    pub fn slowness(&self) -> u64 {
+        1 + self.distance_us / 90_000
+    }
+
+    /// Returns the only host that a client reaches, if it is behind a firewall.
+    pub fn only_host_of(&self, client: usize, hosts: usize) -> Option<usize> {
+        (self.has_firewalls && client.is_multiple_of(2)).then_some(client / 2 % hosts)
+    }
+}

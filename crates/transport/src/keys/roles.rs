@@ -1,0 +1,72 @@
+//! The roles of an account that has joined. It has one certificate for each.
+//!
+//! The first role is in the directory of the keys itself, where earlier releases find it. The three
+//! roles of people count as one: a new one replaces the last.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use muster_proto::Role;
+
+use super::JoinedHost;
+use crate::identity::{Credentials, IdentityError};
+
+/// Opens all roles, those first that allow commands the most.
+pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
+    let Some(first) = JoinedHost::open_role(root)? else {
+        return Ok(Vec::new());
+    };
+    let mut roles = vec![first];
+    for entry in fs::read_dir(root.join(ROLES))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        roles.extend(JoinedHost::open_role(&entry.path())?);
+    }
+    roles.sort_by_key(|it| match it.credentials.peer().role {
+        Role::User | Role::Submitter => 0,
+        Role::Master => 1,
+        Role::Observer => 2,
+        Role::Foreman => 3,
+        Role::Catalog => 4,
+        Role::Worker => 5,
+    });
+    Ok(roles)
+}
+
+/// Returns the directory for a new certificate. The roles in another federation are removed.
+pub(super) fn make_place(root: &Path, new: &Credentials) -> Result<PathBuf, IdentityError> {
+    let first = JoinedHost::open_role(root)?.map(|it| it.credentials);
+    let name = name_of(new.peer().role);
+    let Some(first) = first.filter(|it| it.federation() == new.federation()) else {
+        let path = root.join(ROLES);
+        if path.exists() {
+            fs::remove_dir_all(&path).map_err(|source| IdentityError::Disk { path, source })?;
+        }
+        return Ok(root.to_owned());
+    };
+    Ok(if name_of(first.peer().role) == name {
+        root.to_owned()
+    } else {
+        root.join(ROLES).join(name)
+    })
+}
+
+/// Returns the directory of an account's keys, for that of one of its roles.
+pub(super) fn root_of(dir: &Path) -> &Path {
+    let roles = dir.parent().filter(|it| it.ends_with(ROLES));
+    let root = roles.and_then(Path::parent);
+    root.filter(|it| it.join("identity.pem").exists())
+        .unwrap_or(dir)
+}
+
+fn name_of(role: Role) -> &'static str {
+    if role.is_person() {
+        "person"
+    } else {
+        role.as_str()
+    }
+}
+
+const ROLES: &str = "roles";
