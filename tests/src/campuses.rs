@@ -47,7 +47,9 @@ fn a_campus_joins_and_is_shut_out() {
     let address = master.address();
     let joined = home.join(&address, "nd", "--role foreman --site nd");
     assert!(joined.ended_with(0).stdout.contains("nd/foreman/nd"));
-    let again = home.use_token("nd").ended_with(1);
+    home.use_token("nd").ended_with(0);
+    let line = format!("join --keys {} --token-file nd.token", home.keys("other"));
+    let again = home.fixture.run(line, SOON).ended_with(1);
     assert!(again.stderr.contains("used already"), "{}", again.stderr);
 
     let keys = home.keys("nd");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::fixture::{Fixture, sh};
 use crate::rng::Rng;
-use crate::wait::SOON;
+use crate::wait::{LONG, SOON};
 
 #[test]
 fn generated_tasks_see_and_return_the_same_files_as_through_the_stores() {
@@ -149,4 +149,23 @@ fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
 /// Lets the clock of the file system tick: an input that has just changed goes through the stores.
 fn await_settled() {
     crate::wait::pass(Duration::from_millis(50));
+}
+
+#[test]
+fn a_private_directory_stays_private_and_a_replaced_file_keeps_its_access_list() {
+    let fixture = Fixture::new();
+    let shell = |line: &str| {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", line]).current_dir(fixture.path(""));
+        crate::fixture::finished(command, LONG).ended_with(0).stdout
+    };
+    let before = shell("echo old > a; chmod 600 a; setfacl -m u:1:rw a; getfacl -n a");
+
+    let task = "'echo new > a; mkdir -m 700 d d/p; echo secret > d/p/f'";
+    fixture
+        .run(format!("run --output a --output d {task}"), LONG)
+        .ended_with(0);
+
+    assert_eq!(shell("getfacl -n a"), before);
+    assert_eq!(shell("cat a; stat -c %a d d/p"), "new\n700\n700\n");
 }

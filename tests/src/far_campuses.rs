@@ -148,3 +148,21 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
     assert_eq!(fixture.read("out/1000.out"), "some input");
     assert_eq!(begun(), 1_000, "each task has run once");
 }
+
+/// The story is in `tests/network/federation.py`; `cargo xtask soak campuses` runs its long form.
+#[test]
+fn c11_a_federation_grows_and_survives_the_loss_of_its_first_host() {
+    if !require_root("creating networks") {
+        return;
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/federation.py");
+    let is_long = std::env::var("MUSTER_SOAK").is_ok_and(|name| name == "campuses");
+
+    let ended = Command::new("python3")
+        .args(["-B", script])
+        .arg(Fixture::binary())
+        .args(is_long.then_some("--long"))
+        .status();
+
+    assert!(ended.expect("Python runs").success());
+}

@@ -87,6 +87,8 @@ mod net;
 #[cfg(target_arch = "x86_64")]
 mod old_hosts;
 #[cfg(test)]
+mod operators;
+#[cfg(test)]
 mod orphans;
 #[cfg(test)]
 mod pages;

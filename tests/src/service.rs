@@ -1,10 +1,16 @@
 //! `muster service` keeps daemons running, by systemd or by cron. Scripts stand for the two.
 
 use std::fs;
+use std::net::UdpSocket;
 use std::process::{Command, Stdio};
 
 use crate::scripted_host::{CRONTAB, Host};
 use crate::wait::{SOON, until, until_true};
+
+/// Takes the place of `systemctl`: it records its calls, and starts units.
+const SYSTEMCTL: &str = r#"echo "$@" >> "$HOST/calls"
+[ "$2" = restart ] || exit 0
+setsid --fork sh -c "$(sed -n 's/^ExecStart=/exec /p' "$HOME/.config/systemd/user/$3.service")" > /dev/null 2>&1"#;
 
 impl Host {
     /// Returns the process of the only service, if it runs.
@@ -59,12 +65,12 @@ fn cron_starts_a_master_again_that_was_killed() {
 #[test]
 fn systemd_gets_a_unit_and_its_user_a_word_about_logging_out() {
     let host = Host::new(&[
-        ("systemctl", r#"echo "$@" >> "$HOST/calls""#),
+        ("systemctl", SYSTEMCTL),
         ("loginctl", "echo no"),
         ("crontab", "exit 1"),
     ]);
     let installed = host
-        .run("service install foreman --site campus --parent head:9123")
+        .run("service install foreman --site campus --listen 127.0.0.1:0 --parent 127.0.0.1:9")
         .ended_with(0);
     assert!(
         installed.stdout.contains("loginctl enable-linger"),
@@ -135,4 +141,72 @@ fn a_worker_that_outlives_its_foreman_does_not_hold_the_lock_of_the_service() {
         !list.contains("runs")
     });
     host.run("pool remove local").ended_with(0);
+}
+
+#[test]
+fn an_installation_applies_what_differs_and_keeps_what_worked_if_it_fails() {
+    let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
+    let install = |options: &str| host.run(format!("service install master --project p {options}"));
+    let taken = UdpSocket::bind("127.0.0.1:0").expect("a port");
+    let taken = format!("--listen {}", taken.local_addr().expect("its address"));
+    let refused = install(&taken).ended_with(1);
+    assert!(refused.stderr.contains("in use"), "{refused:?}");
+    assert!(!host.run("service list").stdout.contains("muster-master-p"));
+
+    install("--listen 127.0.0.1:0").ended_with(0);
+    let first = host.process();
+    install("--listen 127.0.0.1:0").ended_with(0);
+    assert_eq!(host.process(), first, "nothing differs");
+    install("--listen 127.0.0.1:0 --max-open-tasks 2").ended_with(0);
+    install(&taken).ended_with(1);
+    let before = host.process();
+    host.run("service restart muster-master-p").ended_with(0);
+
+    assert!(first.is_some() && before.is_some() && host.process() != before);
+    let refused = host.run("submit true ::: 1 2 3");
+    assert!(refused.stderr.contains("--max-open-tasks"), "{refused:?}");
+    host.run("service remove muster-master-p").ended_with(0);
+}
+
+#[test]
+fn a_master_uses_a_new_catalog_and_the_pages_keep_their_link() {
+    let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
+    for command in ["master --project p", "catalog start"] {
+        host.run(format!("service install {command} --listen 127.0.0.1:0"))
+            .ended_with(0);
+    }
+    until_true("the project is registered", SOON, || {
+        host.run("projects")
+            .stdout
+            .lines()
+            .any(|line| line.starts_with("p "))
+    });
+    let link = || {
+        let said = host.run("service install web").ended_with(0).stdout;
+        said.lines()
+            .find(|line| line.starts_with("http"))
+            .map(str::to_owned)
+    };
+    let first = link().expect("a link");
+
+    host.run("service restart muster-web").ended_with(0);
+
+    assert_eq!(link().as_ref(), Some(&first));
+    let (address, token) = first.split_once("/?token=").expect("a token");
+    until_true("the metrics have the catalog", SOON, || {
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-s",
+            "--noproxy",
+            "*",
+            "--oauth2-bearer",
+            token,
+            &format!("{address}/metrics"),
+        ]);
+        host.finish(curl).stdout.contains("\nmuster_catalog_up 1\n")
+    });
+    for name in ["web", "master-p", "catalog"] {
+        host.run(format!("service remove muster-{name}"))
+            .ended_with(0);
+    }
 }

@@ -264,6 +264,10 @@ service install
     muster service install master --project first
     muster service install foreman --site campus --parent a.example.org:9123
     muster service install catalog start
+service restart
+    muster service restart muster-master-first
+    muster service restart muster-foreman-campus
+    muster service restart muster-catalog
 service remove
     muster service remove muster-master-first
     muster service remove muster-foreman-campus
@@ -318,8 +322,12 @@ net check
     muster net check --project first --json
 site add
     muster site add nd --ssh me@login.example.org
-    muster site add nd --ssh nd-login --pool slurm
+    muster site add nd --ssh nd-login --pool slurm --replica --standby
     muster site add lab --ssh lab --pool local --address 203.0.113.7:9123
+site forget
+    muster site forget nd
+    muster site forget nd --project first
+    muster site forget nd --master a.example.org:9123
 site stop
     muster site stop --reason maintenance
     muster site stop --now

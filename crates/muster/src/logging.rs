@@ -21,8 +21,9 @@ pub enum LogFormat {
 /// Starts logging. `MUSTER_LOG` overrides what is logged, in the syntax of `RUST_LOG`.
 pub fn init(format: LogFormat) {
     let level = match format {
-        LogFormat::Command => "warn",
-        LogFormat::Daemon | LogFormat::DaemonJson => "info",
+        // The library warns of each packet to an address without a route. Clients try all addresses.
+        LogFormat::Command => "warn,quinn_udp=error",
+        LogFormat::Daemon | LogFormat::DaemonJson => "info,quinn_udp=error",
     };
     let wanted = env::var("MUSTER_LOG").ok();
     let filter = wanted.and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());

@@ -49,7 +49,7 @@ pub struct AddArgs {
     master: MasterAddressArgs,
 }
 
-/// What runs on the host.
+/// What runs on the host. It has no `~`.
 const SCRIPT: &str = include_str!("add.sh");
 /// The life of the invitation: the time to log in, and to send the program over a slow line.
 const VALID_MS: u64 = 3_600_000;
@@ -167,8 +167,9 @@ fn run_there(args: &AddArgs, standby_of: Option<&str>, tokens: &str) -> Result<b
     let words = [
         "sh",
         "-c",
-        SCRIPT,
-        "muster-site-add",
+        r#"eval "$(printf %s "$0" | tr '~' '\n')""#,
+        // Login shells have no common way to quote the end of a line.
+        &SCRIPT.replace('\n', "~"),
         &args.site,
         machine,
         &args.pool,

@@ -1,0 +1,175 @@
+//! What the operators of a federation and of a site change while it runs, and what they see.
+
+use std::process::Command;
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Ran, finished};
+use crate::wait::{LONG, SOON, until_true};
+
+/// Joins with keys in `dir`. Returns the option that names these.
+fn join(fixture: &Fixture, master: &str, dir: &str, invitation: &str) -> String {
+    let invited = fixture.run(format!("key invite --address {master} {invitation}"), SOON);
+    fixture.write("token", invited.ended_with(0).stdout);
+    let keys = format!("--keys {}", fixture.path(dir).display());
+    fixture
+        .run(format!("join {keys} --token-file token"), SOON)
+        .ended_with(0);
+    keys
+}
+
+#[test]
+fn an_account_keeps_each_of_its_roles_until_it_replaces_them() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let address = master.address();
+    let keys = join(&fixture, &address, "nd", "--role foreman --site nd");
+    join(&fixture, &address, "nd", "--role catalog --site nd");
+    join(&fixture, &address, "nd", "--role submitter --name carol");
+
+    let mut replica = Daemon::listening(
+        &fixture,
+        "replica",
+        format!("catalog start --site nd --new {keys}"),
+    );
+    let mut foreman = Daemon::listening(
+        &fixture,
+        "foreman",
+        format!("foreman --site nd --parent {address} {keys}"),
+    );
+    let _worker = Daemon::mute(
+        &fixture,
+        "worker",
+        format!("worker {} --site nd {keys}", foreman.address()),
+    );
+    let ran = fixture.run(
+        format!("submit --master {address} {keys} --wait echo here"),
+        LONG,
+    );
+
+    assert_eq!(ran.ended_with(0).stdout, "here\n");
+    fixture
+        .run(
+            format!("catalog status --catalog {} {keys}", replica.address()),
+            SOON,
+        )
+        .ended_with(0);
+    let listed = fixture.run("key list", SOON).ended_with(0).stdout;
+    assert!(
+        listed
+            .lines()
+            .any(|line| line.contains("/carol") && line.contains(" 127.0.0.1 ")),
+        "{listed}"
+    );
+    let invited = fixture.run(
+        format!("key invite --address {address} --role observer"),
+        SOON,
+    );
+    fixture.write("token", invited.ended_with(0).stdout);
+    let replaced = fixture.run(format!("join {keys} --token-file token --replace"), SOON);
+    assert!(!replaced.ended_with(0).stdout.contains("It stays"));
+}
+
+#[test]
+fn a_submitter_takes_only_their_own_outputs_as_inputs() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let address = master.address();
+    let _worker = Daemon::mute(&fixture, "worker", format!("worker {address}"));
+    let [one, two] = ["one", "two"].map(|name| {
+        join(
+            &fixture,
+            &address,
+            name,
+            &format!("--role submitter --name {name}"),
+        )
+    });
+    let submit = |keys: &str, rest: &str| {
+        fixture.run(format!("submit --master {address} {keys} {rest}"), LONG)
+    };
+    let task = submit(&one, "--output made -- sh -c 'echo private > made'")
+        .ended_with(0)
+        .stdout;
+    let read = format!("--wait --input-from {}:made cat made", task.trim());
+
+    let (refused, own) = (submit(&two, &read), submit(&one, &read));
+
+    assert!(
+        refused.code != Some(0) && refused.stderr.contains("another person's"),
+        "{refused:?}"
+    );
+    assert_eq!(own.ended_with(0).stdout, "private\n");
+}
+
+#[test]
+fn a_drain_at_the_foreman_covers_all_projects_and_a_lost_site_stays_until_it_is_forgotten() {
+    let fixture = Fixture::new();
+    let mut masters = ["p", "q"].map(|name| Daemon::master(&fixture, name));
+    let parents = masters
+        .each_mut()
+        .map(|it| format!("--parent {}", it.address()))
+        .join(" ");
+    let mut foreman =
+        Daemon::listening(&fixture, "foreman", format!("foreman --site nd {parents}"));
+    let _worker = Daemon::mute(
+        &fixture,
+        "worker",
+        format!("worker {} --site nd --name node7", foreman.address()),
+    );
+    let run = |line: &str| -> Ran { fixture.run(line, LONG) };
+    run("submit --project p --wait true").ended_with(0);
+
+    let misspelt = run("drain --project p node77").ended_with(0).stderr;
+    let drained = run("drain --site nd node7").ended_with(0).stderr;
+
+    assert!(
+        misspelt.contains("has the name node77") && misspelt.contains("project p only"),
+        "{misspelt}"
+    );
+    assert_eq!(drained, "This covers all projects at this site.\n");
+    for project in ["p", "q"] {
+        until_true("the drain is noted", SOON, || {
+            run(&format!("status --project {project}"))
+                .stdout
+                .contains("node7 is drained")
+        });
+        run(&format!("submit --project {project} true")).ended_with(0);
+        until_true("the task has no worker", SOON, || {
+            run(&format!("status --project {project}"))
+                .stdout
+                .contains("have refused the task")
+        });
+    }
+    run("undrain --site nd node7").ended_with(0);
+    for project in ["p", "q"] {
+        run(&format!("wait --project {project} all")).ended_with(0);
+    }
+
+    run("site forget --project p nd").ended_with(1);
+    foreman.leave();
+    let is_lost = || run("status --project p").stdout.contains("site nd is lost");
+    until_true("the site is lost", LONG, is_lost);
+    masters[0].kill_and_start();
+    until_true("a new process of the master knows that", LONG, is_lost);
+    run("net check --all --project p").ended_with(1);
+    run("site forget --project p nd").ended_with(0);
+    assert!(!is_lost());
+    run("net check --all --project p").ended_with(0);
+}
+
+#[test]
+fn prometheus_accepts_the_alert_rules() {
+    let mut check = Command::new("promtool");
+    check.args([
+        "check",
+        "rules",
+        concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../examples/monitoring/alerts.yml"
+        ),
+    ]);
+    if Command::new("promtool").arg("--version").output().is_err() {
+        return muster_testkit::skip("alert rules", "promtool is not installed");
+    }
+
+    finished(check, SOON).ended_with(0);
+}
