@@ -503,7 +503,7 @@ impl Collector<'_> {
             };
             self.name_bytes += name.as_str().len();
             self.outputs.push(ReturnedFile {
-                direct_number: direct.map(|it| it.number),
+                direct_number: direct.and_then(|it| std::num::NonZeroU64::new(it.number)),
                 ..self.returned(name, FileRef { digest, bytes }, found, output)
             });
         } else {

@@ -75,7 +75,9 @@ pub(super) fn take_output(
         return None;
     }
     // Workers of one command draw these independently.
-    let number = RandomState::new().hash_one((std::process::id(), found.st_ino));
+    let number = RandomState::new()
+        .hash_one((std::process::id(), found.st_ino))
+        .max(1);
     let target = direct_output_path(direct_dir, number);
     rustix::fs::renameat_with(dir, name, CWD, target, RenameFlags::NOREPLACE).ok()?;
     Some(DirectOutput { digest, number })

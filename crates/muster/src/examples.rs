@@ -348,6 +348,10 @@ bench dispatch
     muster bench dispatch
     muster bench dispatch --tasks 10000 --json
     muster bench dispatch --null --workers 4
+bench files
+    muster bench files
+    muster bench files --percent 10
+    muster bench files --json
 bench catalog
     muster bench catalog
     muster bench catalog --replicas 5

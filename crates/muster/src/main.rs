@@ -10,6 +10,7 @@ mod commands;
 mod defaults;
 mod error;
 mod examples;
+mod foreman_dir;
 mod help;
 mod host_capacity;
 mod log_repeats;

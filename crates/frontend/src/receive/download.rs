@@ -314,7 +314,9 @@ fn result_file(
         },
         task,
         attributes: output.attributes,
-        direct_path: output.direct_number.and_then(|it| places.direct_path(it)),
+        direct_path: output
+            .direct_number
+            .and_then(|it| places.direct_path(it.get())),
     }
 }
 

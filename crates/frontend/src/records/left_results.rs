@@ -129,7 +129,7 @@ impl LeftResults {
 
     /// Finds a direct output. The run may have moved it to `output_dir` just before it was killed.
     fn find_direct(&self, output: &ReturnedFile, output_dir: &Path) -> Option<(Digest, PathBuf)> {
-        let number = output.direct_number?;
+        let number = output.direct_number?.get();
         let paths = self
             .direct_dirs
             .iter()

@@ -8,11 +8,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use muster_frontend::records::dirs;
 use muster_node::site_rules::{RulesFile, StopOrder, rules_path};
-use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::args::values::parse_name;
+use crate::foreman_dir::{NoSite, foreman_dir};
 use crate::output::print;
 
 /// Add or forget a site, or decide at the host of its foreman what it does
@@ -65,49 +65,12 @@ struct SiteArgs {
     state_dir: Option<PathBuf>,
 }
 
-/// The site cannot be told.
-#[derive(Debug, thiserror::Error)]
-enum NoSite {
-    #[error("no site is specified: give --site; the sites are {}", .0.join(", "))]
-    Several(Vec<String>),
-    #[error("no foreman of yours has run on this host; give its --state-dir")]
-    None,
-    #[error("{0}")]
-    Rules(String),
-}
-
-impl Diagnostic for NoSite {
-    fn code(&self) -> &'static str {
-        "MU0101"
-    }
-
-    fn exit_code(&self) -> ExitCode {
-        ExitCode::Usage
-    }
-}
-
 impl SiteArgs {
     fn dir(&self) -> Result<PathBuf, CommandError> {
         match &self.state_dir {
             Some(dir) => Ok(dir.clone()),
             None => foreman_dir(self.site.as_ref()),
         }
-    }
-}
-
-/// Returns the state directory of the user's foreman of a site, or of the only one.
-pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
-    let foremen = dirs::state()?.join("foremen");
-    let entries = fs::read_dir(&foremen).into_iter().flatten().flatten();
-    let mut known: Vec<String> = entries
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .collect();
-    known.sort();
-    match (site, &known[..]) {
-        (Some(site), _) if known.contains(site) => Ok(foremen.join(site)),
-        (None, [only]) => Ok(foremen.join(only)),
-        (_, []) => Err(NoSite::None.into()),
-        (_, _) => Err(NoSite::Several(known).into()),
     }
 }
 

@@ -56,7 +56,7 @@ async fn a_submit_is_cut_into_frames_and_its_tasks_stay_in_order() {
     ));
 
     let mut fat = template();
-    fat.environment = vec![("X".into(), "x".repeat(BODY_BYTES_MAX))];
+    fat.environment = vec![("X".into(), "x".repeat(muster_proto::limits::TASK_BYTES_MAX))];
     let refused = client.submit(&fat, vec![task(1)]).await;
     assert!(matches!(refused, Err(ClientError::TooLarge { .. })));
 }

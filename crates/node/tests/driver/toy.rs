@@ -327,6 +327,16 @@ impl Raw {
     }
 
     pub async fn frame(&mut self) -> Frame {
+        loop {
+            // The driver sends these by itself.
+            let frame = self.any_frame().await;
+            if !matches!(frame, Frame::Addresses(_)) {
+                return frame;
+            }
+        }
+    }
+
+    async fn any_frame(&mut self) -> Frame {
         let mut head = [0; HEADER_BYTES];
         self.receiving
             .read_exact(&mut head)

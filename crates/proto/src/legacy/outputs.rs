@@ -278,7 +278,7 @@ impl OutputEntry {
                 EntryKind::Unchanged(_) | EntryKind::UnchangedPack
             ),
             direct_number: if let EntryKind::Direct(_, number) = self.kind {
-                Some(number)
+                std::num::NonZeroU64::new(number)
             } else {
                 None
             },
@@ -297,7 +297,7 @@ impl<'a> From<&'a ReturnedFile> for OutputEntry<&'a str> {
             (Packing::Single, Master, Some(it)) if output.is_unchanged => EntryKind::Unchanged(it),
             (Packing::Single, Master, Some(it)) => (output.direct_number)
                 .map_or(EntryKind::Attributed(it), |number| {
-                    EntryKind::Direct(it, number)
+                    EntryKind::Direct(it, number.get())
                 }),
             (Packing::Single, Master, None) => EntryKind::Master,
         };

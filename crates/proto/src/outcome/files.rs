@@ -26,7 +26,7 @@ pub struct ReturnedFile {
     /// of such inputs. The user has it; the master keeps it for tasks that read the directory.
     pub is_unchanged: bool,
     /// Its number in the template's `direct_dir`, if it is there and in no store. It has attributes.
-    pub direct_number: Option<u64>,
+    pub direct_number: Option<std::num::NonZeroU64>,
 }
 
 /// The form of a returned output.

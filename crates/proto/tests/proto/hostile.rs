@@ -231,9 +231,9 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
     );
     for (kind, schema) in [
         (0, 1),
-        (27, 1),
+        (28, 1),
         (31, 1),
-        (70, 1),
+        (71, 1),
         (u16::MAX, 1),
         (1, 0),
         (1, 2),

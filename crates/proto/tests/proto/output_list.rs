@@ -123,7 +123,7 @@ fn returned_file(entry: &OutputEntry) -> ReturnedFile {
         EntryKind::AttributedAtSite(it) => at(OutputLocation::Site).with_attributes(it),
         EntryKind::Unchanged(it) => unchanged(at(OutputLocation::Master).with_attributes(it)),
         EntryKind::Direct(it, number) => ReturnedFile {
-            direct_number: Some(number),
+            direct_number: std::num::NonZeroU64::new(number),
             ..at(OutputLocation::Master).with_attributes(it)
         },
         EntryKind::Packed => archive,

@@ -68,6 +68,9 @@ pub fn note_kinds() -> Vec<NoteKind> {
             site: text("campus"), host: Some(text("node7")), program: text("gmx"), failure: Failure::Exit(127), message: text("gmx: not found"),
         }),
         NoteKind::OutlastsJob { task: TaskId(1), job: job_end(JobEndCause::TimeLimit), is_in_place: false },
+        NoteKind::SlotCopies { workers: 2, bytes: 1 << 30 },
+        NoteKind::NotReached { sites: vec![text("campus")], addresses: vec![text("10.0.0.2:9123")], translated: Some(text("192.0.2.7")) },
+        NoteKind::SiteLost { site: text("campus") },
     ]
 }
 

@@ -154,8 +154,7 @@ impl<'a> Federation<'a> {
         }
         for (name, site) in &self.sites {
             let subject = || Subject::Site((*name).to_owned());
-            // A note of the project names a lost site.
-            if site.summary.is_silent && !site.summary.is_lost() {
+            if site.summary.is_silent {
                 warn(subject(), format!("Site {name} is silent."));
             }
             for pool in &site.summary.paused_pools {

@@ -64,8 +64,7 @@ impl OwnCommands {
             if let Ok(port) = text.trim().parse::<u16>() {
                 return Ok((master, format!("127.0.0.1:{port}")));
             }
-            #[allow(clippy::disallowed_methods, reason = "the benchmark has no runtime")]
-            std::thread::sleep(Duration::from_millis(10));
+            std::thread::park_timeout(Duration::from_millis(10));
         }
         Err(io::Error::other(
             "the master of the benchmark has not started",

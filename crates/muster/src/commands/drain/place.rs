@@ -17,7 +17,7 @@ use muster_transport::clock::wall_ms;
 
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
-use crate::commands::site::foreman_dir;
+use crate::foreman_dir::foreman_dir;
 use crate::pool_link::connect;
 use crate::runtime::runtime;
 

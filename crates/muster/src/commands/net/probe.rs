@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use muster_node::catalog::addresses::resolve;
 use muster_proto::Role;
-use muster_proto::wire::{CloseCode, Frame, VERSIONS};
+use muster_proto::wire::{CatalogCancel, CloseCode, Frame, VERSIONS};
 use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::{Carrier, LinkKind, dial};
 use muster_transport::frames::{LinkSide, exchange_hello};
@@ -56,8 +56,17 @@ impl Probe {
         let link = dial(address, credentials, LinkKind::Control, &[role]).await;
         let link = link.map_err(|error| error.to_string())?;
         let hello = exchange_hello(&link, LinkSide::Dialer).await;
-        let (_sending, mut frames) = hello.map_err(|error| error.to_string())?;
+        let (mut sending, mut frames) = hello.map_err(|error| error.to_string())?;
         let version = frames.version();
+        if role == Role::Catalog {
+            // A replica tells clients by their first frame. This one does nothing.
+            let mut bytes = Vec::new();
+            Frame::from(CatalogCancel { id: 0 }).encode_for(version, &mut bytes);
+            sending
+                .write_all(&bytes)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
         let mut told = None;
         while version >= VERSIONS.1 && told.is_none() {
             if let Frame::Addresses(it) =

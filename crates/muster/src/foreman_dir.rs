@@ -1,0 +1,44 @@
+//! Finds the foreman on this host that a site's operator means.
+
+use std::fs;
+use std::path::PathBuf;
+
+use muster_frontend::records::dirs;
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+
+/// Returns the state directory of the user's foreman of a site, or of the only one.
+pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
+    let foremen = dirs::state()?.join("foremen");
+    let entries = fs::read_dir(&foremen).into_iter().flatten().flatten();
+    let mut known: Vec<String> = entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect();
+    known.sort();
+    match (site, &known[..]) {
+        (Some(site), _) if known.contains(site) => Ok(foremen.join(site)),
+        (None, [only]) => Ok(foremen.join(only)),
+        (_, []) => Err(NoSite::None.into()),
+        (_, _) => Err(NoSite::Several(known).into()),
+    }
+}
+
+/// The site cannot be told.
+#[derive(Debug, thiserror::Error)]
+pub enum NoSite {
+    #[error("no site is specified: give --site; the sites are {}", .0.join(", "))]
+    Several(Vec<String>),
+    #[error("no foreman of yours has run on this host; give its --state-dir")]
+    None,
+    #[error("{0}")]
+    Rules(String),
+}
+
+impl Diagnostic for NoSite {
+    fn code(&self) -> &'static str {
+        "MU0101"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
