@@ -108,7 +108,8 @@ impl CatalogFollower {
     }
 
     async fn role_of(&self, member: &Member) -> Option<&'static str> {
-        let own = CatalogClient::new(member.addresses.clone(), Arc::clone(&self.credentials));
+        let own =
+            CatalogClient::of_replica(member.addresses.clone(), Arc::clone(&self.credentials));
         let status = own.status(ANSWER_TIMEOUT).await;
         own.close().await;
         // Another replica may have taken over the address.

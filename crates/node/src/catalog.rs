@@ -18,6 +18,7 @@ mod name_pattern;
 pub mod own_addresses;
 pub mod register;
 pub mod replica;
+mod seen_members;
 pub mod watch;
 
 pub use client::{CatalogClient, CatalogError};

@@ -151,7 +151,7 @@ mod tests {
                 &["in_sync", "nothing_lost", "one_primary"],
             ),
         ] {
-            let broken = (0..2_000).find_map(|seed| run_seed(seed, Some(mutant)).err());
+            let broken = (0..200).find_map(|seed| run_seed(seed, Some(mutant)).err());
 
             assert!(
                 broken

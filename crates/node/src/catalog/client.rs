@@ -20,7 +20,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::connection::{
-    self, ClientConnection, LearnedFacts, PendingRequest, RequestLost, allowance, to_span,
+    self, ClientConnection, ClientScope, LearnedFacts, PendingRequest, RequestLost, allowance,
+    to_span,
 };
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
@@ -108,13 +109,35 @@ impl CatalogClient {
     /// # Panics
     /// There are no members; outside a tokio runtime.
     pub fn new(members: Vec<String>, credentials: Arc<Credentials>) -> CatalogClient {
+        CatalogClient::start(members, ClientScope::Catalog, credentials)
+    }
+
+    /// Creates a client of the one replica at these addresses.
+    ///
+    /// # Panics
+    /// As for [`CatalogClient::new`].
+    pub fn of_replica(addresses: Vec<String>, credentials: Arc<Credentials>) -> CatalogClient {
+        CatalogClient::start(addresses, ClientScope::Given, credentials)
+    }
+
+    fn start(
+        members: Vec<String>,
+        scope: ClientScope,
+        credentials: Arc<Credentials>,
+    ) -> CatalogClient {
         assert!(!members.is_empty(), "a catalog has a replica");
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let clock = Clock::start();
         let mut tasks = Tasks::new();
         let learned = Arc::<LearnedFacts>::default();
-        let line =
-            ClientConnection::new(members, credentials, clock, receiver, Arc::clone(&learned));
+        let line = ClientConnection::new(
+            members,
+            scope,
+            credentials,
+            clock,
+            receiver,
+            Arc::clone(&learned),
+        );
         tasks.spawn("catalog client", line.run());
         CatalogClient {
             requests,
@@ -164,7 +187,7 @@ impl CatalogClient {
         patience: Duration,
     ) -> Result<Member, CatalogError> {
         let addresses = vec![address.to_owned()];
-        let client = CatalogClient::new(addresses.clone(), Arc::clone(credentials));
+        let client = CatalogClient::of_replica(addresses.clone(), Arc::clone(credentials));
         let status = client.status(patience).await?;
         client.close().await;
         let peer = connection::identity_at(address, credentials).await;

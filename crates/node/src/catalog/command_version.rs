@@ -22,7 +22,7 @@ pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Ar
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    let client = CatalogClient::new(vec![address.to_string()], Arc::clone(&credentials));
+    let client = CatalogClient::of_replica(vec![address.to_string()], Arc::clone(&credentials));
     loop {
         sleep(INTERVAL).await;
         match try_to_raise(&client, &credentials).await {

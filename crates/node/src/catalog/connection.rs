@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::addresses::resolve;
+use super::seen_members;
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkKind, dial};
@@ -60,6 +61,15 @@ pub(super) struct LearnedFacts {
     pub(super) members: watch::Sender<Vec<String>>,
 }
 
+/// The replicas to which a client connects, besides a leader to which it is referred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClientScope {
+    /// All of which it learns.
+    Catalog,
+    /// Only those that it was given.
+    Given,
+}
+
 /// A new connection, and its streams.
 type Dialled = (Link, (SendStream, FrameReader));
 
@@ -92,6 +102,7 @@ pub(super) struct ClientConnection {
     replicas: Vec<String>,
     /// Where a host that has joined remembers them. Its clients follow changes of the membership.
     known: Option<KnownReplicas>,
+    scope: ClientScope,
     /// The replica that was connected last.
     last_replica: usize,
     /// The addresses of the leader; tried once, before any other.
@@ -127,6 +138,7 @@ enum ConnectionClosed {
 impl ClientConnection {
     pub(super) fn new(
         replicas: Vec<String>,
+        scope: ClientScope,
         credentials: Arc<Credentials>,
         clock: Clock,
         requests: mpsc::Receiver<PendingRequest>,
@@ -139,6 +151,7 @@ impl ClientConnection {
             requests,
             last_replica: replicas.len() - 1,
             replicas,
+            scope,
             leader_hint: Vec::new(),
             unsent: Vec::new(),
             sent: BTreeMap::new(),
@@ -181,6 +194,7 @@ impl ClientConnection {
                 None => {
                     self.dial_timeout = (self.dial_timeout * 2).min(DIAL_MAX);
                     self.fail_expired();
+                    self.add_other_members();
                 }
             }
             let pause = backoff.next_wait().min(PAUSE_MAX);
@@ -342,7 +356,8 @@ impl ClientConnection {
 
     /// Asks for the members, if this client follows them. Returns the time of the next question.
     fn ask_for_members(&self, bytes: &mut Vec<u8>) -> Time {
-        if self.known.is_some() || self.learned.members.receiver_count() > 0 {
+        let is_daemon = matches!(self.credentials.peer().role, Role::Master | Role::Foreman);
+        if is_daemon || self.known.is_some() || self.learned.members.receiver_count() > 0 {
             let query = Query::List {
                 filter: Filter {
                     kind: KeyKind::Member,
@@ -384,7 +399,22 @@ impl ClientConnection {
             .map(|it| it.update(members.iter().cloned()));
         (self.learned.members)
             .send_if_modified(|it| std::mem::replace(it, members.clone()) != members);
-        for address in known.unwrap_or(members) {
+        seen_members::note(self.credentials.federation(), &self.replicas, &members);
+        self.add_replicas(known.unwrap_or(members));
+    }
+
+    /// Adds the replicas of which other clients of this process or host have learned.
+    fn add_other_members(&mut self) {
+        let remembered = self.known.iter().flat_map(KnownReplicas::list);
+        let learned = seen_members::beside(self.credentials.federation(), &self.replicas);
+        self.add_replicas(learned.into_iter().chain(remembered).collect());
+    }
+
+    fn add_replicas(&mut self, addresses: Vec<String>) {
+        for address in addresses
+            .into_iter()
+            .filter(|_| self.scope == ClientScope::Catalog)
+        {
             self.replicas
                 .extend((!self.replicas.contains(&address)).then_some(address));
         }

@@ -27,7 +27,7 @@ pub(crate) struct ReplicaPlace {
 /// Runs in a replica, and registers its addresses again whenever the listed ones are outdated.
 pub(crate) async fn keep_addresses_current(place: ReplicaPlace, credentials: Arc<Credentials>) {
     let own = vec![near_address(place.local).to_string()];
-    let client = CatalogClient::new(own, Arc::clone(&credentials));
+    let client = CatalogClient::of_replica(own, Arc::clone(&credentials));
     let mut said = None;
     loop {
         sleep(INTERVAL).await;

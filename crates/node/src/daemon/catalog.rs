@@ -188,7 +188,7 @@ async fn find_others(
     }
     let mut is_answered = others.is_empty();
     for other in &others {
-        let client = CatalogClient::new(vec![other.clone()], Arc::clone(credentials));
+        let client = CatalogClient::of_replica(vec![other.clone()], Arc::clone(credentials));
         let status = client.status(FIND_TIMEOUT).await;
         client.close().await;
         is_answered |= status.is_ok();

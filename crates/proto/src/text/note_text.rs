@@ -155,7 +155,8 @@ impl Display for NoteKind {
             }
             NoteKind::SlotCopies { workers, bytes } => write!(
                 f,
-                "the slots of {workers} worker(s) keep {} of copies of inputs; with --overlay always they share one",
+                "the slots of {} keep {} of copies of inputs; with --overlay always they share one",
+                counted(workers, "worker"),
                 binary_bytes(*bytes)
             ),
             NoteKind::OutlastsJob {

@@ -67,12 +67,12 @@ impl World {
             catalog: Directory::default(),
             index: 0,
         };
-        world.apply(
-            PeerRole::User,
-            CatalogCommand::SetCommandVersion {
-                version: muster_catalog::COMMAND_VERSION,
-            },
-        );
+        for version in 2..=muster_catalog::COMMAND_VERSION {
+            world.apply(
+                PeerRole::User,
+                CatalogCommand::SetCommandVersion { version },
+            );
+        }
         world
     }
 

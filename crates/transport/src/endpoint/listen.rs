@@ -252,6 +252,9 @@ impl HandshakeContext {
                 return Some(Arrived::Link(link));
             }
             Ok(Err(quinn::ConnectionError::LocallyClosed)) => {}
+            // The peer has dialled several addresses, and another one was faster.
+            Ok(Err(quinn::ConnectionError::ConnectionClosed(close)))
+                if close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR => {}
             Ok(Err(error)) => log_refusal(remote.ip(), &CloseReason::from(error)),
             Err(_) => log_refusal(remote.ip(), &"the handshake took too long"),
         }

@@ -381,6 +381,11 @@ impl KnownReplicas {
         read_lines(&dir.join(CATALOG)).unwrap_or_default()
     }
 
+    /// Returns them as they are now. Another process may have learned more.
+    pub fn list(&self) -> Vec<String> {
+        KnownReplicas::read(&self.dir)
+    }
+
     /// Makes these the replicas of the account with the keys in `dir`.
     ///
     /// # Errors

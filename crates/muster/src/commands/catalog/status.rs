@@ -34,7 +34,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             let members = list_members(client, time_limit).await?;
             let mut rows: Vec<(Member, Option<ReplicaStatus>)> = Vec::new();
             for member in members {
-                let own = CatalogClient::new(member.addresses.clone(), credentials.clone());
+                let own = CatalogClient::of_replica(member.addresses.clone(), credentials.clone());
                 let standing = own.status(REPLICA_TIMEOUT.min(time_limit)).await.ok();
                 own.close().await;
                 // Another replica may have taken over the address.

@@ -14,6 +14,7 @@ use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Patte
 use muster_proto::certificates::life_cycle::WARNING_MS;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
+use muster_proto::text::quantity::counted;
 use muster_proto::wire::{StandbyState, StatusReply};
 use muster_transport::identity::Credentials;
 
@@ -259,7 +260,10 @@ fn check_sites(
             steps.add(
                 "site",
                 true,
-                format!("{name} reaches {project}, with {} worker(s)", site.workers),
+                format!(
+                    "{name} reaches {project}, with {}",
+                    counted(site.workers, "worker")
+                ),
             );
             if site.parent_site.is_empty()
                 && registered

@@ -47,10 +47,12 @@ pub fn has_standby(master: &MasterAddressArgs) -> Result<bool, CommandError> {
 
 /// Whether a replica of a site has a vote.
 pub fn has_voter(site: &str, master: &MasterAddressArgs) -> Result<bool, CommandError> {
-    let replicas = master.catalog.replicas_or_joined(master.keys.as_deref());
+    let Some(replicas) = master.catalog.replicas_or_joined(master.keys.as_deref()) else {
+        return Ok(false);
+    };
     let credentials = Arc::new(user_credentials(master.keys.clone())?);
     Ok(runtime()?.block_on(async {
-        let client = CatalogClient::new(replicas.unwrap_or_default(), credentials);
+        let client = CatalogClient::new(replicas, credentials);
         let members = client.members(ANSWER_TIMEOUT).await.unwrap_or_default();
         let voters = client
             .status(ANSWER_TIMEOUT)
