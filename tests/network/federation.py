@@ -151,6 +151,10 @@ class Federation:
             self.start_worker(name)
             say(f"{name} is added")
         self.until("the federation is whole", self.is_whole)
+        before = self.hosts["far"].must("muster service list")
+        home.must("muster site add far --ssh far --pool none --replica --standby", seconds=300)
+        assert self.hosts["far"].must("muster service list") == before, "a repeated command has changed the services"
+        assert home.must("muster key list").count("far-standby ") == 1, "a repeated command has made another key"
         self.work_goes_on()
 
     def cut_power(self, name: str) -> None:

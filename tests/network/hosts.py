@@ -118,7 +118,7 @@ class World:
             ran = subprocess.run(self.hosts[name].command(line), stdin=streams[0], stdout=streams[1], stderr=streams[2], check=False)
             for stream in streams:
                 os.close(stream)
-            with link:
+            with link, contextlib.suppress(BrokenPipeError):
                 link.send(str(ran.returncode).encode())
 
     def ip(self, name: str, *lines: str) -> None:

@@ -35,3 +35,8 @@ pub fn cache_bytes(dir: &std::path::Path) -> u64 {
         CACHE_BYTES
     }
 }
+
+/// Returns the name under which the host of a site joins to run a standby.
+pub fn standby_name(site: &str) -> String {
+    format!("{site:.55}-standby")
+}

@@ -14,11 +14,16 @@ pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
         .filter_map(|entry| entry.file_name().into_string().ok())
         .collect();
     known.sort();
+    let has_run = |name: &String| foremen.join(name).join("port").exists();
+    if site.is_none() && known.iter().any(has_run) {
+        known.retain(has_run);
+    }
     match (site, &known[..]) {
         (Some(site), _) if known.contains(site) => Ok(foremen.join(site)),
         (None, [only]) => Ok(foremen.join(only)),
         (_, []) => Err(NoSite::None.into()),
-        (_, _) => Err(NoSite::Several(known).into()),
+        (Some(site), _) => Err(NoSite::Unknown(site.clone(), known).into()),
+        (None, _) => Err(NoSite::Several(known).into()),
     }
 }
 
@@ -27,6 +32,8 @@ pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
 pub enum NoSite {
     #[error("no site is specified: give --site; the sites are {}", .0.join(", "))]
     Several(Vec<String>),
+    #[error("you have no foreman of the site {site} on this host; the sites are {}", .1.join(", "), site = .0)]
+    Unknown(String, Vec<String>),
     #[error("no foreman of yours has run on this host; give its --state-dir")]
     None,
     #[error("{0}")]

@@ -52,3 +52,22 @@ pub fn set_aside(dir: &Path) -> Result<(), CommandError> {
     eprintln!("The keys that this host had are in {}.", aside.display());
     Ok(())
 }
+
+/// Moves the keys of a host that has joined into a directory below `dir`, which its running workers
+/// hide from tasks.
+pub fn set_aside_within(dir: &Path) -> Result<(), CommandError> {
+    let all_former = dir.join("replaced");
+    let aside = all_former.join(wall_ms().to_string());
+    let moved = dirs::create_private(&aside).and_then(|()| {
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.path() != all_former {
+                fs::rename(entry.path(), aside.join(entry.file_name()))?;
+            }
+        }
+        Ok(())
+    });
+    moved.map_err(|source| FileError::new(dir, source))?;
+    eprintln!("The keys that this host had are in {}.", aside.display());
+    Ok(())
+}

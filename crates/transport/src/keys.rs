@@ -15,7 +15,7 @@ use muster_proto::{Peer, Role};
 
 use crate::identity::{Authority, Credentials, IdentityError};
 
-pub use joined_host::{JoinedHost, KnownReplicas, join_host, joined_by};
+pub use joined_host::{JoinedHost, KnownReplicas, confirm_role, join_host, joined_by};
 pub use renewal::{keep_renewed, recover};
 
 /// The keys of a user on this host.

@@ -13,13 +13,13 @@ use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
 use muster_transport::identity::{IdentityError, InvalidToken, Token};
-use muster_transport::keys::{JoinedHost, join_host, joined_by};
+use muster_transport::keys::{JoinedHost, confirm_role, join_host, joined_by};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::KeysArgs;
 use crate::args::values::parse_name;
 use crate::output::print;
-use crate::replace_keys::{check_replaceable, set_aside};
+use crate::replace_keys::{check_replaceable, set_aside, set_aside_within};
 
 /// Join a federation by the token that `muster key invite` has printed
 ///
@@ -38,6 +38,9 @@ pub struct JoinArgs {
     replace: bool,
     #[command(flatten)]
     keys: KeysArgs,
+    /// Leave the token unused, and print nothing, if the account has this role. `site add` gives it.
+    #[arg(long, hide = true, value_name = "SITE/ROLE")]
+    unless_joined: Option<String>,
     /// A token that others can see.
     #[arg(hide = true, value_name = "TOKEN")]
     visible_token: Option<String>,
@@ -76,6 +79,10 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
         .map_err(CannotJoin::Token)?;
     let dir = args.keys.dir()?;
     check_replaceable(&dir, args.replace)?;
+    if (args.unless_joined.as_ref()).is_some_and(|role| confirm_role(&dir, &token, role).is_some())
+    {
+        return Ok(ExitCode::Success);
+    }
     let earlier = joined_by(&dir, &token).filter(|_| !args.replace);
     let joined = match (earlier, &args.name) {
         (Some(joined), _) => joined,
@@ -115,8 +122,10 @@ impl From<JoinError> for CommandError {
 
 fn join_as(dir: &Path, token: &Token, name: &str, replaces: bool) -> Result<JoinedHost, JoinError> {
     join_host(dir, token, name, || {
-        if dir.join("authority.key").exists() || replaces && dir.join("identity.pem").exists() {
+        if dir.join("authority.key").exists() {
             set_aside(dir).map_err(JoinError::Other)
+        } else if replaces && dir.join("identity.pem").exists() {
+            set_aside_within(dir).map_err(JoinError::Other)
         } else {
             Ok(())
         }

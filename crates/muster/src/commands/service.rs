@@ -7,7 +7,15 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 
+use muster_frontend::records::dirs;
+use muster_node::catalog::addresses::near_address;
+use muster_proto::Role;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
 use crate::output::{print, shell_quote};
+use crate::pool_link::connect;
+use crate::runtime::runtime;
 use crate::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
 use crate::services::own_catalog::{self, CATALOG_SERVICE};
 use crate::services::{self, Manager, converge};
@@ -112,7 +120,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
         Some("catalog") if !args.words.iter().any(|it| it.starts_with("--keys")) => {
             text += &own_catalog::adopt(manager, &address)?
         }
-        Some(_) | None => {}
+        Some(_) | None => warn_of_missing_link(&definition, &address),
     }
     print(&text)
 }
@@ -120,10 +128,45 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
 fn restart(name: &str) -> Result<ExitCode, CommandError> {
     let definition = definition::open(name, None)?;
     services::find_here(name)?;
-    Manager::find()
-        .replace(&definition, &definition)?
-        .wait_until_ready()?;
+    let mut launch = Manager::find().replace(&definition, &definition)?;
+    warn_of_missing_link(&definition, &launch.wait_until_ready()?);
     print(&format!("{name} runs again\n"))
+}
+
+/// Warns if the service is a foreman that finds no parent. It may be installed before its master.
+fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
+    let is_foreman = definition.words().first().is_some_and(|it| it == "foreman");
+    let is_own = !definition.words().iter().any(|it| it.starts_with("--keys"));
+    let (true, Ok(address), Ok(keys), Ok(runtime)) = (
+        is_foreman && is_own,
+        address.parse(),
+        dirs::keys(),
+        runtime(),
+    ) else {
+        return;
+    };
+    let linked = async {
+        let client = connect(near_address(address), Role::Foreman, &keys)
+            .await
+            .ok()?;
+        while client
+            .status()
+            .await
+            .ok()?
+            .links
+            .iter()
+            .all(|it| it.is_below)
+        {
+            sleep(LINK_INTERVAL).await;
+        }
+        client.close().await;
+        Some(())
+    };
+    if runtime.block_on(async { timeout(LINK_TIMEOUT, linked).await }) != Ok(Some(())) {
+        eprintln!(
+            "muster: warning: the foreman has no link to a master yet; its log and `muster net check --all` say why"
+        );
+    }
 }
 
 /// Returns the name of the service that such a command makes; none if it is no daemon.
@@ -217,3 +260,7 @@ impl Diagnostic for NoDaemon {
         ExitCode::Usage
     }
 }
+
+/// The time in which a foreman has a link, also by TCP.
+const LINK_TIMEOUT: Duration = Duration::from_secs(5);
+const LINK_INTERVAL: Duration = Duration::from_millis(100);

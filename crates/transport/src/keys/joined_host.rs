@@ -462,6 +462,17 @@ pub fn joined_by(dir: &Path, token: &Token) -> Option<JoinedHost> {
     })
 }
 
+/// Returns the account's role `SITE/ROLE`, if the authority of this token still renews it. Blocks.
+pub fn confirm_role(dir: &Path, token: &Token, site_and_role: &str) -> Option<JoinedHost> {
+    let mut roles = roles::open_all(dir).ok()?.into_iter();
+    let is_meant = |peer: &Peer| format!("{}/{}", peer.site, peer.role.as_str()) == site_and_role;
+    let host = roles.find(|it| is_meant(it.credentials.peer()))?;
+    block_on(renew(&host.credentials, &resolve(&token.addresses)))
+        .ok()?
+        .ok()?;
+    Some(host)
+}
+
 fn digest_of(token: &Token) -> String {
     blake3::hash(token.to_string().as_bytes()).to_string()
 }

@@ -52,7 +52,7 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
     };
     daemon::run_catalog(&CatalogOptions {
         common: args.daemon.options(state_dir, None)?,
-        site: args.site.clone(),
+        site: site_of(args)?,
         name: args.name.clone(),
         join: args.join.clone(),
         waits_to_be_added: args.wait,
@@ -73,4 +73,13 @@ fn known_replicas(keys: &Path) -> Vec<String> {
     named
         .or_else(|| joined::catalog(Some(keys)))
         .unwrap_or_default()
+}
+
+/// Returns the replica's site. Instead of the default, a host that has joined for a replica has its own.
+fn site_of(args: &StartArgs) -> Result<String, CommandError> {
+    let host = joined::host(Some(&args.daemon.keys_dir()?)).filter(|_| args.site == "home");
+    let roles = host.iter().flat_map(|it| it.roles());
+    let mut peers = roles.map(|it| it.credentials.peer().clone());
+    let own = peers.find(|it| it.role == muster_proto::Role::Catalog);
+    Ok(own.map_or_else(|| args.site.clone(), |it| it.site))
 }

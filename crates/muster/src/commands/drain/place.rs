@@ -11,6 +11,7 @@ use muster_frontend::records::dirs;
 use muster_frontend::{Client, FileError};
 use muster_node::site_rules::drains;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::reason::NoteKind;
 use muster_proto::wire::{DrainChange, DrainWindow, Drains};
 use muster_proto::{MasterId, Role};
 use muster_transport::clock::wall_ms;
@@ -104,6 +105,7 @@ impl PlaceArgs {
             windows.retain(|it| it.ends_ms > wall_ms());
             change.apply_to(windows);
         });
+        let windows = windows.map_err(|source| FileError::new(dir, source))?;
         let keys = self.master.keys.clone().map_or_else(dirs::keys, Ok)?;
         let ask = async {
             let port = fs::read_to_string(dir.join("port"))
@@ -113,13 +115,15 @@ impl PlaceArgs {
                 .ok()?;
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             let client = connect(address, Role::Foreman, &keys).await.ok()?;
+            wait_until_applied(&client, &windows).await;
             let names = known_names(&client).await;
             client.close().await;
             names
         };
+        let known_names = runtime()?.block_on(ask);
         Ok(ChangedDrains {
-            windows: windows.map_err(|source| FileError::new(dir, source))?,
-            known_names: runtime()?.block_on(ask),
+            windows,
+            known_names,
             reach: "This covers all projects at this site.".to_owned(),
         })
     }
@@ -138,3 +142,34 @@ async fn known_names(client: &Client) -> Option<BTreeSet<String>> {
     names.extend(sites.map(|it| it.site));
     Some(names)
 }
+
+/// Waits until a foreman, which reads its file every second, names the drains that have begun.
+async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
+    for _ in 0..LOOKS_MAX {
+        let Ok(status) = client.status().await else {
+            return;
+        };
+        let own = status
+            .notes
+            .iter()
+            .filter_map(|it| it.typed().filter(|note| note.origin.is_none()));
+        let applied = own.filter_map(|note| {
+            if let NoteKind::Drained { name } = &note.kind {
+                Some(name)
+            } else {
+                None
+            }
+        });
+        let begun = windows.iter().filter(|it| it.begins_ms <= wall_ms());
+        if BTreeSet::from_iter(applied) == BTreeSet::from_iter(begun.map(|it| &it.name)) {
+            return;
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+    eprintln!(
+        "muster: warning: the foreman has not applied the change; one of an earlier release needs a restart"
+    );
+}
+
+const LOOKS_MAX: u32 = 50;
+const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);

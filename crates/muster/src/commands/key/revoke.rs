@@ -25,7 +25,8 @@ use crate::task_list::TaskFilter;
 
 /// Revoke hosts or people: their links end, and new ones are refused
 ///
-/// The key is revoked, not the name, so they can be invited again. The command says who has confirmed.
+/// The key is revoked, not the name, so they can be invited again. A site includes the host `SITE-standby`.
+/// The command says who has confirmed.
 #[derive(Args, Debug)]
 pub struct RevokeArgs {
     /// A name, a site, SITE/ROLE/NAME or the beginning of a key, as `muster key list` shows them
@@ -45,7 +46,11 @@ pub struct RevokeArgs {
 fn is_meant(name: &str, member: &JoinedMember) -> bool {
     let peer = &member.peer;
     let is_key = name.len() >= KEY_DIGITS / 2 && member.key.to_string().starts_with(name);
-    is_key || [&peer.to_string(), &peer.site, &peer.name].contains(&&name.to_owned())
+    let is_its_standby =
+        peer.role == muster_proto::Role::Master && peer.name == crate::defaults::standby_name(name);
+    is_key
+        || is_its_standby
+        || [&peer.to_string(), &peer.site, &peer.name].contains(&&name.to_owned())
 }
 
 pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {

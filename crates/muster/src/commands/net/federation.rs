@@ -9,14 +9,17 @@ use muster_frontend::connect::find_master::{self, CONNECT_TIMEOUT, MasterLocatio
 use muster_frontend::connect::joined;
 use muster_frontend::user_credentials;
 use muster_node::catalog::CatalogClient;
+use muster_node::copy_request::ask;
 use muster_proto::Role;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
 use muster_proto::certificates::life_cycle::WARNING_MS;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
 use muster_proto::text::quantity::counted;
-use muster_proto::wire::{StandbyState, StatusReply};
+use muster_proto::wire::copies::{CopyRequest, Reply};
+use muster_proto::wire::{CloseCode, StandbyState, StatusReply};
 use muster_transport::identity::Credentials;
+use std::net::SocketAddr;
 
 use super::Steps;
 use super::probe::Probe;
@@ -195,6 +198,9 @@ async fn ask_master(
             .await
             .map_err(|it| it.to_string())?;
         let status = client.status().await.map_err(|it| it.to_string());
+        if status.as_ref().is_ok_and(|it| it.standby.is_none()) {
+            check_allowed_standbys(name, probe.address, credentials, steps).await;
+        }
         client.close().await;
         Ok::<_, String>((probe, status?))
     };
@@ -219,12 +225,34 @@ async fn ask_master(
     }
 }
 
-fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
-    let Some(standby) = &status.standby else {
-        return steps.warn(
+/// Judges a project that has had no standby since its master started. Only an owner may list the allowed hosts.
+async fn check_allowed_standbys(
+    project: &str,
+    master: SocketAddr,
+    credentials: &Credentials,
+    steps: &mut Steps,
+) {
+    let mut is_expected = false;
+    if let Ok(accepted) = ask(master, credentials, &CopyRequest::ListStandbyHosts).await {
+        accepted.link.finish(CloseCode::Done).await;
+        is_expected = matches!(accepted.reply, Reply::StandbyHosts(keys) if !keys.is_empty());
+    }
+    if is_expected {
+        let text = format!(
+            "{project} allows a host as its standby, and has none: start its other master, or use `muster master deny-standby`"
+        );
+        steps.add("standby", false, text);
+    } else {
+        steps.warn(
             "standby",
             format!("{project} has none; `muster site add --standby` adds one"),
         );
+    }
+}
+
+fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
+    let Some(standby) = &status.standby else {
+        return;
     };
     let who = format!("the standby of {project} on {}", standby.host);
     match standby.state {
@@ -306,9 +334,10 @@ fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
             NoteKind::CertificateExpires { .. }
                 | NoteKind::RenewalWaits { .. }
                 | NoteKind::CertificateRefused { .. }
-                | NoteKind::StandbyRefused { .. }
         ) {
             steps.warn("certificate", text);
+        } else if matches!(kind, NoteKind::StandbyRefused { .. }) {
+            steps.warn("standby", text);
         }
     }
     if let Some(left_ms) = status.certificates_left.map(|it| it.0 / 1_000) {

@@ -12,10 +12,11 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, Invitation};
 
-use super::redundancy::{allow_standby, has_standby, has_voter, standby_name};
+use super::redundancy::{allow_standby, has_standby, has_voter};
 use crate::args::KeysArgs;
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
+use crate::defaults::standby_name;
 use crate::output::{print, shell_quote};
 use crate::runtime::runtime;
 use crate::services::own_catalog;
@@ -95,10 +96,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let authority = Authority::open_or_create(&keys.dir()?)?;
     let mut tokens = String::new();
     for invitation in invitations(args) {
-        tokens += &format!(
-            "{}\n",
-            authority.invite(&invitation, 1, &replicas, &others)?
-        );
+        let token = authority.invite(&invitation, 1, &replicas, &others)?;
+        tokens += &format!("{}/{}={token}\n", invitation.site, invitation.role.as_str());
     }
     if !run_there(args, project.as_deref(), &tokens)? {
         eprintln!("muster: setting up the host failed; it is safe to run this command again");

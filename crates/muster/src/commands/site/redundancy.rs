@@ -13,12 +13,8 @@ use muster_proto::wire::{CloseCode, StandbyState};
 use muster_transport::identity::Authority;
 
 use crate::args::MasterAddressArgs;
+use crate::defaults::standby_name;
 use crate::runtime::runtime;
-
-/// Returns the name under which the host of a site joins to run a standby.
-pub fn standby_name(site: &str) -> String {
-    format!("{site:.55}-standby")
-}
 
 /// Allows the host of a site as the project's standby.
 pub fn allow_standby(

@@ -1,11 +1,11 @@
 //! Starts the master and the foreman of `muster up` as services, and waits until they are ready.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use muster_frontend::FileError;
-use muster_frontend::connect::find_master::{find_on_this_host, state_dir_here};
+use muster_frontend::connect::find_master::{MasterLocation, find_on_this_host, state_dir_here};
 use muster_frontend::records::dirs;
 use muster_node::catalog::addresses::any_address;
 use muster_proto::Role;
@@ -80,11 +80,20 @@ impl Daemons {
         let listen = any_address(0).to_string();
         let words = ["master", "--project", name, "--listen", &listen];
         let mut master = self.master.start(manager, &words)?;
+        let primary = MasterLocation {
+            project: Some(name.to_owned()),
+            ..MasterLocation::default()
+        };
+        // The master of this host may be the standby by now.
         let address = master.launch.wait(|| {
-            let address = find_on_this_host(name).ok()??;
+            let address = runtime().ok()?.block_on(primary.address()).ok()?;
             ask_status(address, &keys).map(|_| address)
         })?;
-        let parent = address.to_string();
+        let own_port = self.master.port().unwrap_or(address.port());
+        let own = find_on_this_host(name).ok().flatten();
+        let parent = own
+            .unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, own_port)))
+            .to_string();
         let words = [
             "foreman", "--site", name, "--listen", &listen, "--parent", &parent,
         ];
@@ -93,10 +102,9 @@ impl Daemons {
             // Only a foreman that runs answers, while a link may be that of its predecessor.
             let sites = ask_status(address, &keys)?.sites;
             sites.iter().find(|it| it.peer.site == name)?;
-            let port = fs::read_to_string(self.foreman.state_dir.join(PORT_FILE));
-            port.ok()?.trim().parse().ok()
+            self.foreman.port()
         })?;
-        Ok(master.describe(address.port()) + &foreman.describe(port))
+        Ok(master.describe(own_port) + &foreman.describe(port))
     }
 }
 
@@ -137,6 +145,12 @@ impl Daemon {
             launch: manager.install(&definition)?,
             was_running: false,
         })
+    }
+
+    /// Returns the port that it had last.
+    fn port(&self) -> Option<u16> {
+        let port = fs::read_to_string(self.state_dir.join(PORT_FILE));
+        port.ok()?.trim().parse().ok()
     }
 
     /// Makes a new daemon try the default port first, as if it had had that before.
