@@ -156,7 +156,7 @@ fn a_private_directory_stays_private_and_a_replaced_file_keeps_its_access_list()
     let fixture = Fixture::new();
     let shell = |line: &str| {
         let mut command = std::process::Command::new("sh");
-        command.args(["-c", line]).current_dir(fixture.path(""));
+        command.args(["-c", line]).current_dir(fixture.work());
         crate::fixture::finished(command, LONG).ended_with(0).stdout
     };
     let before = shell("echo old > a; chmod 600 a; setfacl -m u:1:rw a; getfacl -n a");

@@ -1,10 +1,11 @@
 //! What the operators of a federation and of a site change while it runs, and what they see.
 
+use std::fs;
 use std::process::Command;
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, finished};
-use crate::wait::{LONG, SOON, until_true};
+use crate::wait::{LONG, SOON, until, until_true};
 
 /// Joins with keys in `dir`. Returns the option that names these.
 fn join(fixture: &Fixture, master: &str, dir: &str, invitation: &str) -> String {
@@ -46,7 +47,7 @@ fn an_account_keeps_each_of_its_roles_until_it_replaces_them() {
         LONG,
     );
 
-    assert_eq!(ran.ended_with(0).stdout, "here\n");
+    assert_eq!(ran.ended_with(0).stdout, "1\nhere\n");
     fixture
         .run(
             format!("catalog status --catalog {} {keys}", replica.address()),
@@ -97,7 +98,7 @@ fn a_submitter_takes_only_their_own_outputs_as_inputs() {
         refused.code != Some(0) && refused.stderr.contains("another person's"),
         "{refused:?}"
     );
-    assert_eq!(own.ended_with(0).stdout, "private\n");
+    assert_eq!(own.ended_with(0).stdout, "2\nprivate\n");
 }
 
 #[test]
@@ -108,12 +109,15 @@ fn a_drain_at_the_foreman_covers_all_projects_and_a_lost_site_stays_until_it_is_
         .each_mut()
         .map(|it| format!("--parent {}", it.address()))
         .join(" ");
-    let mut foreman =
-        Daemon::listening(&fixture, "foreman", format!("foreman --site nd {parents}"));
+    let line = format!("foreman --site nd {parents} --listen 127.0.0.1:0");
+    let mut foreman = Daemon::mute_with_state(&fixture, "foreman", line);
+    let port = until("the foreman listens", SOON, || {
+        fs::read_to_string(fixture.path("state/foremen/nd/port")).ok()
+    });
     let _worker = Daemon::mute(
         &fixture,
         "worker",
-        format!("worker {} --site nd --name node7", foreman.address()),
+        format!("worker 127.0.0.1:{} --site nd --name node7", port.trim()),
     );
     let run = |line: &str| -> Ran { fixture.run(line, LONG) };
     run("submit --project p --wait true").ended_with(0);

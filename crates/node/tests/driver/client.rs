@@ -6,7 +6,7 @@ use std::time::Duration;
 use muster_frontend::{
     Client, ClientError, ClientOptions, DownloadTarget, OutcomeStream, ShareDir,
 };
-use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
+use muster_proto::limits::BATCH_MAX;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Argv, Command, FileRef, Policy, TaskBody, Template};
 use muster_proto::wire::{

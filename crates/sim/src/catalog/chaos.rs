@@ -86,6 +86,10 @@ impl ChaosRun {
             world.compact_entries = 20;
         }
         world.geography = Geography::draw(seed, hosts, target, mutant);
+        if world.geography.distance_us > 0 {
+            // A log that is shorter than a round trip's entries would let no learner catch up.
+            world.compact_entries = world.compact_entries.max(200);
+        }
         world.start_all();
         let operator = CatalogOperator::new(&mut world, hosts);
         let (count, keys) = match target {

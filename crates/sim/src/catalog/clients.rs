@@ -42,6 +42,8 @@ struct Client {
     seq: u64,
     pending: Option<PendingCall>,
     request: Option<RequestId>,
+    /// The time at which that request times out.
+    deadline: u64,
     host: usize,
     rng: Rng,
 }
@@ -84,6 +86,7 @@ impl Clients {
             seq: 0,
             pending: None,
             request: None,
+            deadline: 0,
             host: number % world.hosts.len(),
             rng: Rng::new(world.rng.clone().next() ^ number as u64),
         };
@@ -137,8 +140,14 @@ impl Clients {
             return self.watcher.wake(world);
         }
         let number = who as usize;
-        // An earlier request is abandoned; its response would be ignored.
         let client = &mut self.clients[number];
+        // Nearby, any wake-up abandons a request. Far away, these would come faster than responses.
+        if world.geography.distance_us > 0
+            && client.request.is_some()
+            && world.now < client.deadline
+        {
+            return;
+        }
         if let Some(old) = client.request.take() {
             self.requests.remove(&old);
             client.host = world.rng.below(world.hosts.len() as u64) as usize;
@@ -159,7 +168,7 @@ impl Clients {
             timeout,
             operation,
         );
-        client.request = Some(request);
+        (client.request, client.deadline) = (Some(request), world.now + timeout.0);
         self.requests.insert(request, number);
         world.schedule(
             world.now + timeout.0 + 50_000,

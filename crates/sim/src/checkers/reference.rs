@@ -175,9 +175,9 @@ fn is_reference(task: &SentTask, made: &[Files], ran: &RunResult) -> bool {
                 .any(|own| is_file(own) && own.name == it.name)
     };
     let is_made = |it: &&InputFile| {
-        body.dependencies
-            .iter()
-            .any(|made| made.input_name() == Some(&it.name))
+        // A made input replaces a directory of its name with all its files.
+        let mut names = body.dependencies.iter().filter_map(Dependency::input_name);
+        names.any(|name| it.name.below(name).is_some())
     };
     let sent = template
         .inputs
