@@ -141,8 +141,9 @@ fn a_command_has_a_megabyte_of_arguments_or_a_longer_line() {
 
     let arguments = format!("run -q --on p -- sh -c 'echo $#' sh {}", words.join(" "));
     let arguments = fixture.run(arguments, SOON).ended_with(0);
+    // Looking for files among its 30 000 words takes seconds of processor time.
     let line = fixture
-        .run("run -q --on p -- sh -c {} :::: line", SOON)
+        .run("run -q --on p -- sh -c {} :::: line", crate::wait::LONG)
         .ended_with(0);
 
     assert_eq!([arguments.stdout, line.stdout], ["10000\n", "30000\n"]);
