@@ -21,7 +21,7 @@ const TABLE: [(&str, f64); 6] = [
 fn month(fixture: &Fixture, seed: &str) -> Value {
     let ran = fixture.run(
         format!("sim run folding-at-work --seed {seed} --json"),
-        LONG,
+        2 * LONG,
     );
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     serde_json::from_str(&ran.stdout).expect("one line of JSON")

@@ -123,7 +123,17 @@ pub(crate) fn check_reader(
         return Ok(());
     };
     let tasks = submit.templates().flat_map(|(_, tasks)| tasks);
-    for dependency in tasks.flat_map(|task| &task.dependencies) {
+    // An amendment of a task that is not the person's has no effect. A restore may have lost that task.
+    let has_effect = |at: usize| {
+        submit
+            .amends
+            .get(at)
+            .is_none_or(|it| state.submitters.of(*it) == person.name.as_deref())
+    };
+    let tasks = tasks
+        .enumerate()
+        .filter(|(at, _)| !submit.groups.is_empty() || has_effect(*at));
+    for dependency in tasks.flat_map(|(_, task)| &task.dependencies) {
         let is_read = match dependency.kind {
             DependencyKind::Output(_) | DependencyKind::RenamedOutput { .. } => true,
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => false,

@@ -2,16 +2,20 @@
 
 use clap::Args;
 use muster_frontend::connect::find_master::projects_here;
+use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, find_on_this_host};
+use muster_frontend::connect::joined;
 use muster_frontend::records::dirs;
 use muster_node::daemon::StoppedMaster;
 use muster_node::pools::PoolDir;
 use muster_pool::{Definition, Desired};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::quantity::counted;
+use muster_proto::wire::StandbyState;
 
 use crate::args::values::parse_name;
 use crate::output::print;
 use crate::pool_site::{Site, wait_for_removal};
+use crate::runtime::runtime;
 use crate::services;
 
 /// Stop a project that `muster up` has started, and cancel the jobs of its pools
@@ -42,9 +46,17 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     if master.is_none() && !state_dir.exists() {
         return Err(DownError::Unknown(name).into());
     }
+    let has_other_master = has_other_master(&name);
     remove_pools(&Site::named(&name)?)?;
     for service in foreman.iter().chain(&master) {
         services::remove(service)?;
+    }
+    if has_other_master {
+        return print(&format!(
+            "{name} is down on this host, and goes on with its master on another one; there, \
+             `muster service remove {}` stops it\n",
+            services::master_name(&name)
+        ));
     }
     let kept = StoppedMaster::read(&state_dir).map_or_else(String::new, |queue| {
         format!(
@@ -56,6 +68,23 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     print(&format!(
         "{name} is down{kept}; `muster up {name}` starts it again\n"
     ))
+}
+
+/// Whether the project has a standby that takes over, or its primary on another host.
+fn has_other_master(name: &str) -> bool {
+    let primary = MasterLocation {
+        project: Some(name.to_owned()),
+        ..MasterLocation::default()
+    };
+    let asked = async {
+        let client = primary.connect(CONNECT_TIMEOUT).await.ok()?;
+        let standby = client.status().await.ok().and_then(|it| it.standby);
+        client.close().await;
+        let is_elsewhere = find_on_this_host(name).ok()?.is_none();
+        Some(is_elsewhere || standby.is_some_and(|it| it.state == StandbyState::InSync))
+    };
+    // A standby needs a catalog.
+    joined::catalog(None).is_some() && runtime().is_ok_and(|it| it.block_on(asked) == Some(true))
 }
 
 /// Returns the project whose master is a service, if there is one.

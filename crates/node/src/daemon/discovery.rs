@@ -52,6 +52,8 @@ impl CatalogSession {
     /// Keeps the replicas in `book` current.
     pub(super) fn follow_members(&mut self, client: &CatalogClient, book: AddressBook) {
         let mut members = client.follow_members();
+        // The client may have listed them already.
+        members.mark_changed();
         self.watch_tasks.spawn("members", async move {
             while members.changed().await.is_ok() {
                 book.add_replicas(&members.borrow_and_update());

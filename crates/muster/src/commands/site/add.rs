@@ -20,7 +20,6 @@ use crate::defaults::standby_name;
 use crate::output::{print, shell_quote};
 use crate::runtime::runtime;
 use crate::services::own_catalog;
-use crate::site_probe::probe_site;
 use muster_frontend::records::dirs;
 
 /// Set up a foreman on another host: install this program, join, start it, and add a pool for the batch system there
@@ -80,10 +79,12 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
             own_catalog::found()?
         ))?;
     }
-    let (replicas, others) = args
-        .master
-        .catalog
-        .token_addresses(&args.addresses, args.master.keys.as_deref())?;
+    let (catalog, keys) = (&args.master.catalog, args.master.keys.as_deref());
+    let (mut replicas, others) = catalog.token_addresses(&args.addresses, keys)?;
+    if replicas.is_empty() && (args.replica || args.standby) {
+        // Otherwise the new replica would found a second catalog.
+        replicas = catalog.token_addresses(&[], keys)?.0;
+    }
     if replicas.is_empty() && others.is_empty() {
         eprintln!(
             "muster: no master of yours runs on this host: start one, or give --address ADDR:PORT"
@@ -100,7 +101,10 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         tokens += &format!("{}/{}={token}\n", invitation.site, invitation.role.as_str());
     }
     if !run_there(args, project.as_deref(), &tokens)? {
-        eprintln!("muster: setting up the host failed; it is safe to run this command again");
+        eprintln!(
+            "muster: setting up the host failed; it is safe to run this command again. If that host reaches \
+             this one at another address, as behind NAT, give --address"
+        );
         return Ok(ExitCode::Failed);
     }
     if args.standby {
@@ -113,7 +117,10 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
             })?)
         && (!args.standby || wait_for("the standby is not in sync", || has_standby(&args.master))?);
     if is_complete {
-        try_task(args)
+        print(&format!(
+            "{} is linked. Its tasks and workers: muster status\n",
+            args.site
+        ))
     } else {
         Ok(ExitCode::Failed)
     }
@@ -191,20 +198,6 @@ fn run_there(args: &AddArgs, standby_of: Option<&str>, tokens: &str) -> Result<b
             .ok();
     }
     Ok(ssh.wait().map_err(failed)?.success())
-}
-
-/// Runs a task that prefers the new site, and says where it ran. Its workers may have to wait in a queue first.
-fn try_task(args: &AddArgs) -> Result<ExitCode, CommandError> {
-    print(&format!(
-        "{} is linked. Its tasks and workers: muster status\n",
-        args.site
-    ))?;
-    match probe_site(&args.site, &[], &args.master)? {
-        Ok(worker) => print(&format!("A test task has run at {worker}.\n")),
-        Err(why) => print(&format!(
-            "A test task has not run there yet ({why}). On that host, `muster pool list` says more.\n"
-        )),
-    }
 }
 
 fn is_linked(args: &AddArgs) -> Result<bool, CommandError> {
