@@ -168,7 +168,7 @@ impl Submitter<'_> {
             definition: &definition,
             ..self.submission(job, prepared)
         };
-        for (name, text) in self.definition.system.more_files(&submission) {
+        for (name, text) in definition.system.more_files(&submission) {
             write(name, &text, 0o600)?;
         }
         if self.definition.system == BatchSystem::HtCondor {
