@@ -155,6 +155,7 @@ class Federation:
         home.must("muster site add far --ssh far --pool none --replica --standby", seconds=300)
         assert self.hosts["far"].must("muster service list") == before, "a repeated command has changed the services"
         assert home.must("muster key list").count("far-standby ") == 1, "a repeated command has made another key"
+        assert json.loads(home.must("muster key list --json"))["invitations"] == [], "unused tokens stay valid"
         self.work_goes_on()
 
     def cut_power(self, name: str) -> None:

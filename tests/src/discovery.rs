@@ -254,6 +254,20 @@ fn a_check_of_the_way_names_what_fails() {
     assert!(text.contains("no process listens"), "{text}");
 }
 
+#[test]
+fn a_token_has_the_advertised_address_of_a_master_without_a_catalog() {
+    let fixture = Fixture::new();
+    let line = "master --project p --advertise gate.example.org:19123";
+    let mut master = Daemon::listening(&fixture, "master-p", line);
+    master.address();
+    let invited = fixture.run("key invite --role foreman --json", SOON);
+    let token: serde_json::Value = serde_json::from_str(&invited.stdout).unwrap();
+    assert_eq!(
+        token["addresses"],
+        serde_json::json!(["gate.example.org:19123"])
+    );
+}
+
 /// If the registered foreman of a site cannot be reached, its workers work for a master.
 #[test]
 fn a_worker_whose_foreman_cannot_be_reached_works_for_a_master() {

@@ -143,6 +143,11 @@ fn a_drain_at_the_foreman_covers_all_projects_and_a_lost_site_stays_until_it_is_
                 .contains("have refused the task")
         });
     }
+    let by_owner = run("undrain --project p node7").ended_with(0).stderr;
+    assert!(
+        by_owner.contains("the site nd has drained node7"),
+        "{by_owner}"
+    );
     run("undrain --site nd node7").ended_with(0);
     for project in ["p", "q"] {
         run(&format!("wait --project {project} all")).ended_with(0);

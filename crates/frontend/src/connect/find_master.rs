@@ -456,6 +456,10 @@ pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
     let mut found = Vec::new();
     for project in projects_here()? {
         let text = fs::read_to_string(projects_dir()?.join(project)).unwrap_or_default();
+        if let Some(given) = text.lines().nth(4).filter(|line| !line.is_empty()) {
+            found.extend(given.split(',').map(str::to_owned));
+            continue;
+        }
         let mut lines = text.lines();
         let address: Option<SocketAddr> = lines.next().and_then(|line| line.parse().ok());
         let Some(address) = address else { continue };

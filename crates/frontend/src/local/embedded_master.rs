@@ -72,6 +72,7 @@ impl EmbeddedMaster {
             },
             project: options.project,
             register: options.register,
+            advertise: Vec::new(),
             discovery: (!options.catalog.is_empty()).then(|| Discovery {
                 catalog: options.catalog,
                 advertise: Vec::new(),

@@ -182,7 +182,7 @@ fn parse_rate(text: &str) -> Result<LinkRate, String> {
 pub struct DiscoveryArgs {
     #[command(flatten)]
     catalog: CatalogAddressArgs,
-    /// Addresses to register with the catalog [default: those of this host]
+    /// Addresses at which other hosts reach it, for the catalog and invitations [default: those of this host]
     #[arg(long, value_name = "ADDR:PORT", value_delimiter = ',')]
     advertise: Vec<String>,
 }

@@ -98,6 +98,15 @@ fn change(
         }
         eprintln!("{}", changed.reach);
     }
+    for (name, site) in &changed.drained_by_sites {
+        if names.is_empty() || change == DrainChange::Remove && names.contains(name) {
+            let name = escape_control(name);
+            eprintln!(
+                "muster: the site {site} has drained {name} for all projects; `muster undrain --site {site} \
+                 {name}` on the host of its foreman ends that"
+            );
+        }
+    }
     print(&table(&changed.windows, wall_ms()))
 }
 

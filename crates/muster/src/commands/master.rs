@@ -121,6 +121,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
     daemon::run_master(&MasterOptions {
         keeps_event_log: register.is_some() || args.event_log,
         common: args.links.apply(options),
+        advertise: args.discovery.without_catalog().advertise,
         project: project.to_owned(),
         start: if args.take_over {
             MasterStart::TakeOver

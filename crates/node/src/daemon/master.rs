@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ pub struct MasterOptions {
     pub project: String,
     /// The file that holds its address for this user's commands, while it accepts connections.
     pub register: Option<PathBuf>,
+    /// The addresses that this user's invitations carry; none: those of the host.
+    pub advertise: Vec<String>,
     /// Whether it keeps an event log.
     pub keeps_event_log: bool,
     /// The catalog in which it registers.
@@ -105,18 +107,18 @@ struct AddressFile(Option<(PathBuf, String)>);
 
 impl AddressFile {
     fn write(
-        path: Option<PathBuf>,
+        options: &MasterOptions,
         address: Option<SocketAddr>,
-        state_dir: &Path,
     ) -> Result<AddressFile, DaemonError> {
-        let host = state::host_name();
-        let dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.to_owned());
-        // The last line is for other hosts with the same home directory.
+        let (host, state_dir) = (state::host_name(), &options.common.state_dir);
+        let dir = std::path::absolute(state_dir).unwrap_or_else(|_| state_dir.clone());
+        let given = options.advertise.join(",");
+        // The fourth line is for other hosts with the same home directory, the fifth for tokens.
         let text = |address| {
             let outer = advertised_addresses(address, &[]).join(",");
-            format!("{address}\n{host}\n{}\n{outer}\n", dir.display())
+            format!("{address}\n{host}\n{}\n{outer}\n{given}\n", dir.display())
         };
-        let entry = path.zip(address.map(text));
+        let entry = options.register.clone().zip(address.map(text));
         if let Some((path, text)) = &entry {
             state::write_atomically(path, text)?;
         }
@@ -237,7 +239,7 @@ async fn serve(
     let address = listener.map(|listener| listener.local_address());
     report_skipped_tasks(&master);
     super::store_dir::warn_of_network(&store, None);
-    let _address_file = AddressFile::write(options.register.clone(), address, &common.state_dir)?;
+    let _address_file = AddressFile::write(options, address)?;
     let host_share = { common.share_dir.as_ref().zip(address) }
         .and_then(|(dir, address)| dir.register_master(&store, &credentials, address.port()));
     process.report(report_ready(common, &credentials, listener)?, address);

@@ -269,6 +269,8 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         ExitReason::NotFound => Err(Failure::NotFound),
         ExitReason::NotExecutable => Err(Failure::NotExecutable),
         ExitReason::CannotStart(errno) if lacks_resources(errno) => {
+            let error = std::io::Error::from_raw_os_error(errno);
+            tracing::warn!(%error, "this host cannot start a task; look at `ulimit -u` and `ulimit -n`");
             return Some(AttemptEnd::Lost(Loss::WorkerFault));
         }
         ExitReason::CannotStart(errno) => Err(Failure::CannotStart(errno)),

@@ -216,11 +216,15 @@ pub fn describe_loss(loss: Loss) -> &'static str {
         Loss::LinkLost => "the link to the worker or site was down for too long",
         Loss::Forgotten => "the worker or foreman was restarted",
         Loss::FastAbort => "the task ran much longer than others of its category (--fast-abort)",
-        Loss::WorkerFault => "a helper process of the worker died",
+        Loss::WorkerFault => {
+            "a helper process of the worker died, or its host allowed no more processes (ulimit -u) or memory"
+        }
         Loss::NoSpace | Loss::DiskFull => "the worker's disk was full",
         Loss::NotStaged => "an input file did not arrive at the worker",
         Loss::NotServed => "a worker or site could not run the task, and returned it",
-        Loss::HostFault => "the worker's host could not start any task",
+        Loss::HostFault => {
+            "the worker's host could not start any task, as at its limit of processes (ulimit -u)"
+        }
     }
 }
 

@@ -310,6 +310,22 @@ impl Authority {
         Ok(Err(CertificateRefusal::UnknownInvitation))
     }
 
+    /// Voids the uses that a token has left.
+    ///
+    /// # Errors
+    /// The disk.
+    pub fn withdraw(&self, token: &Token) -> Result<(), IdentityError> {
+        let (_, certificate) = one_time_key(&token.secret)?;
+        let id = key_digest(&certificate)
+            .ok_or(IdentityError::NoRandom)?
+            .to_string();
+        let is_open = |path: &Path| !is_used(path) && path.file_stem().is_some_and(|it| *it == *id);
+        for path in files(&self.invitations_dir()?).filter(|path| is_open(path)) {
+            fs::remove_file(&path).map_err(|source| IdentityError::Disk { path, source })?;
+        }
+        Ok(())
+    }
+
     /// Voids the tokens by which a key has joined, since its holder may have kept them.
     pub(super) fn close_invitations_of(&self, key: &Digest) -> Result<(), IdentityError> {
         let (dir, suffix) = (self.invitations_dir()?, format!(".for-{key}"));

@@ -39,6 +39,8 @@ pub struct ChangedDrains {
     pub known_names: Option<BTreeSet<String>>,
     /// A sentence that says which projects are covered.
     pub reach: String,
+    /// The names that foremen have drained for all projects, each with its site.
+    pub drained_by_sites: Vec<(String, String)>,
 }
 
 impl PlaceArgs {
@@ -70,6 +72,7 @@ impl PlaceArgs {
             Ok(Some(ChangedDrains {
                 windows,
                 known_names: known_names(client).await,
+                drained_by_sites: drained_by_sites(client).await,
                 reach: format!(
                     "This covers the project {project} only. For all projects, run `muster drain --site SITE` on the host of the site's foreman."
                 ),
@@ -124,9 +127,22 @@ impl PlaceArgs {
         Ok(ChangedDrains {
             windows,
             known_names,
+            drained_by_sites: Vec::new(),
             reach: "This covers all projects at this site.".to_owned(),
         })
     }
+}
+
+async fn drained_by_sites(client: &Client) -> Vec<(String, String)> {
+    let notes = client.status().await.map(|it| it.notes).unwrap_or_default();
+    let drained = notes.iter().filter_map(|note| {
+        let note = note.typed()?;
+        let NoteKind::Drained { name } = &note.kind else {
+            return None;
+        };
+        Some((name.clone(), note.origin.as_ref()?.site.clone()))
+    });
+    drained.collect()
 }
 
 async fn known_names(client: &Client) -> Option<BTreeSet<String>> {

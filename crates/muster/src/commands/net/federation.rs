@@ -22,7 +22,7 @@ use muster_transport::identity::Credentials;
 use std::net::SocketAddr;
 
 use super::Steps;
-use super::probe::Probe;
+use super::probe::{Probe, ProbeFailure};
 use crate::args::MasterAddressArgs;
 use crate::output::format_minutes;
 
@@ -135,10 +135,8 @@ async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &m
                 probe.judge(&who, steps);
             }
             Err(why) => {
-                let at = member.addresses.join(", ");
-                let text = format!(
-                    "{who} is not reached at {at} ({why}): start it, or open its port; if it is gone for good, use `muster catalog remove`"
-                );
+                let remedy = "start it, or open its port; if it is gone for good, use `muster catalog remove`";
+                let text = why.describe(&who, &member.addresses, remedy);
                 steps.add("replica", false, text);
             }
         }
@@ -196,13 +194,13 @@ async fn ask_master(
         let client = location
             .connect(CONNECT_TIMEOUT)
             .await
-            .map_err(|it| it.to_string())?;
-        let status = client.status().await.map_err(|it| it.to_string());
+            .map_err(ProbeFailure::other)?;
+        let status = client.status().await.map_err(ProbeFailure::other);
         if status.as_ref().is_ok_and(|it| it.standby.is_none()) {
             check_allowed_standbys(name, probe.address, credentials, steps).await;
         }
         client.close().await;
-        Ok::<_, String>((probe, status?))
+        Ok::<_, ProbeFailure>((probe, status?))
     };
     match asked.await {
         Ok((probe, status)) => {
@@ -215,9 +213,10 @@ async fn ask_master(
             Some(status)
         }
         Err(why) => {
-            let text = format!(
-                "{who} is not reached at {} ({why}): start it, open its port, or give it --advertise",
-                addresses.join(", ")
+            let text = why.describe(
+                &who,
+                addresses,
+                "start it, open its port, or give it --advertise",
             );
             steps.add("master", false, text);
             None

@@ -8,7 +8,7 @@ use muster_node::catalog::addresses::resolve;
 use muster_proto::Role;
 use muster_proto::wire::{CatalogCancel, CloseCode, Frame, VERSIONS};
 use muster_transport::clock::wall_ms;
-use muster_transport::endpoint::{Carrier, LinkKind, dial};
+use muster_transport::endpoint::{Carrier, CloseReason, LinkKind, dial};
 use muster_transport::frames::{LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
 use tokio::time::timeout;
@@ -25,26 +25,54 @@ pub struct Probe {
     ahead_ms: i64,
 }
 
+/// The reason why a probe has failed.
+pub enum ProbeFailure {
+    /// The daemon answers, and says why this account's key is revoked.
+    Revoked(String),
+    /// Any other reason, for people.
+    NotReached(String),
+}
+
+impl ProbeFailure {
+    /// Wraps an error that says nothing about this account's key.
+    pub fn other(error: impl ToString) -> ProbeFailure {
+        ProbeFailure::NotReached(error.to_string())
+    }
+
+    /// Says what is wrong with the daemon `who`. `remedy` is for one that is not reached.
+    pub fn describe(&self, who: &str, addresses: &[String], remedy: &str) -> String {
+        match self {
+            ProbeFailure::Revoked(why) => format!(
+                "{who} refuses this account ({why}): ask the federation's owner for a new invitation, and run `muster join`"
+            ),
+            ProbeFailure::NotReached(why) => format!(
+                "{who} is not reached at {} ({why}): {remedy}",
+                addresses.join(", ")
+            ),
+        }
+    }
+}
+
 impl Probe {
     /// Connects to the first of the addresses at which a daemon of this role answers.
     ///
     /// # Errors
-    /// The reason why the last one has failed, for people.
+    /// The reason why the last one has failed.
     pub async fn of(
         addresses: &[String],
         role: Role,
         credentials: &Credentials,
-    ) -> Result<Probe, String> {
+    ) -> Result<Probe, ProbeFailure> {
         let resolved = resolve(addresses).await;
         if resolved.is_empty() {
-            return Err("its name has no address".to_owned());
+            return Err(ProbeFailure::other("its name has no address"));
         }
         let probes = resolved
             .into_iter()
             .map(|address| Box::pin(Probe::at(address, role, credentials)));
         let first = timeout(PROBE_TIMEOUT, select_ok(probes)).await;
         first
-            .map_err(|_| "no answer".to_owned())?
+            .map_err(|_| ProbeFailure::other("no answer"))?
             .map(|(probe, _)| probe)
     }
 
@@ -52,11 +80,16 @@ impl Probe {
         address: SocketAddr,
         role: Role,
         credentials: &Credentials,
-    ) -> Result<Probe, String> {
+    ) -> Result<Probe, ProbeFailure> {
         let link = dial(address, credentials, LinkKind::Control, &[role]).await;
-        let link = link.map_err(|error| error.to_string())?;
+        let link = link.map_err(ProbeFailure::other)?;
         let hello = exchange_hello(&link, LinkSide::Dialer).await;
-        let (mut sending, mut frames) = hello.map_err(|error| error.to_string())?;
+        if link.is_closed()
+            && let CloseReason::Revoked(why) = link.closed().await
+        {
+            return Err(ProbeFailure::Revoked(why));
+        }
+        let (mut sending, mut frames) = hello.map_err(ProbeFailure::other)?;
         let version = frames.version();
         if role == Role::Catalog {
             // A replica tells clients by their first frame. This one does nothing.
@@ -65,13 +98,11 @@ impl Probe {
             sending
                 .write_all(&bytes)
                 .await
-                .map_err(|error| error.to_string())?;
+                .map_err(ProbeFailure::other)?;
         }
         let mut told = None;
         while version >= VERSIONS.1 && told.is_none() {
-            if let Frame::Addresses(it) =
-                frames.next(role).await.map_err(|error| error.to_string())?
-            {
+            if let Frame::Addresses(it) = frames.next(role).await.map_err(ProbeFailure::other)? {
                 told = Some(it);
             }
         }

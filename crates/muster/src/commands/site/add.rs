@@ -12,7 +12,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, Invitation};
 
-use super::redundancy::{allow_standby, has_standby, has_voter};
+use super::redundancy::{allow_standby, has_standby, has_voter, warn_of_other_standbys};
 use crate::args::KeysArgs;
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
@@ -95,12 +95,21 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         keys: args.master.keys.clone(),
     };
     let authority = Authority::open_or_create(&keys.dir()?)?;
-    let mut tokens = String::new();
+    if args.standby {
+        warn_of_other_standbys(&authority, &args.site, &args.master)?;
+    }
+    let (mut tokens, mut lines) = (Vec::new(), String::new());
     for invitation in invitations(args) {
         let token = authority.invite(&invitation, 1, &replicas, &others)?;
-        tokens += &format!("{}/{}={token}\n", invitation.site, invitation.role.as_str());
+        lines += &format!("{}/{}={token}\n", invitation.site, invitation.role.as_str());
+        tokens.push(token);
     }
-    if !run_there(args, project.as_deref(), &tokens)? {
+    let is_set_up = run_there(args, project.as_deref(), &lines);
+    // The host uses no token for a role that it has already.
+    tokens
+        .iter()
+        .try_for_each(|token| authority.withdraw(token))?;
+    if !is_set_up? {
         eprintln!(
             "muster: setting up the host failed; it is safe to run this command again. If that host reaches \
              this one at another address, as behind NAT, give --address"

@@ -8,7 +8,7 @@ use muster_node::catalog::CatalogClient;
 use muster_node::copy_request::ask;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::wire::copies::CopyRequest;
+use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::wire::{CloseCode, StandbyState};
 use muster_transport::identity::Authority;
 
@@ -33,6 +33,33 @@ pub fn allow_standby(
         }
         Ok(())
     })
+}
+
+/// Warns if the project allows the host of another site as its standby.
+pub fn warn_of_other_standbys(
+    authority: &Authority,
+    site: &str,
+    master: &MasterAddressArgs,
+) -> Result<(), CommandError> {
+    let reply = master.with_address(async |address, credentials| {
+        let accepted = ask(address, credentials, &CopyRequest::ListStandbyHosts).await?;
+        accepted.link.finish(CloseCode::Done).await;
+        Ok(accepted.reply)
+    });
+    // The master may be starting again for a new catalog. It has had no standby then.
+    let Ok(Reply::StandbyHosts(allowed)) = reply else {
+        return Ok(());
+    };
+    for host in authority.members()? {
+        let name = &host.peer.name;
+        if allowed.contains(&host.key) && host.revoked.is_none() && *name != standby_name(site) {
+            eprintln!(
+                "muster: warning: {name} is the project's standby already, and only one standby follows \
+                 the master at a time. To move it to {site}, run `muster master deny-standby {name}`"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Whether the project has a standby that would take over.
