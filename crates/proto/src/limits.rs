@@ -114,6 +114,15 @@ pub const WORKERS_PER_SHAPE_MAX: u32 = 1_000_000;
 pub const CHILDREN_MAX: usize = 20_000;
 /// Inputs that a process handles in one turn of its loop, before it writes and sends.
 pub const INPUTS_PER_TURN_MAX: usize = 256;
+/// The shortest round trip of a distant peer. Campuses span a millisecond or two.
+pub const DISTANT_RTT_MIN: Span = Span::millis(5);
+/// Bytes of files that any connection may have in flight: 13 Gbit/s across a campus.
+pub const WINDOW_BYTES_MIN: u64 = 8 << 20;
+/// The same for a path that needs more: 10 Gbit/s over a round trip of 200 ms.
+pub const WINDOW_BYTES_MAX: u64 = 256 << 20;
+/// Bytes by which all windows of a process together exceed [`WINDOW_BYTES_MIN`]: one such path in
+/// both directions.
+pub const WINDOW_BUDGET_BYTES: u64 = 2 * WINDOW_BYTES_MAX;
 /// Digests asked for in one bulk request.
 pub const DIGESTS_PER_REQUEST_MAX: usize = 1_024;
 /// Runs of groups asked for in one bulk request; what is missing of some contents has few gaps.

@@ -29,6 +29,7 @@ pub async fn fetch(
     report: ReportStored<'_>,
 ) -> Vec<FetchResult> {
     let ends = fetch_all(connections, store, peer, &batch.wanted, report).await;
+    batch.window_bytes = connections.window_bytes(peer);
     let mut is_left = ends.iter().map(Option::is_some);
     batch.wanted.retain(|_| is_left.next().unwrap_or(true));
     ends.into_iter().flatten().collect()
@@ -102,6 +103,7 @@ pub async fn send_request(
         .open()
         .await
         .map_err(|_| TransferError::ConnectionLost)?;
+    sending.set_priority(stream::REQUEST_PRIORITY).ok();
     stream::write(&mut sending, &request.encode()).await?;
     sending
         .finish()
@@ -202,6 +204,11 @@ impl SmallFileFetch<'_> {
         link: &Link,
         missing: &[usize],
     ) -> Result<Vec<(usize, u64)>, ReceiveError> {
+        let bytes = missing
+            .iter()
+            .map(|at| self.wanted[*at].bytes.min(SMALL_BYTES))
+            .sum();
+        let _credit = link.is_distant().then(|| link.window().receive(bytes));
         let request = BulkRequest::Get(self.digests(missing));
         let (mut sending, mut receiving) = send_request(link, &request).await?;
         let mut pushed = Vec::new();

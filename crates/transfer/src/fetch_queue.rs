@@ -12,7 +12,7 @@ use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, LinkId};
 
-use crate::{PACK_BYTES, PACK_FILES, SMALL_BYTES};
+use crate::{PACK_BYTES, PACK_FILES, SEGMENT_BYTES, SMALL_BYTES};
 
 /// The fetches that a state machine has requested and not been told the result of. It performs no IO.
 #[derive(Debug, Default)]
@@ -43,6 +43,8 @@ struct SizeClass {
     asked: u64,
     /// The urgency of the contents on each stream.
     streams: Vec<Urgency>,
+    /// The window of the link when a batch last ended.
+    window_bytes: u64,
 }
 
 /// A digest that is being fetched.
@@ -62,6 +64,8 @@ pub struct FetchBatch {
     pub wanted: Vec<FileRef>,
     urgency: Urgency,
     is_large: bool,
+    /// The window of the link at its end.
+    pub(crate) window_bytes: u64,
 }
 
 impl FetchQueue {
@@ -123,6 +127,7 @@ impl FetchQueue {
                 self.queues.get_mut(&link).and_then(LinkQueue::take_batch)
             {
                 return Some(FetchBatch {
+                    window_bytes: 0,
                     is_large: wanted.iter().any(|it| it.bytes > SMALL_BYTES),
                     link,
                     wanted,
@@ -150,6 +155,7 @@ impl FetchQueue {
             return Vec::new();
         };
         queue.class(batch.is_large).end(batch.urgency);
+        queue.class(batch.is_large).window_bytes = batch.window_bytes;
         self.touched.insert(batch.link);
         for (digest, _) in &ends {
             queue.close(digest);
@@ -275,9 +281,9 @@ impl SizeClass {
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let urgency = self.next()?;
         let competing = self.streams.iter().filter(|other| **other >= urgency);
-        if competing.count() >= STREAMS_MAX
-            || self.streams.len() >= STREAMS_MAX + URGENT_STREAMS_MAX
-        {
+        let most =
+            ((self.window_bytes / SEGMENT_BYTES) as usize).clamp(STREAMS_MAX, WIDE_STREAMS_MAX);
+        if competing.count() >= most || self.streams.len() >= most + URGENT_STREAMS_MAX {
             return None;
         }
         self.streams.push(urgency);
@@ -304,6 +310,8 @@ impl SizeClass {
 
 /// Streams of small packs to one peer, and as many large files, each of which uses several streams.
 const STREAMS_MAX: usize = 4;
+/// The same on a path with a large window. Each large file takes two descriptors.
+const WIDE_STREAMS_MAX: usize = 48;
 /// Additional ones for more urgent contents.
 const URGENT_STREAMS_MAX: usize = 2;
 

@@ -1,6 +1,7 @@
 //! Transfers files between processes over bulk connections.
 //!
-//! A pair of processes has at most one bulk connection, opened by the process that opens their control connection.
+//! A pair of processes has one bulk connection, opened by the process that opens their control connection. A fast
+//! path gets [`parallel`] connections for large contents.
 //! Either side sends requests on it: each transfer is a stream that begins with one
 //! [`BulkRequest`](muster_proto::wire::bulk::BulkRequest). `fetch` sends requests and `serve` answers them; both use `parts`
 //! for large contents, and `push` sends small ones ahead of their requests. All changes of the content store go through one [`StoreHandle`], in order. Workers of a site
@@ -28,9 +29,11 @@ pub mod fetch;
 pub mod fetch_queue;
 pub mod host_share;
 pub mod netbench;
+pub mod parallel;
 mod parts;
 pub mod peer_transfer;
 pub mod push;
+pub mod ranges;
 pub mod serve;
 pub mod store_handle;
 pub mod stream;
@@ -121,6 +124,17 @@ impl ConnectionPool {
         self.with(|state| state.pushes.get(peer).cloned())
     }
 
+    /// Returns the bytes that may be requested from `peer` at once; 0 without a connection.
+    fn window_bytes(&self, peer: &Peer) -> u64 {
+        self.get(peer).map_or(0, |link| {
+            let parallel = link
+                .parallel_links()
+                .into_iter()
+                .map(|it| it.window().bytes());
+            link.window().bytes().max(parallel.sum())
+        })
+    }
+
     /// Traffic over the connection to `peer`, if there is one.
     pub fn statistics(&self, peer: &Peer) -> Option<LinkStatistics> {
         self.get(peer).map(|link| link.statistics())
@@ -172,5 +186,7 @@ pub const PACK_BYTES: u64 = 4 << 20;
 pub const PACK_FILES: usize = 256;
 /// Bytes read from or written to the disk at once.
 pub const CHUNK_BYTES: usize = 256 << 10;
+/// Bytes of one request for large contents. With their proofs they fit the window of a stream.
+pub const SEGMENT_BYTES: u64 = 2_016 << 10;
 /// Timeout of a transfer without progress. Its total time is not limited.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -22,7 +22,7 @@ use crate::fetch::fetch;
 use crate::fetch_queue::FetchQueue;
 use crate::host_share::entry_name;
 use crate::serve::serve;
-use crate::{CHUNK_BYTES, ConnectionPool, StoreHandle};
+use crate::{CHUNK_BYTES, ConnectionPool, StoreHandle, parallel};
 use muster_transport::clock::{Clock, cpu_seconds};
 use muster_transport::endpoint::{
     CloseReason, DialError, EndpointError, Link, LinkKind, dial, listen,
@@ -31,7 +31,7 @@ use muster_transport::identity::{Authority, Credentials, IdentityError};
 use muster_transport::tasks::Tasks;
 
 pub use baseline::{measure_quic, measure_tls};
-pub use udp_proxy::{Connectivity, NetworkConditions, QUEUE_TIME_MAX, TrafficBytes, UdpProxy};
+pub use udp_proxy::{Connectivity, NetworkConditions, TrafficBytes, UdpProxy};
 
 /// The cost of one transfer.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +40,12 @@ pub struct Measurement {
     pub seconds: f64,
     /// Processor time of both ends and the proxy, in seconds.
     pub cpu_seconds: f64,
+    /// The time of the second half of the bytes, when the windows have grown.
+    pub second_half_seconds: f64,
+    /// The share of the sent bytes that the proxy's queue has dropped.
+    pub dropped: f64,
+    /// The size of the largest packets that pass.
+    pub packet_bytes: u16,
 }
 
 /// The reason why a measurement failed.
@@ -154,8 +160,12 @@ impl Stopwatch {
     }
 
     fn elapsed(&self) -> Measurement {
+        let seconds = self.clock.now().since(Time(0)).as_secs_f64();
         Measurement {
-            seconds: self.clock.now().since(Time(0)).as_secs_f64(),
+            seconds,
+            second_half_seconds: seconds / 2.0,
+            dropped: 0.0,
+            packet_bytes: 0,
             cpu_seconds: cpu_seconds() - self.cpu_seconds,
         }
     }
@@ -189,20 +199,30 @@ fn transfer(
     near: StoreHandle,
     wanted: &[FileRef],
 ) -> Result<Measurement, BenchError> {
-    measure_between(
-        conditions,
-        move |link| serve(link, Arc::default(), far),
-        async |link| {
-            let connections = Arc::new(ConnectionPool::default());
-            let peer = link.peer().clone();
-            let _guard = connections.insert(link);
-            let missing = fetch_all(&connections, &near, &peer, wanted).await;
-            match missing {
-                0 => Ok(()),
-                missing => Err(BenchError::Missing { missing }),
+    let accepted = Arc::new(ConnectionPool::default());
+    let serve_link = move |link: Link| {
+        let (accepted, far) = (Arc::clone(&accepted), far.clone());
+        async move {
+            if link.is_parallel() {
+                return parallel::accept(link, &accepted, far).await;
             }
-        },
-    )
+            let _guard = accepted.insert(link.clone());
+            serve(link, Arc::default(), far).await;
+        }
+    };
+    let bytes = wanted.iter().map(|file| file.bytes).sum();
+    measure_between(conditions, bytes, serve_link, async |link, credentials| {
+        let connections = Arc::new(ConnectionPool::default());
+        let _guard = connections.insert(link.clone());
+        let missing = tokio::select! {
+            missing = fetch_all(&connections, &near, link.peer(), wanted) => missing,
+            () = parallel::maintain(&link, credentials, &near) => wanted.len(),
+        };
+        match missing {
+            0 => Ok(()),
+            missing => Err(BenchError::Missing { missing }),
+        }
+    })
 }
 
 /// Writes incompressible contents of this length into `store`, different for each number.
@@ -262,23 +282,32 @@ async fn fetch_all(
 }
 
 /// Runs the two ends of a bulk connection on separate threads, and measures the near one.
-fn measure_between<F: Future<Output = ()>>(
+fn measure_between<F: Future<Output = ()> + Send + 'static>(
     conditions: Option<NetworkConditions>,
-    far: impl FnOnce(Link) -> F + Send + 'static,
-    near: impl AsyncFnOnce(Link) -> Result<(), BenchError>,
+    bytes: u64,
+    far: impl Fn(Link) -> F + Send + 'static,
+    near: impl AsyncFnOnce(Link, &Credentials) -> Result<(), BenchError>,
 ) -> Result<Measurement, BenchError> {
     let authority = Authority::ephemeral()?;
     let master = issue(&authority, Role::Master)?;
     let worker = issue(&authority, Role::Worker)?;
     let (sender, receiver) = mpsc::channel();
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = thread::spawn(move || -> Result<(), BenchError> {
         runtime()?.block_on(async {
             let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
             let mut listener = listen(here, &master, &[Role::Worker])?;
             // If the other end could not start, nothing receives this.
             sender.send(listener.local_address()).ok();
-            if let Some(link) = listener.accept().await {
-                far(link).await;
+            let mut served = Tasks::new();
+            let accept = async {
+                while let Some(link) = listener.accept().await {
+                    served.spawn("far end", far(link));
+                }
+            };
+            tokio::select! {
+                () = accept => {}
+                _ = stopped => {}
             }
             Ok(())
         })
@@ -288,25 +317,47 @@ fn measure_between<F: Future<Output = ()>>(
         failed?;
         return Err(io::Error::from(io::ErrorKind::BrokenPipe).into());
     };
-    let proxy = conditions.map(|conditions| {
-        let proxy = UdpProxy::start(address, 1)?;
-        proxy.set(conditions);
-        Ok::<UdpProxy, io::Error>(proxy)
-    });
+    let proxy = conditions.map(|conditions| UdpProxy::start_with(address, 1, conditions));
     let proxy = proxy.transpose()?;
     let address = proxy.as_ref().map_or(address, UdpProxy::address);
-    let elapsed = runtime()?.block_on(async {
+    let mut measured = runtime()?.block_on(async {
         let link = dial(address, &worker, LinkKind::Bulk, &[Role::Master]).await?;
-        let (stopwatch, ends) = (Stopwatch::start(), link.clone());
-        near(link).await?;
-        let elapsed = stopwatch.elapsed();
-        ends.finish(muster_proto::wire::CloseCode::Done).await;
-        Ok::<Measurement, BenchError>(elapsed)
+        let measured = time_transfer(&link, bytes, near(link.clone(), &worker)).await;
+        link.finish(muster_proto::wire::CloseCode::Done).await;
+        measured
     })?;
-    // The far end stops with the connection.
+    if let Some(TrafficBytes { down, dropped, .. }) = proxy.map(|it| it.passed()) {
+        measured.dropped = dropped as f64 / (down + dropped).max(1) as f64;
+    }
+    drop(stop);
     server.join().unwrap_or(Ok(()))?;
-    Ok(elapsed)
+    Ok(measured)
 }
+
+/// Measures a transfer of so many bytes from the peer of a link.
+async fn time_transfer(
+    link: &Link,
+    bytes: u64,
+    transfer: impl Future<Output = Result<(), BenchError>>,
+) -> Result<Measurement, BenchError> {
+    let (stopwatch, mut first_half_seconds) = (Stopwatch::start(), 0.0);
+    let mut transfer = std::pin::pin!(transfer);
+    loop {
+        if let Ok(ended) = tokio::time::timeout(SAMPLE_INTERVAL, &mut transfer).await {
+            let whole = stopwatch.elapsed();
+            return ended.map(|()| Measurement {
+                second_half_seconds: whole.seconds - first_half_seconds,
+                packet_bytes: link.statistics().packet_bytes,
+                ..whole
+            });
+        }
+        if link.statistics().received_bytes < bytes / 2 {
+            first_half_seconds = stopwatch.elapsed().seconds;
+        }
+    }
+}
+
+const SAMPLE_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 
 fn issue(authority: &Authority, role: Role) -> Result<Credentials, IdentityError> {
     authority.issue(&peer(role))

@@ -3,30 +3,30 @@
 //! Every part is verified on arrival and then belongs to the store's partial contents. So an interrupted transfer
 //! continues with the missing parts, and parts can be served to others before the rest has arrived.
 
-use std::future::ready;
+mod segments;
+
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_proto::limits::{ELSEWHERE_BYTES_MIN, PARTS_PER_REQUEST_MAX};
+use muster_proto::limits::ELSEWHERE_BYTES_MIN;
 use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
-use muster_proto::wire::bulk::{ABSENT, BulkRequest, Groups};
+use muster_proto::wire::bulk::{ABSENT, Groups};
 use muster_proto::{Digest, Peer, Role};
 use muster_store::ContentError;
-use muster_store::content::{HashTree, Partial, PartsReader, VerifiedWriter, WriteProgress};
-use quinn::{RecvStream, SendStream};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::spawn_blocking;
+use muster_store::content::{HashTree, Partial, PartsReader};
+use quinn::SendStream;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::fetch::{CONNECTION_TIMEOUT, ReceiveError};
 use super::serve::RequestError;
 use super::store_handle::{HostLookup, StoreHandle, blocking};
-use super::stream::{self, ReadStatus, RefusalReason, TransferError, with_timeout};
-use super::{CHUNK_BYTES, ConnectionPool, STALL_TIMEOUT, url_source};
-use muster_transport::endpoint::{Link, RateLimiter};
+use super::stream::{self, RefusalReason, TransferError, with_timeout};
+use super::{ConnectionPool, STALL_TIMEOUT, url_source};
+use muster_transport::endpoint::Link;
 
 /// Contents that are arriving, shared by the streams that bring them and the streams that serve them.
 #[derive(Debug)]
@@ -165,44 +165,14 @@ async fn fetch_from(
     FetchResult::Failed
 }
 
-/// Fetches the missing parts over several streams of one connection.
+/// Fetches the missing parts from the peer of a link, and publishes the contents.
 pub(super) async fn fetch_missing(
     link: &Link,
     store: &StoreHandle,
     incoming: &Arc<IncomingParts>,
 ) -> Result<FetchResult, ReceiveError> {
-    let shares = shares(incoming.partial.missing());
-    let (chunks, receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
-    let (result_senders, results): (Vec<_>, Vec<_>) =
-        shares.iter().map(|_| oneshot::channel()).unzip();
-    let streams = shares.iter().map(|share| incoming.partial.writer(share));
-    let streams = streams.zip(result_senders).map(Some).collect();
-    let (target, events) = (Arc::clone(incoming), store.clone());
-    let writer = spawn_blocking(move || write_parts(&target, &events, streams, receiver));
-    let mut streams = (0..).zip(shares).zip(results);
-    let mut stream = || {
-        let ((number, share), result) = streams.next()?;
-        let sender = PartsSender {
-            number,
-            chunks: chunks.clone(),
-            result,
-        };
-        Some((share, sender))
-    };
-    let ends: [_; STREAMS] = tokio::join!(
-        fetch_share(link, incoming, stream()),
-        fetch_share(link, incoming, stream()),
-        fetch_share(link, incoming, stream()),
-        fetch_share(link, incoming, stream()),
-    )
-    .into();
-    drop(chunks);
-    // The thread ends with the last sender. If it panicked, the log says so.
-    writer.await.ok();
-    for end in ends {
-        if let FetchResult::Absent = end? {
-            return Ok(FetchResult::Absent);
-        }
+    if segments::fetch_all(link, store, incoming).await? == FetchResult::Absent {
+        return Ok(FetchResult::Absent);
     }
     // A master keeps its own copy. Other peers drop theirs after the acknowledgement.
     if link.peer().role != Role::Master {
@@ -226,208 +196,10 @@ pub(super) async fn fetch_missing(
     }
 }
 
-/// Passes the bytes of one stream to the writing thread, and receives the result.
-struct PartsSender {
-    number: usize,
-    chunks: mpsc::Sender<Chunk>,
-    result: oneshot::Receiver<Result<(), ContentError>>,
-}
-
-/// The next bytes of a stream, or `None` when it has ended.
-struct Chunk {
-    stream: usize,
-    bytes: Option<Vec<u8>>,
-}
-
-/// Writes the parts of one stream, and reports the result.
-type PartsReceiver = (VerifiedWriter, oneshot::Sender<Result<(), ContentError>>);
-
-/// Writes what several streams receive, on one separate thread, because concurrent writes to one file wait for each
-/// other.
-fn write_parts(
-    incoming: &IncomingParts,
-    store: &StoreHandle,
-    mut streams: Vec<Option<PartsReceiver>>,
-    mut chunks: mpsc::Receiver<Chunk>,
-) {
-    let mut is_first = true;
-    while let Some(Chunk { stream, bytes }) = chunks.blocking_recv() {
-        let Some((mut writer, result_sender)) = streams[stream].take() else {
-            continue;
-        };
-        // A stream that ended early is dropped without a result.
-        let Some(bytes) = bytes else { continue };
-        let pushed = writer
-            .push(&bytes)
-            .inspect_err(|error| store.contents().note_error(error));
-        if let Ok((written, _)) = pushed {
-            incoming.record_received(written, &mut is_first, store);
-        }
-        // If the transfer was given up, the result has no receiver.
-        match pushed {
-            Ok((_, WriteProgress::Incomplete)) => streams[stream] = Some((writer, result_sender)),
-            Ok((_, WriteProgress::Complete)) => drop(result_sender.send(Ok(()))),
-            Err(error) => drop(result_sender.send(Err(error))),
-        }
-    }
-}
-
-/// Fetches one stream's share of the parts.
-async fn fetch_share(
-    link: &Link,
-    incoming: &IncomingParts,
-    share: Option<(Vec<Range<u64>>, PartsSender)>,
-) -> Result<FetchResult, ReceiveError> {
-    let Some((share, mut sender)) = share else {
-        return Ok(FetchResult::Stored);
-    };
-    let shape = incoming.partial.tree();
-    let request = BulkRequest::Parts {
-        digest: shape.digest,
-        groups: share.iter().map(groups).collect(),
-    };
-    let (mut sending, mut receiving) = link
-        .open()
-        .await
-        .map_err(|_| TransferError::ConnectionLost)?;
-    stream::write(&mut sending, &request.encode()).await?;
-    let bytes = stream::read_length(&mut receiving).await?;
-    if bytes == ABSENT {
-        return Ok(FetchResult::Absent);
-    }
-    if bytes != shape.bytes {
-        // The peer's file was truncated or overwritten. It is told, and checks the file.
-        tracing::warn!(digest = %shape.digest, bytes, "the peer reports a different size for the file");
-        stream::refuse(&mut sending, &mut receiving, RefusalReason::WrongContents);
-        return Err(ReceiveError::WrongContents);
-    }
-    let result = forward_parts(&mut receiving, incoming, &mut sender, link.rate_limiter()).await;
-    match result {
-        Ok(Ok(())) => {
-            // The peer may be gone, and does not need this.
-            sending.finish().ok();
-            Ok(FetchResult::Stored)
-        }
-        Ok(Err(ContentError::NotProved { digest })) => {
-            tracing::warn!(%digest, "a received part does not match the digest");
-            stream::refuse(&mut sending, &mut receiving, RefusalReason::WrongContents);
-            Err(ReceiveError::WrongContents)
-        }
-        Ok(Err(error)) => {
-            stream::refuse(&mut sending, &mut receiving, RefusalReason::Disk);
-            Err(log_disk_error(&error))
-        }
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Passes what arrives on the stream to the writing thread, until that reports a result.
-async fn forward_parts(
-    stream: &mut RecvStream,
-    incoming: &IncomingParts,
-    sender: &mut PartsSender,
-    rate_limiter: &RateLimiter,
-) -> Result<Result<(), ContentError>, TransferError> {
-    let chunk = rate_limiter.chunk_bytes(CHUNK_BYTES);
-    // The next chunk is probably as long as the last one.
-    let mut last = 0;
-    let mut received = incoming.received_bytes();
-    loop {
-        let mut bytes = Vec::with_capacity(last);
-        let status = tokio::select! {
-            biased;
-            result = &mut sender.result => return result.map_err(|_| TransferError::ConnectionLost),
-            status = stream::read_more(stream, chunk as u64, &mut bytes) => status,
-        };
-        let status = match status {
-            // The sender may itself be receiving the contents from beginning to end, and has not reached this stream's
-            // parts yet.
-            Err(TransferError::Stalled) if incoming.received_bytes() > received => {
-                received = incoming.received_bytes();
-                continue;
-            }
-            Ok(ReadStatus::Data) => read_available(stream, &mut bytes, chunk).await,
-            Ok(ReadStatus::Finished) | Err(_) => status,
-        };
-        last = bytes.len();
-        // Bytes that arrived before an interruption are valid.
-        if !bytes.is_empty() {
-            rate_limiter.wait_after_receive(bytes.len()).await;
-            sender.send(Some(bytes)).await;
-        }
-        if status? == ReadStatus::Finished {
-            break;
-        }
-    }
-    sender.send(None).await;
-    (&mut sender.result)
-        .await
-        .map_err(|_| TransferError::ConnectionLost)
-}
-
-/// Appends further bytes that have already arrived, up to a full chunk. So chunks are small and soon written on a slow
-/// path, and large on a fast one.
-async fn read_available(
-    stream: &mut RecvStream,
-    bytes: &mut Vec<u8>,
-    chunk: usize,
-) -> Result<ReadStatus, TransferError> {
-    while bytes.len() < chunk {
-        let most = (chunk - bytes.len()) as u64;
-        tokio::select! {
-            biased;
-            status = stream::read_more(stream, most, bytes) => if status? == ReadStatus::Finished {
-                return Ok(ReadStatus::Finished);
-            },
-            () = ready(()) => break,
-        }
-    }
-    Ok(ReadStatus::Data)
-}
-
-impl PartsSender {
-    async fn send(&self, bytes: Option<Vec<u8>>) {
-        let chunk = Chunk {
-            stream: self.number,
-            bytes,
-        };
-        // The thread ends before its senders only if it panicked, and then there is no result either.
-        self.chunks.send(chunk).await.ok();
-    }
-}
-
 /// Logs that contents could not be stored.
 fn log_disk_error(error: &ContentError) -> ReceiveError {
     tracing::warn!(why = %error, "cannot store a large file");
     ReceiveError::Disk
-}
-
-/// Divides the missing groups among the streams. No share is smaller than a request is worth.
-fn shares(missing: Vec<Range<u64>>) -> Vec<Vec<Range<u64>>> {
-    let count: u64 = missing.iter().map(|range| range.end - range.start).sum();
-    let share = count.div_ceil(STREAMS as u64).max(SHARE_GROUPS_MIN);
-    let mut shares: Vec<Vec<Range<u64>>> = Vec::new();
-    let mut room = 0;
-    for mut range in missing {
-        while range.start < range.end {
-            let is_full = |share: &Vec<_>| share.len() == PARTS_PER_REQUEST_MAX;
-            if room == 0 || shares.last().is_some_and(is_full) {
-                if shares.len() == STREAMS {
-                    // With very many gaps, what does not fit these requests is left to the next transfer.
-                    return shares;
-                }
-                shares.push(Vec::new());
-                room = share;
-            }
-            let end = range.end.min(range.start + room);
-            room -= end - range.start;
-            if let Some(last) = shares.last_mut() {
-                last.push(range.start..end);
-            }
-            range.start = end;
-        }
-    }
-    shares
 }
 
 /// Converts a range to group numbers of the protocol. Every file is short enough for these.
@@ -485,7 +257,7 @@ pub(super) async fn send(
         }
         let read;
         (reader, read) = blocking(move || {
-            let read = reader.read(CHUNK_BYTES)?;
+            let read = reader.read(PARTS_CHUNK_BYTES)?;
             Ok((reader, read))
         })
         .await
@@ -528,11 +300,7 @@ impl PartsSource {
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval at which a claim is renewed while a transfer makes progress.
 const CLAIM_RENEW_INTERVAL: Duration = Duration::from_secs(3);
-/// Streams that fetch one file together. Their windows hold a bandwidth-delay product of 8 MiB.
-const STREAMS: usize = 4;
 /// Consecutive connections without progress before a transfer is given up.
 const FRUITLESS_ATTEMPTS_MAX: u32 = 5;
-/// Fewest groups that are worth a request of their own: a mebibyte.
-const SHARE_GROUPS_MIN: u64 = 64;
-/// Chunks of one stream that wait for the disk. A chunk is a quarter of a mebibyte.
-const CHUNKS_QUEUED_MAX: usize = 4;
+/// Bytes of parts that are passed to or from another thread at once.
+const PARTS_CHUNK_BYTES: usize = 512 << 10;

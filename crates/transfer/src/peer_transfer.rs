@@ -24,7 +24,7 @@ use super::serve::serve;
 use super::store_handle::StoreHandle;
 use super::stream::{self, TransferError};
 use muster_transport::clock::Clock;
-use muster_transport::endpoint::{Link, LinkKind, Listener, dial, listen};
+use muster_transport::endpoint::{Link, LinkKind, Listener, dial_parallel, listen};
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
 
@@ -102,12 +102,7 @@ impl SitePeers {
             name: peer.name.clone(),
             ..self.credentials.peer().clone()
         };
-        let dialled = dial(
-            peer.address,
-            &self.credentials,
-            LinkKind::Bulk,
-            &[Role::Worker],
-        );
+        let dialled = dial_parallel(peer.address, &self.credentials, Role::Worker);
         let connected = timeout(DIAL_TIMEOUT, dialled).await;
         let link = connected.ok().and_then(Result::ok);
         let link = link.filter(|link| *link.peer() == wanted);
@@ -186,7 +181,7 @@ async fn serve_peers(mut listener: Listener, site: String, store: StoreHandle) {
             continue;
         };
         let store = store.clone();
-        served.spawn("site-peer", async move {
+        served.spawn_on(&link.runtime(), "site-peer", async move {
             serve(link, Arc::default(), store).await;
             drop(permit);
         });
@@ -218,7 +213,7 @@ mod tests {
     use muster_store::ContentStore;
 
     use super::*;
-    use muster_transport::endpoint::CloseReason;
+    use muster_transport::endpoint::{CloseReason, dial};
     use muster_transport::identity::Authority;
 
     const HERE: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

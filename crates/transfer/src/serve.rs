@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use muster_proto::limits::OUTPUT_BYTES_MAX;
 use muster_proto::machine::StoreEvent;
+use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{
-    ABSENT, BulkRequest, PUSHED, SitePeer, encode_proof, encode_source_url,
+    ABSENT, BulkRequest, GROUP_BYTES, Groups, PUSHED, SitePeer, encode_proof, encode_source_url,
 };
 use muster_proto::{Digest, Peer, Role};
 use muster_transport::endpoint::CloseReason;
@@ -17,15 +18,16 @@ use tokio::time::sleep;
 use super::fetch::{ReceiveError, receive};
 use super::parts::{self, POLL_INTERVAL};
 use super::push::Pushes;
-use super::store_handle::{OutgoingFile, StoreHandle, StoreResult};
+use super::ranges::{RangeReader, begin_range};
+use super::store_handle::{FileReader, OutgoingFile, StoreHandle, StoreResult};
 use super::stream::{self, RefusalReason, TransferError};
 use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, PACK_FILES, SMALL_BYTES};
-use muster_transport::endpoint::{Link, RateLimiter};
+use muster_transport::endpoint::{Link, RateLimiter, SendCredit};
 use muster_transport::tasks::Tasks;
 
 /// Answers the requests of a peer on its bulk connection until that ends.
 ///
-/// The transport allows a peer 32 open streams, which limits concurrent requests. `connections` are the connections to
+/// The transport limits a peer's open streams, and so its concurrent requests. `connections` are the connections to
 /// the other processes that are served from `store`.
 pub async fn serve(link: Link, connections: Arc<ConnectionPool>, store: StoreHandle) {
     let mut streams = Tasks::new();
@@ -145,27 +147,29 @@ impl RequestHandler {
                 // Small contents take priority over others on the connection. This fails only for a stream that has
                 // ended.
                 sending.set_priority(1).ok();
-                self.answer_get(&digests, sending).await
+                let credit = link.is_distant().then(|| link.window().send(PACK_BYTES));
+                self.answer_get(&digests, sending).await?;
+                finish_answer(sending, credit).await;
+                Ok(())
             }
             BulkRequest::Push => {
                 let pushes = pushes.as_ref().ok_or(TransferError::Protocol)?;
                 Ok(pushes.receive(receiving, link).await?)
             }
             BulkRequest::Parts { digest, groups } => {
-                let mut sent = parts::send(digest, &groups, store, link, sending).await;
-                if sent.is_ok() {
-                    sending.finish().ok();
-                    sent = stream::read_acknowledgement(receiving)
-                        .await
-                        .map_err(Into::into);
-                }
-                if let Err(RequestError::Peer(TransferError::Refused(
-                    RefusalReason::WrongContents,
-                ))) = sent
-                {
-                    store.verify(digest).await;
-                }
-                sent
+                self.answer_parts(digest, &groups, sending, receiving).await
+            }
+            BulkRequest::Range {
+                digest,
+                offset,
+                bytes,
+            } => {
+                self.answer_range(digest, offset, bytes.into(), sending)
+                    .await
+            }
+            BulkRequest::Offer(file) if role.may_submit() => {
+                self.receive_offered(file).await?;
+                Ok(stream::write(sending, &[1]).await?)
             }
             BulkRequest::Have(digests) => self.answer_have(digests, sending).await,
             BulkRequest::SitePeers { digest, port } if role == Role::Worker => {
@@ -192,9 +196,70 @@ impl RequestHandler {
             }
             BulkRequest::SitePeers { .. }
             | BulkRequest::Put(_)
+            | BulkRequest::Offer(_)
             | BulkRequest::SourceUrl(_)
             | BulkRequest::Proof { .. }
             | BulkRequest::PutSourceUrl(..) => Err(TransferError::Protocol.into()),
+        }
+    }
+
+    async fn answer_parts(
+        &self,
+        digest: Digest,
+        groups: &[Groups],
+        sending: &mut SendStream,
+        receiving: &mut RecvStream,
+    ) -> Result<(), RequestError> {
+        let bytes = groups
+            .iter()
+            .map(|it| u64::from(it.count) * GROUP_BYTES)
+            .sum();
+        let _credit = self.link.window().send(bytes);
+        let mut sent = parts::send(digest, groups, &self.store, &self.link, sending).await;
+        if sent.is_ok() {
+            sending.finish().ok();
+            // The parts may be on a slow path for long, so only the connection's timeout applies.
+            let answer = stream::read_arrived(receiving, 1, &mut Vec::new()).await;
+            sent = answer.map(drop).map_err(Into::into);
+        }
+        if let Err(RequestError::Peer(TransferError::Refused(RefusalReason::WrongContents))) = sent
+        {
+            self.store.verify(digest).await;
+        }
+        sent
+    }
+
+    async fn answer_range(
+        &self,
+        digest: Digest,
+        offset: u64,
+        bytes: u64,
+        sending: &mut SendStream,
+    ) -> Result<(), RequestError> {
+        let credit = self.link.window().send(bytes);
+        let Some(OutgoingFile::Large(mut file)) = read(&self.store, vec![digest], self.link.peer())
+            .await?
+            .pop()
+        else {
+            return Ok(stream::write(sending, &ABSENT.to_le_bytes()).await?);
+        };
+        begin_range(sending, file.remaining(), offset).await?;
+        file.limit_to(offset, bytes)
+            .map_err(|_| RequestError::Local(RefusalReason::Disk))?;
+        send_large(file, &self.link, sending).await?;
+        finish_answer(sending, Some(credit)).await;
+        Ok(())
+    }
+
+    async fn receive_offered(&self, offered: FileRef) -> Result<(), RequestError> {
+        self.sender.await_room(&self.store, offered.bytes).await?;
+        let mut file = self.store.start_receive(offered.digest, offered.bytes);
+        let mut ranges = RangeReader::new(&self.link, offered);
+        loop {
+            let chunk = ranges.read().await?.ok_or(TransferError::Protocol)?;
+            if chunk.is_empty() || file.write(chunk).await.is_err() {
+                return check_stored(file.publish().await);
+            }
         }
     }
 
@@ -271,20 +336,34 @@ async fn send_files(
                     stream::write(sending, &(contents.len() as u64).to_le_bytes()).await?;
                     stream::write_paced(sending, &contents, link.rate_limiter()).await?;
                 }
-                OutgoingFile::Large(mut file) => {
+                OutgoingFile::Large(file) => {
                     stream::write(sending, &file.remaining().to_le_bytes()).await?;
-                    while file.remaining() > 0 {
-                        let chunk = file
-                            .read(CHUNK_BYTES)
-                            .await
-                            .map_err(|_| RequestError::Local(RefusalReason::Disk))?;
-                        stream::write_paced(sending, &chunk, link.rate_limiter()).await?;
-                    }
+                    send_large(file, link, sending).await?;
                 }
             }
         }
     }
     Ok(())
+}
+
+async fn send_large(
+    mut file: FileReader,
+    link: &Link,
+    sending: &mut SendStream,
+) -> Result<(), RequestError> {
+    while file.remaining() > 0 {
+        let chunk = file.read(CHUNK_BYTES).await;
+        let chunk = chunk.map_err(|_| RequestError::Local(RefusalReason::Disk))?;
+        stream::write_owned(sending, chunk, link.rate_limiter()).await?;
+    }
+    Ok(())
+}
+
+/// Ends an answer, and keeps its credit until the peer has all of it.
+async fn finish_answer(sending: &mut SendStream, credit: Option<SendCredit>) {
+    if sending.finish().is_ok() && credit.is_some() {
+        sending.stopped().await.ok();
+    }
 }
 
 /// Opens the first of `digests`, and waits for missing ones that are being fetched.

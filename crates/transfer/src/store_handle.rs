@@ -273,8 +273,8 @@ impl StoreHandle {
         published.await??;
         lock(&self.incoming_parts).remove(&digest);
         if self.is_worker {
-            // This reads them once, so that neither tasks that get a link to them nor other stores of the host have
-            // to.
+            // Unless they are sealed, this reads them once, so that neither tasks nor other stores of the
+            // host have to.
             let store = Arc::clone(&self.store);
             let vouched = spawn_blocking(move || {
                 store
@@ -550,6 +550,16 @@ impl FileReader {
         self.remaining
     }
 
+    /// Limits a new reader to the part of a range that the file has.
+    ///
+    /// # Errors
+    /// The disk.
+    pub fn limit_to(&mut self, offset: u64, bytes: u64) -> io::Result<()> {
+        let offset = offset.min(self.remaining);
+        self.remaining = bytes.min(self.remaining - offset);
+        io::Seek::seek(&mut &*self.file, io::SeekFrom::Start(offset)).map(drop)
+    }
+
     /// Reads the next bytes: at least one, and `most` at most.
     ///
     /// # Errors
@@ -558,7 +568,7 @@ impl FileReader {
         let file = Arc::clone(&self.file);
         let most = self.remaining.min(most as u64);
         let chunk = blocking(move || {
-            let mut chunk = Vec::new();
+            let mut chunk = Vec::with_capacity(most as usize);
             (&*file).take(most).read_to_end(&mut chunk)?;
             Ok(chunk)
         })

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use muster_proto::wire::bulk::{BulkRequest, REQUEST_BYTES_MAX};
 use quinn::{ReadError, ReadExactError, RecvStream, SendStream, VarInt, WriteError};
+use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 use super::STALL_TIMEOUT;
@@ -137,20 +138,21 @@ pub async fn read_more(
     most: u64,
     contents: &mut Vec<u8>,
 ) -> Result<ReadStatus, TransferError> {
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
-    let chunk = with_timeout(STALL_TIMEOUT, stream.read_chunk(most, true)).await?;
-    let Some(chunk) = chunk.map_err(convert_read_error)? else {
-        return Ok(ReadStatus::Finished);
-    };
-    contents.extend_from_slice(&chunk.bytes);
-    Ok(ReadStatus::Data)
+    with_timeout(STALL_TIMEOUT, read_arrived(stream, most, contents)).await?
 }
 
-/// Waits until the peer has accepted what it was sent, by ending its half of the stream, or has aborted the transfer.
-pub async fn read_acknowledgement(stream: &mut RecvStream) -> Result<(), TransferError> {
-    match read_more(stream, 1, &mut Vec::new()).await? {
-        ReadStatus::Finished => Ok(()),
-        ReadStatus::Data => Err(TransferError::Protocol),
+/// Does the same without a timeout. All packets that have arrived are taken at once; cancel safe.
+pub async fn read_arrived(
+    stream: &mut RecvStream,
+    most: u64,
+    contents: &mut Vec<u8>,
+) -> Result<ReadStatus, TransferError> {
+    match stream.take(most).read_buf(contents).await {
+        Ok(0) => Ok(ReadStatus::Finished),
+        Ok(_) => Ok(ReadStatus::Data),
+        Err(error) => Err(error
+            .downcast()
+            .map_or(TransferError::ConnectionLost, convert_read_error)),
     }
 }
 
@@ -239,3 +241,5 @@ pub async fn with_timeout<T>(
 
 /// Memory that is allocated because of a length that a peer has sent.
 const PREALLOCATED_BYTES_MAX: u64 = 64 << 10;
+/// The priority of requests. They are short, and must not wait for contents that go the same way.
+pub(crate) const REQUEST_PRIORITY: i32 = 1;

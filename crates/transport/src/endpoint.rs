@@ -31,20 +31,25 @@ mod proxy;
 mod rate_limiter;
 mod stateless_reset;
 pub mod tls;
+mod transfer_threads;
 pub mod trust_exchange;
 mod tuning;
 mod tunnel;
 mod unanswered_tries;
+mod window;
 
 pub(crate) use arrivals::ANSWER_TIMEOUT;
-pub use dial::{DialError, answers_by_udp, dial};
+pub use dial::{DialError, answers_by_udp, dial, dial_parallel};
 pub(crate) use dial::{Patience, dial_within};
 pub use link::{Carrier, CloseReason, Link, LinkStatistics};
 pub use listen::{Listener, listen};
 pub use proxy::{Proxy, ProxyError, remember_host_name};
 pub use rate_limiter::LinkRate;
 pub use rate_limiter::RateLimiter;
+pub use transfer_threads::transfer_threads;
+pub use tuning::{FAST_BYTES_PER_S, SIMULATED_HOST};
 pub(crate) use unanswered_tries::TCP_DELAY;
+pub use window::{PathWindow, ReceiveCredit, SendCredit};
 
 /// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,16 +72,21 @@ impl LinkKind {
         LinkKind::Copies,
     ];
 
-    /// The ALPN name. Its number changes when the two ends can no longer start to talk.
-    fn alpn(self) -> &'static [u8] {
-        match self {
-            LinkKind::Control => b"muster/1",
-            LinkKind::Bulk => b"muster-bulk/2",
-            LinkKind::Certificates => b"muster-certificates/1",
-            LinkKind::Copies => b"muster-copies/1",
-        }
+    /// The ALPN names, the preferred one first.
+    fn alpn(self) -> Vec<Vec<u8>> {
+        let names: &[&[u8]] = match self {
+            LinkKind::Control => &[b"muster/1"],
+            LinkKind::Bulk => &[BULK_ALPN, b"muster-bulk/2"],
+            LinkKind::Certificates => &[CERTIFICATES_ALPN],
+            LinkKind::Copies => &[b"muster-copies/1"],
+        };
+        names.iter().map(|name| name.to_vec()).collect()
     }
 }
+
+const CERTIFICATES_ALPN: &[u8] = b"muster-certificates/1";
+/// The name of bulk connections since wire version 10, which adds ranges and parallel connections.
+const BULK_ALPN: &[u8] = b"muster-bulk/3";
 
 /// The reason why an endpoint cannot be created, independent of any peer.
 #[derive(Debug, thiserror::Error)]
@@ -211,15 +221,19 @@ fn chain_of(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     chain.map_or_else(Vec::new, |chain| *chain)
 }
 
-fn kind_of(connection: &quinn::Connection) -> Option<LinkKind> {
+fn alpn_of(connection: &quinn::Connection) -> Option<Vec<u8>> {
     let data = connection
         .handshake_data()?
         .downcast::<quinn::crypto::rustls::HandshakeData>()
         .ok()?;
-    let protocol = data.protocol?;
+    data.protocol
+}
+
+fn kind_of(connection: &quinn::Connection) -> Option<LinkKind> {
+    let protocol = alpn_of(connection)?;
     LinkKind::ALL
         .into_iter()
-        .find(|kind| kind.alpn() == protocol)
+        .find(|kind| kind.alpn().contains(&protocol))
 }
 
 /// Logs a rejected peer in one line, without its port: a peer that tries again has another one, and lines that repeat are counted.

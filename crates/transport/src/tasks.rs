@@ -5,6 +5,7 @@
 
 use std::future::Future;
 
+use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinSet};
 
 /// Tasks that live no longer than this value.
@@ -31,11 +32,22 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
+        self.spawn_on(&Handle::current(), name, task)
+    }
+
+    /// Starts a task as [`Tasks::spawn`] does, on the given runtime.
+    pub fn spawn_on(
+        &mut self,
+        runtime: &Handle,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> AbortHandle {
         while self.running.try_join_next().is_some() {}
-        self.running.spawn(async move {
+        let logged = async move {
             let _logger = PanicLogger { name };
             task.await;
-        })
+        };
+        self.running.spawn_on(logged, runtime)
     }
 
     /// Waits until every task has ended by itself.

@@ -18,7 +18,7 @@ use super::linked_masters::LinkedMasters;
 use super::{Acceptor, AddressBook, Parent};
 use muster_transfer::fetch_queue::FetchBatch;
 use muster_transfer::serve::serve;
-use muster_transfer::{ConnectionPool, StoreHandle};
+use muster_transfer::{ConnectionPool, StoreHandle, parallel};
 use muster_transport::Backoff;
 use muster_transport::endpoint::{CloseReason, Link, LinkKind, LinkRate};
 use muster_transport::frames::{FrameError, FrameReader, HelloError, LinkSide, exchange_hello};
@@ -119,7 +119,10 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             // Its listener answers it.
             (LinkKind::Certificates, Some(_)) => link.close(CloseCode::Protocol),
             (LinkKind::Bulk, Some(_)) => {
-                bulks.spawn("bulk connection", context.clone().run_bulk_link(link));
+                bulks.spawn(
+                    "bulk connection",
+                    context.clone().run_bulk_link(link, LinkSide::Listener),
+                );
             }
         }
     }
@@ -308,7 +311,7 @@ impl LinkContext {
                 .await
             {
                 Ok(link) if link.peer() == control.peer() => {
-                    self.clone().run_bulk_link(link).await;
+                    self.clone().run_bulk_link(link, LinkSide::Dialer).await;
                     backoff = Backoff::default();
                 }
                 Ok(link) => link.close(CloseCode::Done),
@@ -319,7 +322,10 @@ impl LinkContext {
     }
 
     /// Runs one bulk connection to its end.
-    async fn run_bulk_link(self, link: Link) {
+    async fn run_bulk_link(self, link: Link, side: LinkSide) {
+        if link.is_parallel() {
+            return parallel::accept(link, &self.connections, self.store).await;
+        }
         let link = match self.bulk_rate.filter(|_| self.is_rate_limited(&link)) {
             Some(bulk_rate) => link.with_rate_limit(bulk_rate),
             None => link,
@@ -331,8 +337,12 @@ impl LinkContext {
                 Some(self.connections.insert(link.clone()))
             }
         };
+        // Boxed, so that the links of a parent's children do not carry its state.
+        let add_connections =
+            async { Box::pin(parallel::maintain(&link, &self.credentials, &self.store)).await };
         tokio::select! {
-            () = serve(link.clone(), self.connections, self.store) => {}
+            () = serve(link.clone(), self.connections, self.store.clone()) => {}
+            () = add_connections, if matches!(side, LinkSide::Dialer) => {}
             () = link.close_when_revoked() => {}
         }
     }

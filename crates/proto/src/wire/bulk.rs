@@ -15,6 +15,8 @@
 //!   answer.
 //! * `PutSourceUrl`: one byte, 1.
 //! * `Proof`: a length and 64 bytes for each parent on the way to the groups, or a length of 0.
+//! * `Range`: the length of the whole contents as for `Get`, and those of the bytes that exist.
+//! * `Offer`: one byte, 1, when the contents are verified and visible.
 
 use core::net::SocketAddr;
 
@@ -26,6 +28,7 @@ use crate::limits::{
 };
 use crate::origin::SourceUrl;
 use crate::peer::is_name;
+use crate::task::FileRef;
 use crate::wire::bounded_decoder;
 
 /// Stands for the length of contents that the answerer does not have.
@@ -85,6 +88,17 @@ pub enum BulkRequest {
     },
     /// Opens the stream of small files that the receiver is about to request. Since version 9.
     Push,
+    /// Requests bytes of large contents without proofs, between a user and a master. Since version 10.
+    Range {
+        /// The digest.
+        digest: Digest,
+        /// The first byte.
+        offset: u64,
+        /// The length.
+        bytes: u32,
+    },
+    /// Offers large contents, which the receiver requests as ranges. Since version 10.
+    Offer(FileRef),
 }
 
 /// A worker that has some contents or is about to, as its parent sees it.
@@ -152,7 +166,9 @@ impl BulkRequest {
             BulkRequest::SitePeers { .. }
             | BulkRequest::SourceUrl(_)
             | BulkRequest::PutSourceUrl(..)
+            | BulkRequest::Range { .. }
             | BulkRequest::Push => true,
+            BulkRequest::Offer(file) => file.bytes <= FILE_BYTES_MAX,
         };
         (left == 0 && is_within).then_some(request)
     }

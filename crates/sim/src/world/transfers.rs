@@ -1,6 +1,7 @@
 //! Transfers of contents between stores.
 
 use muster_proto::limits::PUSHED_BYTES_MAX;
+use muster_proto::limits::{DISTANT_RTT_MIN, WINDOW_BYTES_MAX};
 use muster_proto::machine::{FetchResult, Input};
 use muster_proto::wire::Frame;
 use muster_proto::{Digest, LinkId, Role, Span};
@@ -168,7 +169,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let spec = &self.actors[lower.0].details.spec;
         (!channels.is_empty()).then_some(Path {
             channels,
-            transfer_bytes_per_s_max: lossy_bytes_per_s(2 * spec.latency_us, spec.loss_ppm),
+            transfer_bytes_per_s_max: lossy_bytes_per_s(2 * spec.latency_us, spec.loss_ppm)
+                .or_else(|| window_bytes_per_s(2 * spec.latency_us)),
         })
     }
 
@@ -553,7 +555,7 @@ const FETCH_BITS: u64 = 0xffff_ffff;
 
 /// Returns the most that a transfer gets on a short way that loses packets, as measured with the real transport and the
 /// proxy of `muster bench transfer`. Near peers use Cubic, which takes a lost packet for a full queue; for distant ones the
-/// transport uses BBR, which does not.
+/// transport follows the delivery rate.
 fn lossy_bytes_per_s(round_trip_us: u64, loss_ppm: u64) -> Option<u64> {
     if loss_ppm == 0 || round_trip_us >= LONG_ROUND_TRIP_US {
         return None;
@@ -563,8 +565,13 @@ fn lossy_bytes_per_s(round_trip_us: u64, loss_ppm: u64) -> Option<u64> {
     Some((CUBIC_BYTES / (round_trip_s * loss.sqrt())) as u64)
 }
 
-/// Round trips from which on the transport uses BBR.
-const LONG_ROUND_TRIP_US: u64 = 5_000;
+/// Returns the most that the largest window carries to a distant peer.
+fn window_bytes_per_s(round_trip_us: u64) -> Option<u64> {
+    (round_trip_us >= LONG_ROUND_TRIP_US).then(|| WINDOW_BYTES_MAX * 1_000_000 / round_trip_us)
+}
+
+/// Round trips from which on a peer is distant.
+const LONG_ROUND_TRIP_US: u64 = DISTANT_RTT_MIN.0;
 /// What the hosts add to a round trip.
 const HOSTS_US: u64 = 400;
 /// Bytes that Cubic keeps under way for each loss, times the square root of the loss.

@@ -24,7 +24,7 @@ use rustix::fs::OFlags;
 use super::proof::{GROUP_CHUNKS_LOG, HashTree, PAIR_BYTES, PROOF_MODE};
 use super::verified_write::VerifiedWriter;
 use super::writer::{move_into, open_or_create, try_lock};
-use super::{ContentError, ContentStore, FileUse, SourceFile};
+use super::{ContentError, ContentStore, FileUse, SourceFile, Stamp};
 use crate::dirfd::DirFd;
 use crate::publish::{Durability, flush};
 
@@ -38,6 +38,9 @@ pub struct Partial {
     contents: File,
     pairs: File,
     present: Mutex<ChunkRanges>,
+    /// The stamp after the last write, while no other process has written. Writers take turns by this
+    /// lock, because they would spin on the file's.
+    own_stamp: Mutex<Option<Stamp>>,
     reservation: SpaceReservation,
 }
 
@@ -97,6 +100,39 @@ impl Partial {
         &self.contents
     }
 
+    /// Writes verified groups at `offset`.
+    pub(super) fn write_groups(
+        &self,
+        mut offset: u64,
+        mut slices: &mut [io::IoSlice<'_>],
+    ) -> io::Result<()> {
+        let mut own_stamp = self
+            .own_stamp
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let is_own = own_stamp.is_some() && own_stamp.take() == stamp_of(&self.contents);
+        io::IoSlice::advance_slices(&mut slices, 0);
+        while !slices.is_empty() {
+            let count = rustix::io::pwritev(&self.contents, slices, offset)?;
+            if count == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            offset += count as u64;
+            io::IoSlice::advance_slices(&mut slices, count);
+        }
+        *own_stamp = is_own.then(|| stamp_of(&self.contents)).flatten();
+        Ok(())
+    }
+
+    /// Whether the file has had only verified writes, so that it need not be read again.
+    fn is_untouched(&self) -> bool {
+        let own_stamp = *self
+            .own_stamp
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        own_stamp.is_some() && own_stamp == stamp_of(&self.contents)
+    }
+
     /// Returns whether the group that begins with chunk `start` is present.
     pub(super) fn has(&self, start: ChunkNum) -> bool {
         self.present().contains(&start)
@@ -125,10 +161,11 @@ impl Partial {
         *self.present() |= self.tree.run(&(group..group + 1));
     }
 
-    /// Records that the groups that begin with these chunks are written.
-    pub(super) fn mark_written(&self, groups: impl ExactSizeIterator<Item = ChunkNum>) {
-        self.reservation.release(groups.len() as u64 * GROUP_BYTES);
-        groups.for_each(|start| self.mark_present(start));
+    /// Records that `count` groups from chunk `start` on are written.
+    pub(super) fn mark_written(&self, start: ChunkNum, count: u64) {
+        self.reservation.release(count * GROUP_BYTES);
+        let first = start.0 >> GROUP_CHUNKS_LOG;
+        *self.present() |= self.tree.run(&(first..first + count));
     }
 
     pub(super) fn not_proved(&self) -> ContentError {
@@ -205,7 +242,10 @@ impl ContentStore {
             }
         }
         let reservation = self.reserve_space(&contents, tree.bytes)?;
+        // A file server would have to get all writes before each stamp.
+        let is_watched = !is_old && !self.file_system().is_remote();
         let partial = Partial {
+            own_stamp: Mutex::new(is_watched.then(|| stamp_of(&contents)).flatten()),
             is_new: !is_old,
             reservation,
             tree,
@@ -260,6 +300,9 @@ impl ContentStore {
             &partial.contents,
             self.durability_of_replacement(tree.digest),
         )?;
+        if partial.is_untouched() {
+            self.seal(&partial.contents, tree.digest);
+        }
         let [name, pairs_name] = partial_names(tree.digest);
         for (file, from, to, mode) in [
             (
@@ -324,6 +367,10 @@ impl ContentStore {
         }
         Ok(removed)
     }
+}
+
+fn stamp_of(file: &File) -> Option<Stamp> {
+    file.metadata().ok().map(|found| Stamp::of(&found))
 }
 
 /// File names of the contents and the pairs.

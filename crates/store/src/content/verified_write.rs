@@ -170,7 +170,7 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
         if self.partial.is_new() && is_zero(group) {
             // The file has a hole there. A group counts only when its pairs are written.
             self.write()?;
-            self.partial.mark_written(std::iter::once(start));
+            self.partial.mark_written(start, 1);
             self.written += group.len() as u64;
             return Ok(());
         }
@@ -206,17 +206,10 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
         let Some(first) = self.groups.first() else {
             return Ok(());
         };
-        let mut offset = first.to_bytes();
-        let mut slices = &mut self.slices[..];
-        while !slices.is_empty() {
-            let count = rustix::io::pwritev(self.partial.contents(), slices, offset)?;
-            if count == 0 && self.bytes > 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            offset += count as u64;
-            IoSlice::advance_slices(&mut slices, count);
-        }
-        self.partial.mark_written(self.groups.drain(..));
+        self.partial
+            .write_groups(first.to_bytes(), &mut self.slices)?;
+        self.partial.mark_written(*first, self.groups.len() as u64);
+        self.groups.clear();
         self.slices.clear();
         self.written += std::mem::take(&mut self.bytes);
         Ok(())

@@ -10,11 +10,12 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, ServerConnection, Stream};
 
 use super::{BenchError, Measurement, NetworkConditions, Stopwatch, issue, measure_between};
+use crate::SEGMENT_BYTES;
 use muster_transport::endpoint::{CloseReason, Link, LinkKind, tls};
 use muster_transport::identity::{Authority, SERVER_NAME};
 use muster_transport::tasks::Tasks;
 
-/// Sends `bytes` from memory to memory over as many QUIC streams as a large file uses.
+/// Sends `bytes` from memory to memory over one QUIC connection, in segments as a large file goes.
 ///
 /// # Errors
 /// See [`BenchError`].
@@ -22,10 +23,12 @@ pub fn measure_quic(
     conditions: Option<NetworkConditions>,
     bytes: u64,
 ) -> Result<Measurement, BenchError> {
-    let share = bytes / STREAMS;
+    let segments = bytes.div_ceil(SEGMENT_BYTES).max(1);
+    let share = bytes / segments;
     let far = move |link: Link| async move {
         let mut streams = Tasks::new();
         while let Ok((mut sending, _)) = link.accept().await {
+            let credit = link.window().send(share);
             streams.spawn("bare stream", async move {
                 let chunk = vec![7; CHUNK_BYTES];
                 let mut left = share;
@@ -37,31 +40,39 @@ pub fn measure_quic(
                     left -= length as u64;
                 }
                 sending.finish().ok();
+                sending.stopped().await.ok();
+                drop(credit);
             });
         }
     };
-    measure_between(conditions, far, async |link| {
-        let stream = async || -> Result<u64, BenchError> {
-            let (mut sending, mut receiving) = link.open().await?;
-            // The peer sees a stream when something is written on it.
-            sending.write_all(b"?").await.map_err(io::Error::from)?;
-            sending.finish().ok();
-            let mut bytes = 0;
-            while let Some(chunk) = receiving
-                .read_chunk(CHUNK_BYTES, true)
-                .await
-                .map_err(io::Error::from)?
-            {
-                bytes += chunk.bytes.len() as u64;
+    measure_between(conditions, bytes, far, async |link, _| {
+        let (sender, mut ended) = tokio::sync::mpsc::channel(1);
+        let (mut streams, mut requested) = (Tasks::new(), 0);
+        for received in 0..segments {
+            while requested < segments && (requested == received || link.window().room() > 0) {
+                let (link, credit, sender) =
+                    (link.clone(), link.window().receive(share), sender.clone());
+                requested += 1;
+                streams.spawn("bare stream", async move {
+                    let bytes = receive_segment(&link).await;
+                    drop(credit);
+                    sender.send(bytes).await.ok();
+                });
             }
-            Ok(bytes)
-        };
-        let (a, b, c, d) = tokio::join!(stream(), stream(), stream(), stream());
-        match a? + b? + c? + d? {
-            all if all == share * STREAMS => Ok(()),
-            _ => Err(CloseReason::TimedOut.into()),
+            if ended.recv().await.transpose()? != Some(share) {
+                return Err(CloseReason::TimedOut.into());
+            }
         }
+        Ok(())
     })
+}
+
+async fn receive_segment(link: &Link) -> Result<u64, BenchError> {
+    let (mut sending, mut receiving) = link.open().await?;
+    // The peer sees a stream when something is written on it.
+    sending.write_all(b"?").await.map_err(io::Error::from)?;
+    sending.finish().ok();
+    Ok(tokio::io::copy(&mut receiving, &mut tokio::io::sink()).await?)
 }
 
 /// Sends `bytes` from memory to memory over TCP and TLS 1.3 on this host.
@@ -106,7 +117,5 @@ pub fn measure_tls(bytes: u64) -> Result<Measurement, BenchError> {
     Ok(elapsed)
 }
 
-/// As many streams as fetch one large file.
-const STREAMS: u64 = 4;
 /// Bytes written or read at once.
 const CHUNK_BYTES: usize = 256 << 10;

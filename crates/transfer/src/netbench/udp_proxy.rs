@@ -11,6 +11,7 @@ use muster_proto::{Span, Time};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use muster_transport::clock::Clock;
+use muster_transport::endpoint::SIMULATED_HOST;
 
 /// Forwards datagrams between dialers and one address on this host. Stops when dropped.
 #[derive(Debug)]
@@ -29,8 +30,12 @@ pub struct NetworkConditions {
     pub jitter: Span,
     /// Datagrams lost out of a thousand.
     pub lost_permille: u32,
-    /// Bytes per second. Datagrams that would wait longer than [`QUEUE_TIME_MAX`] are lost.
+    /// Bytes per second.
     pub bytes_per_s: Option<u64>,
+    /// Datagrams that would wait longer for that rate are dropped.
+    pub queue_time: Span,
+    /// The largest IP packet that passes. Without it the ends send the packets of one host.
+    pub mtu: Option<u16>,
     /// Whether the network is up.
     pub connectivity: Connectivity,
 }
@@ -51,6 +56,8 @@ impl NetworkConditions {
         jitter: Span(0),
         lost_permille: 0,
         bytes_per_s: None,
+        queue_time: Span::millis(100),
+        mtu: None,
         connectivity: Connectivity::Up,
     };
 }
@@ -62,6 +69,8 @@ pub struct TrafficBytes {
     pub up: u64,
     /// To dialers.
     pub down: u64,
+    /// Bytes that were not delivered because the queue was full.
+    pub dropped: u64,
 }
 
 #[derive(Debug)]
@@ -77,10 +86,25 @@ impl UdpProxy {
     /// # Errors
     /// No socket or no thread is available.
     pub fn start(target: SocketAddr, seed: u64) -> io::Result<UdpProxy> {
-        let front = socket()?;
+        UdpProxy::start_with(target, seed, NetworkConditions::GOOD)
+    }
+
+    /// Starts a proxy with these conditions.
+    ///
+    /// # Errors
+    /// No socket or no thread is available.
+    pub fn start_with(
+        target: SocketAddr,
+        seed: u64,
+        conditions: NetworkConditions,
+    ) -> io::Result<UdpProxy> {
+        let host = conditions
+            .mtu
+            .map_or(Ipv4Addr::LOCALHOST, |_| SIMULATED_HOST);
+        let front = socket(host)?;
         let address = front.local_addr()?;
         let shared = Arc::new(Mutex::new(ProxyState {
-            conditions: NetworkConditions::GOOD,
+            conditions,
             passed: TrafficBytes::default(),
             is_closed: false,
         }));
@@ -90,6 +114,8 @@ impl UdpProxy {
             flows: Vec::new(),
             in_flight: BTreeMap::new(),
             taken: 0,
+            host,
+            dropped: 0,
             free: [Time(0); 2],
             rng: Rng::new(seed),
             clock: Clock::start(),
@@ -152,6 +178,8 @@ struct ProxyThread {
     /// Datagrams in flight, ordered by the time when they are due and by arrival.
     in_flight: BTreeMap<(Time, u64), InFlight>,
     taken: u64,
+    host: Ipv4Addr,
+    dropped: u64,
     /// The time at which each direction is free again.
     free: [Time; 2],
     rng: Rng,
@@ -193,6 +221,7 @@ impl ProxyThread {
             let mut shared = lock(shared);
             shared.passed.up += passed.up;
             shared.passed.down += passed.down;
+            shared.passed.dropped = self.dropped;
         }
     }
 
@@ -240,7 +269,7 @@ impl ProxyThread {
         if let Some(known) = self.flows.iter().position(|flow| flow.dialer == dialer) {
             return Some(known);
         }
-        let socket = socket().ok()?;
+        let socket = socket(self.host).ok()?;
         socket.connect(self.target).ok()?;
         self.flows.push(Flow { dialer, socket });
         Some(self.flows.len() - 1)
@@ -254,7 +283,10 @@ impl ProxyThread {
         bytes: &[u8],
     ) {
         let is_lost = self.rng.below(1_000) < u64::from(conditions.lost_permille);
-        if is_lost || conditions.connectivity == Connectivity::Down {
+        let is_too_large = conditions
+            .mtu
+            .is_some_and(|mtu| bytes.len() + HEADER_BYTES > mtu.into());
+        if is_lost || is_too_large || conditions.connectivity == Connectivity::Down {
             return;
         }
         let now = self.clock.now();
@@ -262,7 +294,8 @@ impl ProxyThread {
         if let Some(bytes_per_s) = conditions.bytes_per_s {
             let free = &mut self.free[direction as usize];
             let begins = (*free).max(now);
-            if begins.since(now) > QUEUE_TIME_MAX {
+            if begins.since(now) > conditions.queue_time {
+                self.dropped += bytes.len() as u64;
                 return;
             }
             leaves = begins + Span(bytes.len() as u64 * 1_000_000 / bytes_per_s.max(1));
@@ -304,8 +337,8 @@ impl ProxyThread {
 }
 
 /// Creates a non-blocking socket with large buffers.
-fn socket() -> io::Result<UdpSocket> {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
+fn socket(host: Ipv4Addr) -> io::Result<UdpSocket> {
+    let socket = UdpSocket::bind((host, 0))?;
     socket.set_nonblocking(true)?;
     rustix::net::sockopt::set_socket_recv_buffer_size(&socket, BUFFER_BYTES)?;
     rustix::net::sockopt::set_socket_send_buffer_size(&socket, BUFFER_BYTES)?;
@@ -314,8 +347,8 @@ fn socket() -> io::Result<UdpSocket> {
 
 /// Socket buffers, which hold a burst of either end's whole window if the system grants them.
 const BUFFER_BYTES: usize = 4 << 20;
-/// The longest time that a datagram waits for a limited path, similar to that of routers.
-pub const QUEUE_TIME_MAX: Span = Span(100_000);
+/// The headers of IPv4 and UDP.
+const HEADER_BYTES: usize = 28;
 /// The interval at which an idle proxy checks whether it has to stop.
 const POLL_INTERVAL: Span = Span(20_000);
 /// Datagrams received from one socket before the next is read.

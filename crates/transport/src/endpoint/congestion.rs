@@ -1,111 +1,104 @@
 //! Congestion control that adapts to the distance of the peer.
 //!
-//! Within a campus a lost packet means that a queue is full, and Cubic slows down rightly. Far away a loss mostly
-//! means nothing, and Cubic reaches a fiftieth of what the path carries (at 40 ms and 0.1 % of loss). BBR follows the
-//! rate at which packets arrive and keeps nearly all of it, but takes more than its share beside others, and costs a
-//! third of the speed within one host. The shortest round trip so far selects the controller. Both are kept up to
-//! date, because the path may change during a connection.
+//! Within a campus a lost packet means that a queue is full, and Cubic slows down rightly. Far away
+//! a loss mostly means nothing, and Cubic reaches a fiftieth of what the path carries (at 40 ms and
+//! 0.1 % of loss). There the window follows the delivery rate. The shortest round trip so far selects
+//! the controller. It only falls, so a near peer stays near.
+
+mod rate_model;
+#[cfg(test)]
+mod tests;
 
 use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::congestion::{Bbr, BbrConfig, Controller, ControllerFactory, Cubic, CubicConfig};
+use quinn::congestion::{Controller, ControllerFactory, Cubic, CubicConfig};
 use quinn_proto::RttEstimator;
+
+use rate_model::{Ack, RateModel};
 
 /// Creates the controllers of connections.
 #[derive(Debug, Default)]
-pub(super) struct AdaptiveCongestion;
+pub(super) struct AdaptiveCongestion {
+    /// The rate that their paths are known to carry.
+    pub known_bytes_per_s: u64,
+}
 
 impl ControllerFactory for AdaptiveCongestion {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         Box::new(AdaptiveController {
+            began: now,
             cubic: Cubic::new(Arc::new(CubicConfig::default()), now, current_mtu),
-            bbr: Bbr::new(Arc::new(BbrConfig::default()), current_mtu),
-            distance: Distance::Near,
+            far: Some(RateModel::new(current_mtu, self.known_bytes_per_s)),
         })
     }
 }
 
-/// The distance of the peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Distance {
-    Near,
-    Far,
-}
-
 #[derive(Clone, Debug)]
 struct AdaptiveController {
+    began: Instant,
     cubic: Cubic,
-    bbr: Bbr,
-    distance: Distance,
-}
-
-impl AdaptiveController {
-    fn chosen(&self) -> &dyn Controller {
-        match self.distance {
-            Distance::Near => &self.cubic,
-            Distance::Far => &self.bbr,
-        }
-    }
+    /// The controller until a round trip shows that the peer is near.
+    far: Option<RateModel>,
 }
 
 impl Controller for AdaptiveController {
-    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
-        self.cubic.on_sent(now, bytes, last_packet_number);
-        self.bbr.on_sent(now, bytes, last_packet_number);
-    }
-
     fn on_ack(
         &mut self,
         now: Instant,
         sent: Instant,
         bytes: u64,
-        app_limited: bool,
+        is_app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
-        self.bbr.on_ack(now, sent, bytes, app_limited, rtt);
-        self.distance = if rtt.min() < LONG_RTT_MIN {
-            Distance::Near
-        } else {
-            Distance::Far
+        self.far.take_if(|_| rtt.min() < LONG_RTT_MIN);
+        let Some(far) = &mut self.far else {
+            return self.cubic.on_ack(now, sent, bytes, is_app_limited, rtt);
         };
-    }
-
-    fn on_end_acks(
-        &mut self,
-        now: Instant,
-        in_flight: u64,
-        app_limited: bool,
-        largest_packet_num_acked: Option<u64>,
-    ) {
-        self.cubic
-            .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
-        self.bbr
-            .on_end_acks(now, in_flight, app_limited, largest_packet_num_acked);
+        let sent = sent - self.began;
+        far.on_ack(
+            now - self.began,
+            &Ack {
+                sent,
+                bytes,
+                is_app_limited,
+            },
+        );
     }
 
     fn on_congestion_event(
         &mut self,
         now: Instant,
         sent: Instant,
-        is_persistent_congestion: bool,
+        is_persistent: bool,
         lost_bytes: u64,
     ) {
-        self.cubic
-            .on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
-        self.bbr
-            .on_congestion_event(now, sent, is_persistent_congestion, lost_bytes);
+        let Some(far) = &mut self.far else {
+            return self
+                .cubic
+                .on_congestion_event(now, sent, is_persistent, lost_bytes);
+        };
+        let (now, sent) = (now - self.began, sent - self.began);
+        match lost_bytes {
+            _ if is_persistent => far.on_outage(now),
+            // A router has marked a packet (ECN).
+            0 => far.on_congestion(now, sent),
+            bytes => far.on_loss(now, sent, bytes),
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
         self.cubic.on_mtu_update(new_mtu);
-        self.bbr.on_mtu_update(new_mtu);
+        if let Some(far) = &mut self.far {
+            far.set_packet_bytes(new_mtu);
+        }
     }
 
     fn window(&self) -> u64 {
-        self.chosen().window()
+        self.far
+            .as_ref()
+            .map_or_else(|| self.cubic.window(), RateModel::window)
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -121,5 +114,6 @@ impl Controller for AdaptiveController {
     }
 }
 
-/// The shortest round trip of a distant peer. Campuses span a millisecond or two.
-pub(super) const LONG_RTT_MIN: Duration = Duration::from_millis(5);
+/// The shortest round trip of a distant peer.
+pub(super) const LONG_RTT_MIN: Duration =
+    Duration::from_micros(muster_proto::limits::DISTANT_RTT_MIN.0);

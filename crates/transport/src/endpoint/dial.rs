@@ -13,10 +13,12 @@ use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 use super::link::{Carrier, CloseReason, Link, OTHER_FEDERATION};
 use super::proxy::Proxy;
+use super::transfer_threads::next_runtime;
 use super::tuning::{self, HANDSHAKE_TIMEOUT, Route};
 use super::unanswered_tries::{Reached, TCP_DELAY, UNANSWERED_TRIES};
 use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
@@ -87,6 +89,26 @@ pub async fn dial(
     dial_within(address, credentials, kind, expected, patience).await
 }
 
+/// Dials a parallel connection: a bulk connection for large files over a fast path. It goes by UDP,
+/// and a transfer thread drives it at each end.
+///
+/// # Errors
+/// As [`dial`].
+pub async fn dial_parallel(
+    address: SocketAddr,
+    credentials: &Credentials,
+    expected: Role,
+) -> Result<Link, DialError> {
+    let target = Target {
+        address,
+        credentials,
+        kind: LinkKind::Bulk,
+        expected: &[expected],
+        thread: Some(&next_runtime()),
+    };
+    target.dial_udp(HANDSHAKE_TIMEOUT).await
+}
+
 /// How long to wait for an answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
@@ -145,6 +167,7 @@ pub(super) async fn dial_once(
         credentials,
         kind,
         expected,
+        thread: None,
     };
     let before_tcp = UNANSWERED_TRIES.tcp_delay(address).or(patience.before_tcp);
     let udp = target.dial_udp(patience.answer);
@@ -181,6 +204,7 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
         credentials,
         kind: LinkKind::Certificates,
         expected: &Role::ALL,
+        thread: None,
     };
     let dialled = target.dial_udp(HANDSHAKE_TIMEOUT).await;
     if let Ok(link) = &dialled {
@@ -196,17 +220,25 @@ struct Target<'a> {
     credentials: &'a Credentials,
     kind: LinkKind,
     expected: &'a [Role],
+    /// The runtime of a parallel connection.
+    thread: Option<&'a Handle>,
 }
 
 impl Target<'_> {
     async fn dial_udp(&self, answer_timeout: Duration) -> Result<Link, DialError> {
-        let route = Route::to(self.address);
-        let endpoint = tuning::endpoint(
+        let (local, mut config) = (
             local_address_for(self.address),
-            route,
             quinn::EndpointConfig::default(),
-            None,
-        )?;
+        );
+        if Route::to(self.address) == Route::Loopback
+            || self.thread.is_some() && tuning::has_jumbo_frames(local, self.address)
+        {
+            tuning::allow_large_packets(&mut config);
+        }
+        let endpoint = {
+            let _entered = self.thread.map(Handle::enter);
+            tuning::endpoint(local, config, None)?
+        };
         self.connect(&endpoint, Carrier::Udp, answer_timeout).await
     }
 
@@ -287,16 +319,22 @@ impl Target<'_> {
             credentials,
             kind,
             expected,
+            thread,
         } = *self;
         let mut config = ClientConfig::new(tls::client(credentials, kind)?);
-        config.transport_config(Arc::new(tuning::transport(
-            credentials.peer().role,
-            Route::to(address),
-            tuning::streams_from_listener(kind),
-        )));
-        let mut connecting = endpoint
-            .connect_with(config, address, SERVER_NAME)
-            .map_err(|source| DialError::Address { address, source })?;
+        let transport = if thread.is_some() {
+            config.initial_dst_cid_provider(Arc::new(tuning::parallel_connection_id));
+            tuning::parallel_transport
+        } else {
+            tuning::transport
+        };
+        let (role, streams) = (credentials.peer().role, tuning::streams_from_listener(kind));
+        config.transport_config(Arc::new(transport(role, Route::to(address), streams)));
+        let connecting = {
+            let _entered = thread.map(Handle::enter);
+            endpoint.connect_with(config, address, SERVER_NAME)
+        };
+        let mut connecting = connecting.map_err(|source| DialError::Address { address, source })?;
         if timeout(answer_timeout, connecting.handshake_data())
             .await
             .is_err()
@@ -325,7 +363,7 @@ impl Target<'_> {
             trusted: Arc::clone(credentials.trusted()),
         };
         match policy.admit(&connection) {
-            Ok(admitted) => Ok(Link::new(connection, admitted, carrier)),
+            Ok(admitted) => Ok(Link::new(connection, admitted, carrier, thread.cloned())),
             Err(rejection) => Err(DialError::Denied { address, rejection }),
         }
     }

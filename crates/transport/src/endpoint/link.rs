@@ -1,15 +1,16 @@
 //! A connection to an accepted peer, and the reasons for which connections end.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_proto::wire::CloseCode;
 use muster_proto::{Digest, Peer, Span, Time};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
+use tokio::runtime::Handle;
 
-use super::{Admitted, LinkKind, LinkRate, RateLimiter, tuning};
+use super::{Admitted, BULK_ALPN, LinkKind, LinkRate, PathWindow, RateLimiter, alpn_of, tuning};
 use crate::identity::{Credentials, TrustedKeys};
 
 /// A connection to a peer whose certificate and role have been checked.
@@ -28,6 +29,18 @@ pub struct Link {
     certificate: Arc<CertificateDer<'static>>,
     trusted: Arc<TrustedKeys>,
     heard: Arc<Mutex<Heard>>,
+    window: Arc<PathWindow>,
+    /// The transfer thread of a parallel connection.
+    thread: Option<Handle>,
+    parallel: Arc<Mutex<ParallelLinks>>,
+}
+
+/// The parallel connections beside a bulk connection.
+#[derive(Debug, Default)]
+struct ParallelLinks {
+    open: Vec<Link>,
+    /// The traffic of those that have ended.
+    ended: LinkStatistics,
 }
 
 /// What [`Link::silence`] saw when the peer had last been heard.
@@ -48,8 +61,16 @@ pub enum Carrier {
 }
 
 impl Link {
-    pub(super) fn new(connection: Connection, admitted: Admitted, carrier: Carrier) -> Link {
+    pub(super) fn new(
+        connection: Connection,
+        admitted: Admitted,
+        carrier: Carrier,
+        thread: Option<Handle>,
+    ) -> Link {
         Link {
+            window: Arc::new(PathWindow::new(connection.clone())),
+            thread,
+            parallel: Arc::default(),
             connection,
             peer: admitted.peer,
             kind: admitted.kind,
@@ -132,8 +153,57 @@ impl Link {
         self.connection.min_rtt() >= super::congestion::LONG_RTT_MIN
     }
 
-    /// Traffic over the connection so far.
+    /// The windows of a bulk connection.
+    pub fn window(&self) -> &Arc<PathWindow> {
+        &self.window
+    }
+
+    /// Whether the peer of a bulk connection knows ranges and parallel connections.
+    pub fn has_current_bulk_protocol(&self) -> bool {
+        alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN)
+    }
+
+    /// Whether it is a parallel connection.
+    pub fn is_parallel(&self) -> bool {
+        self.thread.is_some()
+    }
+
+    /// The runtime for the tasks that use its streams.
+    pub fn runtime(&self) -> Handle {
+        self.thread.clone().unwrap_or_else(Handle::current)
+    }
+
+    /// Adds a parallel connection to the same peer. Returns it with the rate limit that both share.
+    pub fn add_parallel(&self, mut link: Link) -> Link {
+        link.rate_limiter = Arc::clone(&self.rate_limiter);
+        self.lock_parallel().open.push(link.clone());
+        link
+    }
+
+    /// Returns its open parallel connections, and forgets the others.
+    pub fn parallel_links(&self) -> Vec<Link> {
+        let ParallelLinks { open, ended } = &mut *self.lock_parallel();
+        for link in open.extract_if(.., |link| link.is_closed()) {
+            *ended = ended.plus(link.own_statistics());
+        }
+        open.clone()
+    }
+
+    fn lock_parallel(&self) -> MutexGuard<'_, ParallelLinks> {
+        self.parallel.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Traffic over the connection and its parallel ones so far.
     pub fn statistics(&self) -> LinkStatistics {
+        let parallel = self.lock_parallel();
+        let others = parallel.open.iter().map(Link::own_statistics);
+        others.fold(
+            self.own_statistics().plus(parallel.ended),
+            LinkStatistics::plus,
+        )
+    }
+
+    fn own_statistics(&self) -> LinkStatistics {
         let stats = self.connection.stats();
         LinkStatistics {
             sent_bytes: stats.udp_tx.bytes,
@@ -257,7 +327,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Traffic over a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkStatistics {
     /// UDP payload sent, with QUIC's overhead and repetitions.
     pub sent_bytes: u64,
@@ -271,6 +341,19 @@ pub struct LinkStatistics {
     pub lost_packets: u64,
     /// The size of the largest packets that pass.
     pub packet_bytes: u16,
+}
+
+impl LinkStatistics {
+    fn plus(self, other: LinkStatistics) -> LinkStatistics {
+        LinkStatistics {
+            sent_bytes: self.sent_bytes + other.sent_bytes,
+            received_bytes: self.received_bytes + other.received_bytes,
+            rtt: self.rtt,
+            sent_packets: self.sent_packets + other.sent_packets,
+            lost_packets: self.lost_packets + other.lost_packets,
+            packet_bytes: self.packet_bytes.max(other.packet_bytes),
+        }
+    }
 }
 
 /// The reason why a connection ended, by what can be done about it.

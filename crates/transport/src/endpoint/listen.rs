@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use muster_proto::Role;
 use muster_proto::wire::CloseCode;
 use quinn::{Connection, Endpoint, Incoming, ServerConfig, VarInt};
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -16,6 +17,7 @@ use super::arrivals::Arrivals;
 use super::certificate_service::CertificateService;
 use super::link::{Carrier, CloseReason, Link};
 use super::stateless_reset;
+use super::transfer_threads::next_runtime;
 use super::tuning::{self, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Route};
 use super::{EndpointError, LinkKind, PeerPolicy, kind_of, log_refusal, tls};
 use crate::clock::Clock;
@@ -51,28 +53,23 @@ pub fn listen(
     allowed: &[Role],
 ) -> Result<Listener, EndpointError> {
     let crypto = tls::server(credentials)?;
-    let config = |route| {
+    let config = |transport| {
         let mut config = ServerConfig::with_crypto(crypto.clone());
-        // Limits are raised for bulk peers after the handshake. Until then those of control connections apply.
-        config.transport_config(Arc::new(tuning::transport(
-            credentials.peer().role,
-            route,
-            tuning::streams_from_dialer(LinkKind::Control),
-        )));
+        config.transport_config(Arc::new(transport));
         Arc::new(config)
     };
-    let (general, loopback) = (config(Route::General), config(Route::Loopback));
-    let route = if address.ip().is_unspecified() {
-        Route::Loopback
-    } else {
-        Route::to(address)
-    };
-    let endpoint = tuning::endpoint(
-        address,
-        route,
-        stateless_reset::endpoint_config(credentials),
-        Some((*general).clone()),
-    )?;
+    // Limits are raised for bulk peers after the handshake. Until then those of control connections apply.
+    let (role, streams) = (
+        credentials.peer().role,
+        tuning::streams_from_dialer(LinkKind::Control),
+    );
+    let routes = [Route::General, Route::Loopback];
+    let [general, loopback] = routes.map(|route| config(tuning::transport(role, route, streams)));
+    let [parallel_general, parallel_loopback] =
+        routes.map(|route| config(tuning::parallel_transport(role, route, streams)));
+    let mut endpoint_config = stateless_reset::endpoint_config(credentials);
+    tuning::allow_large_packets(&mut endpoint_config);
+    let endpoint = tuning::endpoint(address, endpoint_config, Some((*general).clone()))?;
     let address = endpoint
         .local_addr()
         .map_err(|source| EndpointError::Socket { address, source })?;
@@ -88,6 +85,8 @@ pub fn listen(
         certificates: CertificateService::new(credentials.clone()),
         general,
         loopback,
+        parallel_general,
+        parallel_loopback,
         policy,
         links: sender,
     });
@@ -163,6 +162,8 @@ impl Drop for Listener {
 pub(super) struct HandshakeContext {
     pub(super) general: Arc<ServerConfig>,
     loopback: Arc<ServerConfig>,
+    parallel_general: Arc<ServerConfig>,
+    parallel_loopback: Arc<ServerConfig>,
     policy: PeerPolicy,
     pub(super) links: mpsc::Sender<Link>,
     pub(super) credentials: Credentials,
@@ -226,11 +227,18 @@ impl HandshakeContext {
     /// Performs one handshake. A failure is logged.
     pub(super) async fn handshake(&self, incoming: Incoming, carrier: Carrier) -> Option<Arrived> {
         let remote = incoming.remote_address();
-        let config = match Route::to(remote) {
-            Route::General => &self.general,
-            Route::Loopback => &self.loopback,
+        let thread = tuning::is_parallel(incoming.orig_dst_cid()).then(next_runtime);
+        let config = match (Route::to(remote), &thread) {
+            (Route::General, None) => &self.general,
+            (Route::Loopback, None) => &self.loopback,
+            (Route::General, Some(_)) => &self.parallel_general,
+            (Route::Loopback, Some(_)) => &self.parallel_loopback,
         };
-        let handshake = async { incoming.accept_with(Arc::clone(config))?.await };
+        let connecting = {
+            let _entered = thread.as_ref().map(Handle::enter);
+            incoming.accept_with(Arc::clone(config))
+        };
+        let handshake = async { connecting?.await };
         match timeout(HANDSHAKE_TIMEOUT, handshake).await {
             Ok(Ok(connection)) => {
                 if kind_of(&connection) == Some(LinkKind::Certificates) {
@@ -240,7 +248,7 @@ impl HandshakeContext {
                 let limits = tuning::streams_from_dialer(admitted.kind);
                 connection.set_max_concurrent_bi_streams(limits.bidirectional);
                 connection.set_max_concurrent_uni_streams(limits.unidirectional);
-                let link = Link::new(connection, admitted, carrier);
+                let link = Link::new(connection, admitted, carrier, thread);
                 // Commands of the owner have a new key each, and workers are on other hosts.
                 let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
                 if let Some(key) = link

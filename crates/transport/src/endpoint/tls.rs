@@ -18,7 +18,7 @@ use rustls::{
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::{EndpointError, LinkKind, tunnel};
+use super::{CERTIFICATES_ALPN, EndpointError, LinkKind, tunnel};
 use crate::identity::{Credentials, TrustedKeys, is_applicant};
 
 /// Creates a QUIC server that requires client certificates of our authority.
@@ -42,7 +42,7 @@ pub fn server_config(credentials: &Credentials) -> Result<ServerConfig, Endpoint
         .with_protocol_versions(&[&version::TLS13])?
         .with_client_cert_verifier(Arc::new(ClientVerifier(Arc::clone(credentials.trusted()))))
         .with_cert_resolver(Arc::new(OwnCertificate(credentials.clone())));
-    config.alpn_protocols = LinkKind::ALL.map(|kind| kind.alpn().to_vec()).to_vec();
+    config.alpn_protocols = LinkKind::ALL.map(LinkKind::alpn).concat();
     // Early data can be replayed, and a resumed session would outlive the certificate it began with.
     config.max_early_data_size = 0;
     config.send_tls13_tickets = 0;
@@ -66,7 +66,7 @@ pub fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(Arc::new(OwnCertificate(credentials.clone())));
-    config.alpn_protocols = vec![kind.alpn().to_vec()];
+    config.alpn_protocols = kind.alpn();
     config.enable_early_data = false;
     config.resumption = Resumption::disabled();
     Ok(config)
@@ -91,7 +91,13 @@ pub(super) fn tunnel_client(
 
 /// Given explicitly, because any library could change the process-wide default.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    let mut provider = ring::default_provider();
+    // AES-128 is as strong as the keys of the handshake, and a quarter faster than AES-256.
+    let preferred = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
+    provider
+        .cipher_suites
+        .sort_by_key(|it| it.suite() != preferred);
+    Arc::new(provider)
 }
 
 /// Shows the present certificate of this process.
@@ -102,7 +108,7 @@ impl ResolvesServerCert for OwnCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let certificate = self.0.certificate();
         // Whoever asks for a certificate may not know the authority.
-        let protocols = [LinkKind::Certificates.alpn(), tunnel::ALPN];
+        let protocols = [CERTIFICATES_ALPN, tunnel::ALPN];
         let is_introduced = { hello.alpn() }
             .is_some_and(|mut wanted| wanted.any(|protocol| protocols.contains(&protocol)));
         Some(if is_introduced {

@@ -1,14 +1,16 @@
 //! All parameters of the transport, with their reasons.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_proto::Role;
+use muster_proto::limits::WINDOW_BYTES_MIN;
 use quinn::{
     AckFrequencyConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig,
     TokioRuntime, TransportConfig, VarInt,
 };
+use quinn_proto::{ConnectionId, ConnectionIdGenerator as _, RandomConnectionIdGenerator};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::congestion::AdaptiveCongestion;
@@ -37,22 +39,29 @@ const INITIAL_RTT: Duration = Duration::from_millis(50);
 const ACK_DELAY: Duration = Duration::from_millis(2);
 /// Unread bytes of one stream. The transport closes a connection when one stream has too many gaps, which cannot
 /// happen with a window of at most 2 048 packets.
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// Unread bytes of one connection: eight full streams.
 pub(super) const WINDOW_BYTES: u32 = 8 * STREAM_WINDOW_BYTES;
-/// Unacknowledged bytes of one connection: 0.6 Gbit/s over a round trip of 100 ms.
-const SEND_WINDOW_BYTES: u64 = 8 << 20;
+/// The rate from which a path gets parallel connections. Below it a transfer takes a twentieth of a core.
+pub const FAST_BYTES_PER_S: u64 = 16_000_000;
+/// Packets of a parallel connection that share an acknowledgement, which costs as much as ten of them.
+const PARALLEL_ACK_PACKETS: u32 = 32;
+/// The first bytes of the first connection ID of a parallel connection. A listener chooses thread and
+/// parameters before the handshake, when it knows nothing else.
+const PARALLEL_PREFIX: &[u8] = b"parallel";
+/// An address of this host whose packets have the sizes of a network, for benchmarks and tests.
+pub const SIMULATED_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
 /// Requested socket buffers. The usual 208 KiB lose packets even on one host. The system may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// Streams of a bulk connection in each direction: four files with four streams each, and as many again for small
+/// Streams of a bulk connection in each direction while its window is small: half for large files, and half for small
 /// files and requests, which must not wait for those. Each costs memory from the start, used or not.
-const BULK_STREAMS: u32 = 32;
+pub(super) const BULK_STREAMS: u32 = 32;
 /// Largest UDP payload on a network: Ethernet's 1 500 bytes without headers and a tunnel.
 const GENERAL_MTU_BYTES: u16 = 1_452;
-/// Largest UDP payload within one host. A transfer costs time per packet, so larger packets are faster.
+/// Largest UDP payload within one host, and on networks with jumbo frames. A transfer costs time per packet, so larger packets are faster.
 const LOOPBACK_MTU_BYTES: u16 = 6_500;
 /// Largest UDP payload to receive where [`LOOPBACK_MTU_BYTES`] may arrive: a little more.
-pub(super) const LOOPBACK_RECEIVE_BYTES: u16 = 6_600;
+const LOOPBACK_RECEIVE_BYTES: u16 = 6_600;
 
 /// The transport passes up to ten packets to the system at once, which together must fit a UDP datagram.
 const _: () = assert!(
@@ -100,7 +109,8 @@ pub(super) enum Route {
 
 impl Route {
     pub(super) fn to(address: SocketAddr) -> Route {
-        if address.ip().to_canonical().is_loopback() {
+        let ip = address.ip().to_canonical();
+        if ip.is_loopback() && ip != SIMULATED_HOST {
             Route::Loopback
         } else {
             Route::General
@@ -157,11 +167,11 @@ pub(super) fn transport(role: Role, route: Route, streams: Streams) -> Transport
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(idle))))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(WINDOW_BYTES))
-        .send_window(SEND_WINDOW_BYTES)
+        .send_window(WINDOW_BYTES_MIN)
         .max_concurrent_bidi_streams(streams.bidirectional)
         .max_concurrent_uni_streams(streams.unidirectional)
         .datagram_receive_buffer_size(None)
-        .congestion_controller_factory(Arc::new(AdaptiveCongestion));
+        .congestion_controller_factory(Arc::new(AdaptiveCongestion::default()));
     match route {
         Route::General => {
             let mut mtu = MtuDiscoveryConfig::default();
@@ -178,21 +188,63 @@ pub(super) fn transport(role: Role, route: Route, streams: Streams) -> Transport
     config
 }
 
-/// Creates a QUIC endpoint on its own socket at `address`, for peers on `route`.
+/// Returns the parameters of a parallel connection, whose path is known to be fast.
+pub(super) fn parallel_transport(role: Role, route: Route, streams: Streams) -> TransportConfig {
+    let mut config = transport(role, route, streams);
+    let mut acks = AckFrequencyConfig::default();
+    acks.max_ack_delay(Some(ACK_DELAY))
+        .ack_eliciting_threshold(PARALLEL_ACK_PACKETS.into());
+    let known_bytes_per_s = FAST_BYTES_PER_S / 2;
+    config
+        .ack_frequency_config(Some(acks))
+        // One segment after the other: each wakes its reader less often.
+        .send_fairness(false)
+        .congestion_controller_factory(Arc::new(AdaptiveCongestion { known_bytes_per_s }));
+    if route == Route::General {
+        let mut mtu = MtuDiscoveryConfig::default();
+        mtu.upper_bound(LOOPBACK_MTU_BYTES);
+        config.mtu_discovery_config(Some(mtu));
+    }
+    config
+}
+
+/// Returns the first connection ID of a new parallel connection.
+pub(super) fn parallel_connection_id() -> ConnectionId {
+    let random = RandomConnectionIdGenerator::new(12).generate_cid();
+    ConnectionId::new(&[PARALLEL_PREFIX, &random].concat())
+}
+
+/// Whether a connection that begins with this ID is a parallel one.
+pub(super) fn is_parallel(id: &ConnectionId) -> bool {
+    id.starts_with(PARALLEL_PREFIX)
+}
+
+/// Whether this host's route to `address` has jumbo frames. Otherwise the peer need not probe for them.
+pub(super) fn has_jumbo_frames(local: SocketAddr, address: SocketAddr) -> bool {
+    let mtu = || -> std::io::Result<u32> {
+        let socket = UdpSocket::bind(local)?;
+        socket.connect(address)?;
+        Ok(match address {
+            SocketAddr::V4(_) => rustix::net::sockopt::ip_mtu(&socket)?,
+            SocketAddr::V6(_) => rustix::net::sockopt::ipv6_mtu(&socket)?,
+        })
+    };
+    mtu().is_ok_and(|mtu| mtu > 1_500)
+}
+
+/// Lets an endpoint receive the largest packets that are sent.
+pub(super) fn allow_large_packets(config: &mut EndpointConfig) {
+    config
+        .max_udp_payload_size(LOOPBACK_RECEIVE_BYTES)
+        .expect("the size is within QUIC's bounds");
+}
+
+/// Creates a QUIC endpoint on its own socket at `address`.
 pub(super) fn endpoint(
     address: SocketAddr,
-    route: Route,
-    mut config: EndpointConfig,
+    config: EndpointConfig,
     server: Option<ServerConfig>,
 ) -> Result<Endpoint, EndpointError> {
-    match route {
-        Route::General => {}
-        Route::Loopback => {
-            config
-                .max_udp_payload_size(LOOPBACK_RECEIVE_BYTES)
-                .expect("the size is within QUIC's bounds");
-        }
-    }
     let failed = |source| EndpointError::Socket { address, source };
     let socket = socket(address).map_err(failed)?;
     Endpoint::new(config, server, socket.into(), Arc::new(TokioRuntime)).map_err(failed)

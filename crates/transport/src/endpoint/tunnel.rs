@@ -22,7 +22,7 @@ use tokio_rustls::TlsStream;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
-use super::tuning::LOOPBACK_RECEIVE_BYTES;
+use super::tuning::allow_large_packets;
 
 /// The ALPN name of the outer TLS stream.
 pub(super) const ALPN: &[u8] = b"muster-tcp/1";
@@ -44,9 +44,7 @@ pub(super) fn endpoint(
     mut config: EndpointConfig,
     server: Option<ServerConfig>,
 ) -> io::Result<Endpoint> {
-    config
-        .max_udp_payload_size(LOOPBACK_RECEIVE_BYTES)
-        .expect("the size is within QUIC's bounds");
+    allow_large_packets(&mut config);
     let (tcp, _) = stream.get_ref();
     tcp.set_nodelay(true)?;
     let socket = TunnelSocket {

@@ -42,6 +42,8 @@ pub(super) struct FileTransfers {
     connection: Mutex<Option<(Link, Option<LocalStore>)>>,
     /// Bytes of files sent so far, for people.
     sent_bytes: Arc<AtomicU64>,
+    /// Held while a file is offered: its sender takes all requests of the master.
+    offer_lock: Mutex<()>,
 }
 
 impl FileTransfers {
@@ -53,6 +55,7 @@ impl FileTransfers {
             clock: Clock::start(),
             connection: Mutex::new(None),
             sent_bytes: Arc::default(),
+            offer_lock: Mutex::new(()),
         }
     }
 
@@ -114,7 +117,15 @@ impl FileTransfers {
             loop {
                 // Each try asks again which files are missing, and so continues where the last one failed.
                 let (link, local_store) = self.connect().await?;
-                match send_missing(&link, local_store, files, &self.sent_bytes).await {
+                match send_missing(
+                    &link,
+                    local_store,
+                    files,
+                    &self.sent_bytes,
+                    &self.offer_lock,
+                )
+                .await
+                {
                     Ok(()) => break,
                     Err(failure) => tries = count_failure(failure, tries).await?,
                 }

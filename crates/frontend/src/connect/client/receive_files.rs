@@ -9,6 +9,7 @@ use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest};
 use muster_store::Durability;
 use muster_transfer::fetch::send_request;
+use muster_transfer::ranges::{RangeReader, is_sent_in_ranges};
 use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, RefusalReason, TransferError};
 use muster_transfer::{CHUNK_BYTES, PACK_BYTES, PACK_FILES, SMALL_BYTES};
@@ -133,8 +134,16 @@ impl<'a> Download<'a> {
             count += 1;
         }
         let pack = &self.remaining[..count];
-        let request = BulkRequest::Get(pack.iter().map(ResultFile::digest).collect());
-        let (_, mut answer) = send_request(link, &request).await?;
+        let mut answer = match pack {
+            [only] if is_sent_in_ranges(link, only.bytes()) => {
+                let (digest, bytes) = (only.digest(), only.bytes());
+                Answer::Ranges(Box::new(RangeReader::new(link, FileRef { digest, bytes })))
+            }
+            _ => {
+                let request = BulkRequest::Get(pack.iter().map(ResultFile::digest).collect());
+                Answer::Stream(send_request(link, &request).await?.1)
+            }
+        };
         let mut left = pack;
         while let batch @ [_, ..] = next_batch(left) {
             self.receive_batch(&mut answer, batch).await?;
@@ -146,7 +155,7 @@ impl<'a> Download<'a> {
     /// Receives the next files up to the first that fails, and publishes them together.
     async fn receive_batch(
         &mut self,
-        answer: &mut RecvStream,
+        answer: &mut Answer,
         batch: &[ResultFile],
     ) -> Result<(), TransferFailure> {
         let (mut files, mut received) = (Vec::new(), Ok(()));
@@ -171,23 +180,15 @@ impl<'a> Download<'a> {
 
     async fn receive_file(
         &self,
-        answer: &mut RecvStream,
+        answer: &mut Answer,
         target: &ResultFile,
     ) -> Result<TempFile, TransferFailure> {
         let digest = target.digest();
-        let bytes = stream::read_length(answer).await?;
-        if bytes == ABSENT {
-            return Err(ClientError::ContentMissing { digest }.into());
-        }
-        if bytes != target.bytes() {
-            return Err(TransferError::Protocol.into());
-        }
         let (root, file) = (Arc::clone(&self.root), target.clone());
         let path = self.path.join(path_of(&target.target.name));
         let create = move |first: Vec<u8>| write(root.create_file(&file)?, &first);
-        let mut remaining = bytes;
-        let first =
-            stream::read_small(answer, remaining.min(SMALL_BYTES), &RateLimiter::default()).await?;
+        let mut remaining = target.bytes();
+        let first = answer.read(target, remaining).await?;
         remaining -= first.len() as u64;
         let written = if remaining == 0 {
             blocking(move || create(first)?.complete()).await
@@ -196,12 +197,7 @@ impl<'a> Download<'a> {
                 .await
                 .map_err(file_error(&path))?;
             while remaining > 0 {
-                let chunk = stream::read_small(
-                    answer,
-                    remaining.min(CHUNK_BYTES as u64),
-                    &RateLimiter::default(),
-                )
-                .await?;
+                let chunk = answer.read(target, remaining).await?;
                 remaining -= chunk.len() as u64;
                 file = blocking(move || write(file, &chunk))
                     .await
@@ -215,6 +211,43 @@ impl<'a> Download<'a> {
         } else {
             Err(TransferError::Refused(RefusalReason::WrongContents).into())
         }
+    }
+}
+
+/// The source of the requested files.
+enum Answer {
+    /// One stream with each file's length and contents.
+    Stream(RecvStream),
+    /// The ranges of one file.
+    Ranges(Box<RangeReader>),
+}
+
+impl Answer {
+    /// Reads the next of the `remaining` bytes of a file.
+    async fn read(
+        &mut self,
+        file: &ResultFile,
+        remaining: u64,
+    ) -> Result<Vec<u8>, TransferFailure> {
+        let missing = || {
+            ClientError::ContentMissing {
+                digest: file.digest(),
+            }
+            .into()
+        };
+        let answer = match self {
+            Answer::Ranges(ranges) => return ranges.read().await?.ok_or_else(missing),
+            Answer::Stream(answer) => answer,
+        };
+        let mut most = CHUNK_BYTES as u64;
+        if remaining == file.bytes() {
+            match stream::read_length(answer).await? {
+                ABSENT => return Err(missing()),
+                bytes if bytes != remaining => return Err(TransferError::Protocol.into()),
+                _ => most = SMALL_BYTES,
+            }
+        }
+        Ok(stream::read_small(answer, remaining.min(most), &RateLimiter::default()).await?)
     }
 }
 

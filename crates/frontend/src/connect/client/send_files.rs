@@ -8,13 +8,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_proto::Digest;
+use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::BulkRequest;
 use muster_store::Stamp;
 use muster_transfer::fetch::send_request;
+use muster_transfer::ranges::{accept_range, is_sent_in_ranges};
 use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, RefusalReason, TransferError};
 use muster_transfer::{CHUNK_BYTES, PACK_BYTES, SMALL_BYTES};
-use muster_transport::endpoint::Link;
+use muster_transport::endpoint::{Link, RateLimiter};
 use rustix::fs::OFlags;
 
 use super::ClientError;
@@ -28,6 +30,7 @@ pub(super) async fn send_missing(
     local_store: Option<LocalStore>,
     files: &[(Digest, PathBuf)],
     sent_bytes: &Arc<AtomicU64>,
+    offer_lock: &tokio::sync::Mutex<()>,
 ) -> Result<(), TransferFailure> {
     let mut missing = find_missing(link, files).await?;
     if let Some(local_store) = local_store
@@ -42,6 +45,11 @@ pub(super) async fn send_missing(
     }
     let mut outgoing = outgoing.into_iter().peekable();
     while let Some(first) = outgoing.next() {
+        if is_sent_in_ranges(link, first.bytes) {
+            let _alone = offer_lock.lock().await;
+            offer_file(link, &first, sent_bytes).await?;
+            continue;
+        }
         let mut bytes = first.bytes;
         let mut pack = vec![first];
         while let Some(next) =
@@ -76,6 +84,11 @@ struct OutgoingFile {
 }
 
 impl OutgoingFile {
+    fn changed(&self) -> ClientError {
+        let path = self.path.clone();
+        ClientError::InputChanged { path }
+    }
+
     async fn open(digest: Digest, path: &Path) -> Result<OutgoingFile, ClientError> {
         let path = path.to_owned();
         let file = path.clone();
@@ -104,7 +117,9 @@ async fn send_files(
     let sent = async {
         stream::write(&mut sending, &request.encode()).await?;
         for file in &files {
-            send_file(&mut sending, file, sent_bytes).await?;
+            stream::write(&mut sending, &file.bytes.to_le_bytes()).await?;
+            let mut source = InputReader::open(file).await?;
+            source.send(&mut sending, file.bytes, sent_bytes).await?;
         }
         sending
             .finish()
@@ -124,50 +139,103 @@ async fn send_files(
     }
 }
 
-/// Sends one file and hashes it on the way. If it changed after it was hashed, the transfer fails (X4), even if the
-/// bytes sent are the old ones.
-async fn send_file(
-    sending: &mut quinn::SendStream,
+/// Offers a large file, and sends the ranges that the master requests.
+async fn offer_file(
+    link: &Link,
     file: &OutgoingFile,
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
-    stream::write(sending, &file.bytes.to_le_bytes()).await?;
-    let path = file.path.clone();
-    let source = blocking(move || open_file(&path)).await;
-    let changed = || {
-        let path = file.path.clone();
-        TransferFailure::Permanent(ClientError::InputChanged { path })
+    let offered = FileRef {
+        digest: file.digest,
+        bytes: file.bytes,
     };
-    let (mut source, stamp) = source
-        .map_err(file_error(&file.path))?
-        .ok_or_else(changed)?;
-    let mut hasher = blake3::Hasher::new();
-    let mut remaining = file.bytes;
-    while remaining > 0 {
-        let most = remaining.min(CHUNK_BYTES as u64);
-        let read = blocking(move || {
-            let mut chunk = Vec::new();
-            (&source).take(most).read_to_end(&mut chunk)?;
-            hasher.update(&chunk);
-            Ok((source, hasher, chunk))
-        });
-        let chunk;
-        (source, hasher, chunk) = read.await.map_err(file_error(&file.path))?;
-        if chunk.is_empty() {
-            break;
+    let mut source = InputReader::open(file).await?;
+    let credit = link.window().send(file.bytes);
+    let (_, mut answer) = send_request(link, &BulkRequest::Offer(offered)).await?;
+    let send = async {
+        while source.remaining > 0 {
+            let (mut sending, bytes) =
+                accept_range(link, offered, file.bytes - source.remaining).await?;
+            credit.renew();
+            source.send(&mut sending, bytes, sent_bytes).await?;
         }
-        remaining -= chunk.len() as u64;
-        stream::write(sending, &chunk).await?;
-        sent_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        Ok::<(), TransferFailure>(())
+    };
+    // The master watches the progress, and its answer says why it has stopped a range.
+    let mut accepted = Vec::new();
+    tokio::select! {
+        Err(failure @ (TransferFailure::Permanent(_) | TransferFailure::Connection(TransferError::Stalled))) = send => return Err(failure),
+        answered = stream::read_arrived(&mut answer, 1, &mut accepted) => answered?,
+    };
+    match accepted[..] {
+        [1] => Ok(()),
+        _ => Err(TransferError::ConnectionLost.into()),
     }
-    if remaining > 0 || *hasher.finalize().as_bytes() != file.digest.0 {
-        return Err(changed());
+}
+
+/// Reads a file and hashes it on the way. If it changed after it was hashed, the transfer fails
+/// before its last bytes (X4), even if the bytes sent are the old ones.
+struct InputReader<'a> {
+    file: &'a OutgoingFile,
+    source: Arc<File>,
+    stamp: Stamp,
+    hasher: Box<blake3::Hasher>,
+    remaining: u64,
+}
+
+impl<'a> InputReader<'a> {
+    async fn open(file: &'a OutgoingFile) -> Result<InputReader<'a>, ClientError> {
+        let path = file.path.clone();
+        let opened = blocking(move || open_file(&path)).await;
+        let (source, stamp) = opened
+            .map_err(file_error(&file.path))?
+            .ok_or_else(|| file.changed())?;
+        Ok(InputReader {
+            file,
+            source: Arc::new(source),
+            stamp,
+            hasher: Box::default(),
+            remaining: file.bytes,
+        })
     }
-    let path = file.path.clone();
-    let now = blocking(move || std::fs::metadata(path)).await;
-    match now {
-        Ok(now) if Stamp::of(&now) == stamp => Ok(()),
-        Ok(_) | Err(_) => Err(changed()),
+
+    /// Sends the next `bytes` of the file.
+    async fn send(
+        &mut self,
+        sending: &mut quinn::SendStream,
+        mut bytes: u64,
+        sent_bytes: &AtomicU64,
+    ) -> Result<(), TransferFailure> {
+        loop {
+            let length = bytes.min(CHUNK_BYTES as u64);
+            stream::write_owned(sending, self.read(length).await?, &RateLimiter::default()).await?;
+            sent_bytes.fetch_add(length, Ordering::Relaxed);
+            bytes -= length;
+            if bytes == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn read(&mut self, bytes: u64) -> Result<Vec<u8>, ClientError> {
+        self.remaining -= bytes;
+        let (source, mut hasher) = (Arc::clone(&self.source), std::mem::take(&mut self.hasher));
+        let path_at_end = (self.remaining == 0).then(|| self.file.path.clone());
+        let (digest, stamp) = (self.file.digest, self.stamp);
+        let read = blocking(move || {
+            let mut chunk = Vec::with_capacity(bytes as usize);
+            (&*source).take(bytes).read_to_end(&mut chunk)?;
+            hasher.update(&chunk);
+            let is_unchanged = path_at_end.is_none_or(|path| {
+                *hasher.finalize().as_bytes() == digest.0
+                    && std::fs::metadata(path).is_ok_and(|now| Stamp::of(&now) == stamp)
+            });
+            Ok((is_unchanged && chunk.len() as u64 == bytes).then_some((hasher, chunk)))
+        });
+        let read = read.await.map_err(file_error(&self.file.path))?;
+        let (hasher, chunk) = read.ok_or_else(|| self.file.changed())?;
+        self.hasher = hasher;
+        Ok(chunk)
     }
 }
 

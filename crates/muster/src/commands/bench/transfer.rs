@@ -39,6 +39,12 @@ pub struct TransferArgs {
     /// Simulated bandwidth in megabits per second
     #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: Option<u64>,
+    /// Length of the queue before that bandwidth in milliseconds; packets beyond it are dropped
+    #[arg(long, value_name = "MS", default_value_t = 100, requires = "rate", value_parser = clap::value_parser!(u64).range(0..=10_000))]
+    queue: u64,
+    /// Largest packet of the simulated network in bytes, such as 1500 [default: the 6500 of one host]
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(1_280..))]
+    mtu: Option<u16>,
     /// Directory for the two stores, such as one in memory [default: in your state directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -70,12 +76,18 @@ struct Measured {
     tcp_tls: Option<Speed>,
     /// The speed relative to the simulated bandwidth.
     of_rate: Option<f64>,
+    /// The share of the sent bytes that the simulated queue has dropped.
+    dropped: Option<f64>,
+    /// The size of the largest packets that have passed, without the headers of IP and UDP.
+    packet_bytes: u16,
 }
 
 #[derive(Clone, Copy, Debug, Serialize)]
 struct Speed {
     seconds: f64,
     bytes_per_s: f64,
+    /// The rate of the second half of the bytes.
+    second_half_bytes_per_s: f64,
     /// Processor seconds for 10^9 bytes, of both ends and the path.
     processor_s_per_gb: f64,
 }
@@ -92,6 +104,8 @@ pub fn run(args: &TransferArgs) -> Result<(), CommandError> {
 }
 
 fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
+    // As a daemon does.
+    muster_transport::memory::return_large_buffers();
     let conditions = args.conditions();
     let lengths = vec![args.bytes; args.files as usize];
     let bytes = args.bytes * u64::from(args.files);
@@ -118,10 +132,16 @@ fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
         contents.cpu_seconds / (bare.cpu_seconds + alone.cpu_seconds)
     });
     let of_parts: Vec<f64> = of_parts.collect();
+    let dropped = args
+        .rate
+        .map(|_| median(contents.iter().map(|it| it.dropped).collect()));
+    let packet_bytes = contents.iter().map(|it| it.packet_bytes).max().unwrap_or(0);
     let contents = speed(&contents, bytes);
     Ok(Measured {
         schema: "muster.bench.transfer/1",
         files: args.files,
+        dropped,
+        packet_bytes,
         bytes,
         contents,
         bare: speed(&bare, bytes),
@@ -139,13 +159,16 @@ fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
 impl TransferArgs {
     /// Returns the simulated network, if an option asks for one.
     fn conditions(&self) -> Option<NetworkConditions> {
-        if self.delay.is_none() && self.loss.is_none() && self.rate.is_none() {
+        if self.delay.is_none() && self.loss.is_none() && self.rate.is_none() && self.mtu.is_none()
+        {
             return None;
         }
         Some(NetworkConditions {
             delay: Span::millis(self.delay.unwrap_or(0)),
             lost_permille: (self.loss.unwrap_or(0.0) * 10.0).round() as u32,
             bytes_per_s: self.rate.map(|mbit| mbit * 125_000),
+            queue_time: Span::millis(self.queue),
+            mtu: self.mtu,
             ..NetworkConditions::GOOD
         })
     }
@@ -164,6 +187,9 @@ fn speed(took: &[Measurement], bytes: u64) -> Speed {
     Speed {
         seconds,
         bytes_per_s: bytes as f64 / seconds,
+        second_half_bytes_per_s: bytes as f64
+            / 2.0
+            / median(took.iter().map(|it| it.second_half_seconds).collect()),
         processor_s_per_gb: processors * 1e9 / bytes.max(1) as f64,
     }
 }
@@ -175,6 +201,11 @@ fn print(measured: &Measured) {
         println!("{name:<22} {megabytes:>8.1} MB/s {processor:>6.2} processor s/GB");
     };
     line("store to store", measured.contents);
+    let second_half = measured.contents.second_half_bytes_per_s / 1e6;
+    println!(
+        "{:<22} {second_half:>8.1} MB/s, packets of {} bytes",
+        "its second half", measured.packet_bytes
+    );
     if let Some(one_host) = measured.one_host {
         line("the same on one host", one_host);
     }
@@ -197,6 +228,12 @@ fn print(measured: &Measured) {
     }
     if let Some(of_rate) = measured.of_rate {
         println!("and {:.0} % of what the path carries", of_rate * 100.0);
+    }
+    if let Some(dropped) = measured.dropped {
+        println!(
+            "the queue has dropped {:.1} % of the packets",
+            dropped * 100.0
+        );
     }
 }
 

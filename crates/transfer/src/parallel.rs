@@ -1,0 +1,131 @@
+//! Adds parallel connections to a bulk connection whose path is fast.
+//!
+//! One connection uses one core, and a pair's first one shares its thread with the event loop. So
+//! the side that has dialled measures the rate while files move, and dials more connections. These
+//! carry the segments of large files in both directions, and are closed when they are idle. A narrow
+//! link keeps one connection, and so takes one share of a bottleneck.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_proto::wire::CloseCode;
+use muster_transport::endpoint::{
+    Carrier, FAST_BYTES_PER_S, Link, dial_parallel, transfer_threads,
+};
+use muster_transport::identity::Credentials;
+use muster_transport::tasks::Tasks;
+use tokio::time::{Instant, sleep};
+
+use crate::serve::serve;
+use crate::{ConnectionPool, StoreHandle};
+
+/// Keeps as many parallel connections beside a link that this process has dialled as its rate needs.
+/// Never returns.
+pub async fn maintain(link: &Link, credentials: &Credentials, store: &StoreHandle) {
+    if link.carrier() == Carrier::Tcp || !link.has_current_bulk_protocol() {
+        return std::future::pending().await;
+    }
+    loop {
+        link.window().wait_for_use().await;
+        follow_rate(link, credentials, store).await;
+    }
+}
+
+/// Serves a parallel connection that a peer has dialled, as long as that peer's bulk connection lasts.
+pub async fn accept(link: Link, connections: &ConnectionPool, store: StoreHandle) {
+    let first = connections.get(link.peer());
+    match first.filter(|it| it.parallel_links().len() < ACCEPTED_MAX) {
+        Some(first) => serve_beside(&first, link, store).await,
+        None => link.close(CloseCode::Full),
+    }
+}
+
+/// Adds connections until the transfers have ended.
+async fn follow_rate(link: &Link, credentials: &Credentials, store: &StoreHandle) {
+    let (mut served, mut dialled, mut used_at) = (Tasks::new(), 0, Instant::now());
+    loop {
+        let wanted = connections_for(measure_rate(link).await).min(transfer_threads());
+        if link
+            .parallel_links()
+            .iter()
+            .chain([link])
+            .any(|it| it.window().is_used())
+        {
+            used_at = Instant::now();
+        } else if dialled == 0 || used_at.elapsed() > IDLE_TIME {
+            return;
+        }
+        if dialled < wanted {
+            // A connection that fails is not replaced before the next transfer.
+            dialled += 1;
+            match dial_parallel(link.remote_address(), credentials, link.peer().role).await {
+                Ok(added) if added.peer() == link.peer() => {
+                    let (first, store) = (link.clone(), store.clone());
+                    served.spawn("parallel connection", async move {
+                        serve_beside(&first, added, store).await
+                    });
+                }
+                Ok(other) => other.close(CloseCode::Done),
+                Err(why) => tracing::debug!(peer = %link.peer(), %why, "no parallel connection"),
+            }
+        }
+    }
+}
+
+/// Returns the bytes per second of the busier direction.
+async fn measure_rate(link: &Link) -> u64 {
+    let (began, before) = (Instant::now(), link.statistics());
+    sleep(before.rtt.max(MEASURED_TIME_MIN)).await;
+    let after = link.statistics();
+    let bytes =
+        (after.sent_bytes - before.sent_bytes).max(after.received_bytes - before.received_bytes);
+    (bytes as f64 / began.elapsed().as_secs_f64()) as u64
+}
+
+fn connections_for(bytes_per_s: u64) -> usize {
+    usize::from(bytes_per_s >= FAST_BYTES_PER_S) + (bytes_per_s / CORE_BYTES_PER_S) as usize
+}
+
+async fn serve_beside(first: &Link, link: Link, store: StoreHandle) {
+    let added = AddedLink {
+        first,
+        link: first.add_parallel(link),
+    };
+    let mut server = Tasks::new();
+    // Without a pool there are no pushes, which belong to the first connection.
+    server.spawn_on(
+        &added.link.runtime(),
+        "parallel server",
+        serve(added.link.clone(), Arc::default(), store),
+    );
+    tokio::select! {
+        () = server.join() => {}
+        _ = first.closed() => {}
+        () = added.link.close_when_revoked() => {}
+    }
+}
+
+/// Closes a parallel connection when it is dropped.
+struct AddedLink<'a> {
+    first: &'a Link,
+    link: Link,
+}
+
+impl Drop for AddedLink<'_> {
+    fn drop(&mut self) {
+        if !self.link.is_closed() {
+            self.link.close(CloseCode::Done);
+        }
+        // This frees its socket and buffers.
+        self.first.parallel_links();
+    }
+}
+
+/// The rate for which one more connection is dialled: half of what a slow core carries.
+const CORE_BYTES_PER_S: u64 = 200_000_000;
+/// The shortest measurement. A transfer that ends within it is not worth a handshake.
+const MEASURED_TIME_MIN: Duration = Duration::from_millis(50);
+/// The time after which unused parallel connections are closed.
+const IDLE_TIME: Duration = Duration::from_secs(10);
+/// Parallel connections of one peer.
+const ACCEPTED_MAX: usize = 16;

@@ -1,0 +1,157 @@
+//! Moves a large file between a distant user and a master, over as many streams as the path needs.
+//!
+//! A user has no store, and reads or writes a file from its beginning to its end. So the receiver
+//! requests ranges ahead and reads them in order. It verifies the digest of the whole.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use muster_proto::task::FileRef;
+use muster_proto::wire::bulk::{ABSENT, BulkRequest};
+use muster_transport::endpoint::{Link, ReceiveCredit};
+use quinn::{RecvStream, SendStream};
+use tokio::time::timeout;
+
+use crate::stream::{self, TransferError};
+use crate::{CHUNK_BYTES, PACK_BYTES, SEGMENT_BYTES, STALL_TIMEOUT};
+
+/// Whether a file of this length goes as ranges. Near peers are as fast with one stream.
+pub fn is_sent_in_ranges(link: &Link, bytes: u64) -> bool {
+    bytes > PACK_BYTES && link.is_distant() && link.has_current_bulk_protocol()
+}
+
+/// Reads a peer's file in order.
+#[derive(Debug)]
+pub struct RangeReader {
+    link: Link,
+    file: FileRef,
+    /// The end of what has been requested.
+    offset: u64,
+    requested: VecDeque<RequestedRange>,
+}
+
+#[derive(Debug)]
+struct RequestedRange {
+    stream: RecvStream,
+    left: u64,
+    has_begun: bool,
+    credit: ReceiveCredit,
+}
+
+impl RangeReader {
+    /// Prepares to read a file.
+    pub fn new(link: &Link, file: FileRef) -> RangeReader {
+        RangeReader {
+            link: link.clone(),
+            file,
+            offset: 0,
+            requested: VecDeque::new(),
+        }
+    }
+
+    /// Returns the next bytes, which are empty at the end; none if the peer lacks the file.
+    ///
+    /// # Errors
+    /// The transfer fails, or the peer's file has another length.
+    pub async fn read(&mut self) -> Result<Option<Vec<u8>>, TransferError> {
+        self.request_ahead().await?;
+        let Some(range) = self.requested.front_mut() else {
+            return Ok(Some(Vec::new()));
+        };
+        if !std::mem::replace(&mut range.has_begun, true) {
+            match stream::read_length(&mut range.stream).await? {
+                ABSENT => return Ok(None),
+                bytes if bytes != self.file.bytes => return Err(TransferError::Protocol),
+                _ => {}
+            }
+        }
+        let bytes = range.left.min(CHUNK_BYTES as u64);
+        let chunk = stream::read_small(&mut range.stream, bytes, self.link.rate_limiter()).await?;
+        range.left -= bytes;
+        range.credit.consume(bytes);
+        if range.left == 0 {
+            self.requested.pop_front();
+        }
+        Ok(Some(chunk))
+    }
+
+    async fn request_ahead(&mut self) -> Result<(), TransferError> {
+        while self.offset < self.file.bytes
+            && (self.requested.is_empty() || self.link.window().room() > 0)
+        {
+            // The peer may allow another stream only when one of these has been read.
+            let patience = if self.requested.is_empty() {
+                STALL_TIMEOUT
+            } else {
+                Duration::ZERO
+            };
+            let opened = match timeout(patience, self.link.open()).await {
+                Err(_) if patience.is_zero() => break,
+                opened => opened.map_err(|_| TransferError::Stalled)?,
+            };
+            let (mut sending, stream) = opened.map_err(|_| TransferError::ConnectionLost)?;
+            let (digest, offset) = (self.file.digest, self.offset);
+            let left = (self.file.bytes - offset).min(SEGMENT_BYTES);
+            let credit = self.link.window().receive(left);
+            sending.set_priority(stream::REQUEST_PRIORITY).ok();
+            stream::write(
+                &mut sending,
+                &BulkRequest::Range {
+                    digest,
+                    offset,
+                    bytes: left as u32,
+                }
+                .encode(),
+            )
+            .await?;
+            self.requested.push_back(RequestedRange {
+                stream,
+                left,
+                has_begun: false,
+                credit,
+            });
+            self.offset += left;
+        }
+        Ok(())
+    }
+}
+
+/// Waits for the request for an offered file's range at `offset`. Returns its stream and its length.
+///
+/// # Errors
+/// The connection has ended.
+pub async fn accept_range(
+    link: &Link,
+    file: FileRef,
+    offset: u64,
+) -> Result<(SendStream, u64), TransferError> {
+    loop {
+        let (mut sending, mut receiving) = link
+            .accept()
+            .await
+            .map_err(|_| TransferError::ConnectionLost)?;
+        // Other requests are left over from an offer that has failed.
+        if let Ok(BulkRequest::Range {
+            digest,
+            offset: wanted,
+            bytes: bytes @ 1..,
+        }) = stream::read_request(&mut receiving).await
+            && (digest, wanted) == (file.digest, offset)
+            && begin_range(&mut sending, file.bytes, offset).await.is_ok()
+        {
+            return Ok((sending, u64::from(bytes).min(file.bytes - offset)));
+        }
+    }
+}
+
+/// Begins the answer to a request. Earlier ranges are sent first, because they are read first.
+pub(crate) async fn begin_range(
+    sending: &mut SendStream,
+    file_bytes: u64,
+    offset: u64,
+) -> Result<(), TransferError> {
+    sending
+        .set_priority(-i32::try_from(offset / SEGMENT_BYTES).unwrap_or(i32::MAX))
+        .ok();
+    stream::write(sending, &file_bytes.to_le_bytes()).await
+}

@@ -1,0 +1,241 @@
+//! The congestion window for a distant peer: the measured delivery rate times the round trip.
+//!
+//! The ideas are those of BBR. But quinn derives its pacing rate from the window, so the window
+//! alone has to keep the bottleneck's queue short. Time is counted in *rounds*: a round ends when a
+//! packet that was sent in it is acknowledged.
+//!
+//! ```text
+//! Startup --rate is flat, or loss--> Cruise --six rounds--> Probe --rate has grown--> Probe
+//!                                      ^------rate is flat, or loss------'
+//! ```
+//!
+//! A loss of less than 2 % counts as noise. More sets a ceiling, which probes raise slowly.
+
+use std::time::Duration;
+
+/// The state of one path. All times count from the start of its connection.
+#[derive(Clone, Debug)]
+pub(super) struct RateModel {
+    phase: Phase,
+    packet_bytes: u64,
+    window: u64,
+    /// Bytes per second of the latest rounds.
+    rates: [u64; RATE_ROUNDS],
+    rtt_min: Duration,
+    round: Round,
+    last_round: Round,
+    /// The lost bytes beyond the tolerated share.
+    excess_loss: u64,
+    /// When the window was last reduced. The loss of earlier packets says nothing about it.
+    reduced_at: Duration,
+    ceiling: u64,
+    /// What the next probe adds to the ceiling.
+    ceiling_step: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    /// The window doubles in each round.
+    Startup { best_rate: u64, flat_rounds: u8 },
+    /// The window fills the path and a short queue.
+    Cruise { rounds_left: u8 },
+    /// The window is a quarter larger. The second round shows whether the rate follows.
+    Probe { former_rate: u64, is_second: bool },
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Round {
+    begins: Duration,
+    acked_bytes: u64,
+    /// Those that were acknowledged while the sender had nothing to send.
+    app_limited_bytes: u64,
+    rtt_min: Option<Duration>,
+}
+
+impl Round {
+    fn is_app_limited(&self) -> bool {
+        self.app_limited_bytes > self.acked_bytes / 8
+    }
+}
+
+/// An acknowledged packet.
+pub(super) struct Ack {
+    pub sent: Duration,
+    pub bytes: u64,
+    pub is_app_limited: bool,
+}
+
+impl RateModel {
+    /// Begins with the rate that the path is known to carry, which may be 0.
+    pub fn new(packet_bytes: u16, known_bytes_per_s: u64) -> RateModel {
+        let mut rates = [0; RATE_ROUNDS];
+        rates[0] = known_bytes_per_s;
+        RateModel {
+            phase: STARTUP,
+            packet_bytes: packet_bytes.into(),
+            window: INITIAL_PACKETS * u64::from(packet_bytes),
+            rates,
+            rtt_min: Duration::MAX,
+            round: Round::default(),
+            last_round: Round::default(),
+            excess_loss: 0,
+            reduced_at: Duration::ZERO,
+            ceiling: u64::MAX,
+            ceiling_step: 0,
+        }
+    }
+
+    /// The bytes that may be in flight.
+    pub fn window(&self) -> u64 {
+        self.window.min(self.ceiling).max(self.window_min())
+    }
+
+    pub fn set_packet_bytes(&mut self, bytes: u16) {
+        self.packet_bytes = bytes.into();
+    }
+
+    pub fn on_ack(&mut self, now: Duration, ack: &Ack) {
+        let rtt = now.saturating_sub(ack.sent);
+        self.rtt_min = self.rtt_min.min(rtt);
+        self.round.rtt_min = Some(self.round.rtt_min.map_or(rtt, |it| it.min(rtt)));
+        self.round.acked_bytes += ack.bytes;
+        self.round.app_limited_bytes += ack.bytes * u64::from(ack.is_app_limited);
+        self.excess_loss = self.excess_loss.saturating_sub(ack.bytes / LOSS_DIVISOR);
+        if let Phase::Startup { .. } = self.phase {
+            let delivered = bytes_in(self.rate(), self.rtt_min);
+            let is_used = self.window < 4 * delivered.max(self.round.acked_bytes);
+            let has_room = rtt < self.rtt_min + 3 * self.queue_time();
+            self.window = delivered.max(self.window + ack.bytes * u64::from(is_used && has_room));
+        }
+        if ack.sent >= self.round.begins && now > self.round.begins {
+            self.end_round(now);
+        }
+    }
+
+    /// Notes lost packets, the last of which was sent at `sent`.
+    pub fn on_loss(&mut self, now: Duration, sent: Duration, bytes: u64) {
+        if sent > self.reduced_at {
+            self.excess_loss += bytes;
+        }
+        if self.excess_loss > 2 * self.packet_bytes + self.window() / LOSS_DIVISOR {
+            self.on_congestion(now, sent);
+        }
+    }
+
+    /// Lowers the ceiling, at most once in a round trip.
+    pub fn on_congestion(&mut self, now: Duration, sent: Duration) {
+        if sent > self.reduced_at {
+            self.ceiling = self.window() * 4 / 5;
+            self.ceiling_step = (self.ceiling / 32).max(self.packet_bytes / 4);
+            (self.excess_loss, self.reduced_at) = (0, now);
+            self.cruise(CRUISE_ROUNDS);
+        }
+    }
+
+    /// Forgets a path that has lost all packets for several round trips.
+    pub fn on_outage(&mut self, now: Duration) {
+        *self = RateModel {
+            packet_bytes: self.packet_bytes,
+            window: self.window_min(),
+            reduced_at: now,
+            ..RateModel::new(0, 0)
+        };
+    }
+
+    fn end_round(&mut self, now: Duration) {
+        let round = self.round;
+        let rate = (round.acked_bytes as f64 / (now - round.begins).as_secs_f64()) as u64;
+        let shows_path = !round.is_app_limited() && !self.last_round.is_app_limited();
+        if shows_path || rate > self.rate() {
+            self.rates.rotate_right(1);
+            self.rates[0] = rate;
+        }
+        self.last_round = round;
+        self.round = Round {
+            begins: now,
+            ..Round::default()
+        };
+        match self.phase {
+            Phase::Startup { best_rate, .. } if rate > best_rate + best_rate / 4 => {
+                self.phase = Phase::Startup {
+                    best_rate: rate,
+                    flat_rounds: 0,
+                };
+            }
+            Phase::Startup { .. } if !shows_path => {}
+            Phase::Startup { flat_rounds: 2, .. } => self.cruise(CRUISE_ROUNDS),
+            Phase::Startup {
+                ref mut flat_rounds,
+                ..
+            } => *flat_rounds += 1,
+            Phase::Cruise { rounds_left: 1 } => self.probe(),
+            Phase::Cruise { rounds_left } => self.cruise(rounds_left - 1),
+            Phase::Probe {
+                is_second: ref mut is_second @ false,
+                ..
+            } => *is_second = true,
+            Phase::Probe { former_rate, .. } if rate > former_rate + former_rate / 8 => {
+                self.probe()
+            }
+            Phase::Probe { .. } => self.cruise(CRUISE_ROUNDS),
+        }
+    }
+
+    fn cruise(&mut self, rounds_left: u8) {
+        self.phase = Phase::Cruise { rounds_left };
+        self.window = bytes_in(self.rate(), self.target_rtt()) + self.window_min();
+    }
+
+    /// A probe allows for the queues of other senders, so that they do not starve this one.
+    fn probe(&mut self) {
+        let (former_rate, is_second) = (self.rate(), false);
+        self.phase = Phase::Probe {
+            former_rate,
+            is_second,
+        };
+        let rtt = self
+            .target_rtt()
+            .max(self.last_round.rtt_min.unwrap_or_default());
+        self.window = bytes_in(former_rate + former_rate / 4, rtt) + self.window_min();
+        if self.window > self.ceiling {
+            self.ceiling += self.ceiling_step;
+            self.ceiling_step = (2 * self.ceiling_step).min(self.ceiling);
+        }
+    }
+
+    fn rate(&self) -> u64 {
+        self.rates.into_iter().max().unwrap_or(0)
+    }
+
+    fn target_rtt(&self) -> Duration {
+        self.rtt_min.saturating_add(self.queue_time())
+    }
+
+    /// The queue that keeps the bottleneck busy although acknowledgements come in batches.
+    fn queue_time(&self) -> Duration {
+        (self.rtt_min / 4).max(QUEUE_TIME_MIN)
+    }
+
+    fn window_min(&self) -> u64 {
+        4 * self.packet_bytes
+    }
+}
+
+fn bytes_in(bytes_per_s: u64, time: Duration) -> u64 {
+    (bytes_per_s as f64 * time.min(RTT_MAX).as_secs_f64()) as u64
+}
+
+const STARTUP: Phase = Phase::Startup {
+    best_rate: 0,
+    flat_rounds: 0,
+};
+const INITIAL_PACKETS: u64 = 32;
+const CRUISE_ROUNDS: u8 = 6;
+/// Rounds for which a rate counts: more than from one probe to the next.
+const RATE_ROUNDS: usize = 10;
+/// One of so many bytes may be lost without an effect.
+const LOSS_DIVISOR: u64 = 50;
+/// A busy host delays a process by about this time.
+const QUEUE_TIME_MIN: Duration = Duration::from_millis(10);
+/// A longer round trip, or one that is not measured yet, makes the window no larger.
+const RTT_MAX: Duration = Duration::from_secs(3);

@@ -1,0 +1,164 @@
+//! Runs the controller against a model of a bottleneck whose queue drops its tail.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use muster_proto::rng::Rng;
+
+use super::rate_model::{Ack, RateModel};
+
+#[test]
+fn a_link_is_filled_with_few_drops_and_a_short_queue() {
+    for seed in 0..60 {
+        let mut rng = Rng::new(seed);
+        let mut pick = |values: &[u64]| values[rng.below(values.len() as u64) as usize];
+        let link = Bottleneck {
+            mbit: pick(&[2, 20, 100]),
+            rtt_ms: pick(&[10, 40, 100, 200]),
+            queue_ms: pick(&[20, 40, 100, 1_000]),
+            lost_permille: pick(&[0, 0, 1, 10]),
+        };
+        let seen = link.run(1);
+        assert!(seen.shares[0] > 0.9, "{link:?} {seen:?}");
+        // The slowest link holds so few packets that one more is a tenth of the window.
+        let dropped_max = if link.mbit == 2 { 0.04 } else { 0.02 };
+        assert!(seen.dropped < dropped_max, "{link:?} {seen:?}");
+        assert!(seen.queue_ms < 60 + link.rtt_ms / 2, "{link:?} {seen:?}");
+    }
+}
+
+#[test]
+fn later_senders_get_a_share() {
+    for queue_ms in [20, 40, 1_000] {
+        let link = Bottleneck {
+            mbit: 20,
+            rtt_ms: 40,
+            queue_ms,
+            lost_permille: 0,
+        };
+        let seen = link.run(3);
+        assert!(
+            seen.shares.iter().all(|share| *share > 0.1),
+            "{link:?} {seen:?}"
+        );
+        assert!(
+            seen.dropped < 0.03 && seen.queue_ms < 100,
+            "{link:?} {seen:?}"
+        );
+    }
+}
+
+#[derive(Debug)]
+struct Bottleneck {
+    mbit: u64,
+    rtt_ms: u64,
+    queue_ms: u64,
+    lost_permille: u64,
+}
+
+#[derive(Debug)]
+struct Seen {
+    /// Each sender's share of the link in the second half.
+    shares: Vec<f64>,
+    /// The share of all packets that found the queue full.
+    dropped: f64,
+    /// The mean wait in the queue.
+    queue_ms: u64,
+}
+
+struct Sender {
+    model: RateModel,
+    in_flight: VecDeque<Packet>,
+    /// When quinn's pacer would release the next packet.
+    paced_us: u64,
+    rtt_us: u64,
+    delivered: u64,
+}
+
+struct Packet {
+    sent_us: u64,
+    known_us: u64,
+    is_lost: bool,
+}
+
+impl Bottleneck {
+    /// Runs senders that start three seconds apart.
+    fn run(&self, senders: u64) -> Seen {
+        let (rtt_us, packet_us) = (self.rtt_ms * 1_000, PACKET_BYTES * 8 / self.mbit);
+        let mut senders = Vec::from_iter((0..senders).map(|number| Sender {
+            model: RateModel::new(PACKET_BYTES as u16, 0),
+            in_flight: VecDeque::new(),
+            paced_us: number * 3_000_000,
+            rtt_us,
+            delivered: 0,
+        }));
+        let (mut rng, mut free_us) = (Rng::new(1), 0);
+        let (mut sent, mut dropped, mut waited_us) = (0, 0, 0);
+        for now in (0..RUN_US).step_by(1_000) {
+            let (count, first) = (senders.len(), rng.below(6) as usize);
+            for at in first..first + count {
+                let sender = &mut senders[at % count];
+                sender.hear(now);
+                while sender.take_turn(now) {
+                    free_us = now.max(free_us);
+                    let is_dropped = free_us - now > self.queue_ms * 1_000;
+                    sent += 1;
+                    dropped += u64::from(is_dropped);
+                    waited_us += free_us - now;
+                    free_us += packet_us * u64::from(!is_dropped);
+                    sender.in_flight.push_back(Packet {
+                        sent_us: now,
+                        known_us: free_us + rtt_us,
+                        is_lost: is_dropped || rng.below(1_000) < self.lost_permille,
+                    });
+                }
+            }
+        }
+        let share = |it: &Sender| (2 * it.delivered * packet_us) as f64 / RUN_US as f64;
+        Seen {
+            shares: senders.iter().map(share).collect(),
+            dropped: dropped as f64 / sent as f64,
+            queue_ms: waited_us / sent / 1_000,
+        }
+    }
+}
+
+impl Sender {
+    fn hear(&mut self, now_us: u64) {
+        let due = self
+            .in_flight
+            .iter()
+            .take_while(|it| it.known_us <= now_us)
+            .count();
+        for packet in self.in_flight.drain(..due) {
+            let [now, sent] = [now_us, packet.sent_us].map(Duration::from_micros);
+            if packet.is_lost {
+                self.model.on_loss(now, sent, PACKET_BYTES);
+                continue;
+            }
+            self.model.on_ack(
+                now,
+                &Ack {
+                    sent,
+                    bytes: PACKET_BYTES,
+                    is_app_limited: false,
+                },
+            );
+            self.rtt_us = (7 * self.rtt_us + now_us - packet.sent_us) / 8;
+            self.delivered += u64::from(now_us > RUN_US / 2);
+        }
+    }
+
+    fn take_turn(&mut self, now_us: u64) -> bool {
+        let packets = self.model.window() / PACKET_BYTES;
+        let may_send = (self.in_flight.len() as u64) < packets && self.paced_us <= now_us;
+        if may_send {
+            let interval = self.rtt_us * 4 / 5 / packets;
+            self.paced_us = self.paced_us.max(now_us.saturating_sub(2_000)) + interval;
+        }
+        may_send
+    }
+}
+
+const PACKET_BYTES: u64 = 1_450;
+const RUN_US: u64 = 40_000_000;

@@ -1,0 +1,219 @@
+//! The bytes that a bulk connection has in flight, which follow its path.
+//!
+//! quinn fixes the window of a stream. So a receiver requests a file in segments, a stream for each,
+//! and asks here how many bytes it may request. A sender buffers what its congestion window needs.
+//! Both take what exceeds [`WINDOW_BYTES_MIN`] from the budget of the process.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_proto::limits::{WINDOW_BUDGET_BYTES, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN};
+use quinn::{Connection, VarInt};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::congestion::LONG_RTT_MIN;
+use super::tuning::{BULK_STREAMS, STREAM_WINDOW_BYTES, WINDOW_BYTES};
+
+/// The windows of one connection, in both directions.
+#[derive(Debug)]
+pub struct PathWindow {
+    connection: Connection,
+    state: Mutex<WindowState>,
+    used: Notify,
+}
+
+#[derive(Debug)]
+struct WindowState {
+    /// The bytes that may be requested at once.
+    target: u64,
+    measured_at: Instant,
+    /// All bytes that had arrived by then.
+    measured_bytes: u64,
+    /// Bytes that are requested and have not arrived.
+    awaited: u64,
+    /// Bytes of the requests that have not ended.
+    requested: u64,
+    /// Bytes of the answers that have not ended.
+    answered: u64,
+    send_window: u64,
+    /// Its part of the budget.
+    charged: u64,
+}
+
+/// Room for the answer to a request. Dropping it frees the room.
+#[derive(Debug)]
+pub struct ReceiveCredit {
+    window: Arc<PathWindow>,
+    bytes: u64,
+    awaited: u64,
+}
+
+/// Room for an answer that is being sent. Dropping it frees the room.
+#[derive(Debug)]
+pub struct SendCredit {
+    window: Arc<PathWindow>,
+    bytes: u64,
+}
+
+impl PathWindow {
+    pub(super) fn new(connection: Connection) -> PathWindow {
+        let state = Mutex::new(WindowState {
+            target: WINDOW_BYTES_MIN,
+            measured_at: Instant::now(),
+            measured_bytes: 0,
+            awaited: 0,
+            requested: 0,
+            answered: 0,
+            send_window: WINDOW_BYTES_MIN,
+            charged: 0,
+        });
+        PathWindow {
+            connection,
+            state,
+            used: Notify::new(),
+        }
+    }
+
+    /// Returns the bytes that may be requested at once: what arrives in three round trips. One is
+    /// for the path, one lets the sender double its rate, and one is for queues and repetitions.
+    pub fn bytes(&self) -> u64 {
+        let (rtt, mut state) = (self.connection.min_rtt(), self.state());
+        let elapsed = state.measured_at.elapsed();
+        if rtt >= LONG_RTT_MIN && elapsed >= (rtt / 2).max(MEASURED_TIME_MIN) {
+            let received = self.connection.stats().udp_rx.bytes;
+            let arrived = received - std::mem::replace(&mut state.measured_bytes, received);
+            let wanted = (3.0 * arrived as f64 * rtt.div_duration_f64(elapsed)) as u64;
+            state.target = wanted
+                .max(state.target * 7 / 8)
+                .clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+            state.measured_at += elapsed;
+        }
+        state
+            .target
+            .min(state.awaited.max(WINDOW_BYTES_MIN) + free_budget())
+    }
+
+    /// Returns the bytes that may be requested beyond those that are awaited.
+    pub fn room(&self) -> u64 {
+        self.bytes().saturating_sub(self.state().awaited)
+    }
+
+    /// Makes room for the answer to a request.
+    pub fn receive(self: &Arc<Self>, bytes: u64) -> ReceiveCredit {
+        self.change(|state| {
+            state.awaited += bytes;
+            state.requested += bytes;
+        });
+        self.used.notify_one();
+        ReceiveCredit {
+            window: Arc::clone(self),
+            bytes,
+            awaited: bytes,
+        }
+    }
+
+    /// Makes room for an answer of at most so many bytes.
+    pub fn send(self: &Arc<Self>, bytes: u64) -> SendCredit {
+        let bytes = bytes.min(WINDOW_BYTES_MAX);
+        self.change(|state| state.answered += bytes);
+        self.used.notify_one();
+        SendCredit {
+            window: Arc::clone(self),
+            bytes,
+        }
+    }
+
+    /// Whether a transfer has a credit.
+    pub fn is_used(&self) -> bool {
+        let state = self.state();
+        state.requested + state.answered > 0
+    }
+
+    /// Waits until a transfer has got a credit since the last call.
+    pub async fn wait_for_use(&self) {
+        self.used.notified().await;
+    }
+
+    /// Changes the counts, and brings the connection and the budget into line with them.
+    fn change(&self, change: impl FnOnce(&mut WindowState)) {
+        let mut state = self.state();
+        let excess = |bytes: u64| bytes.saturating_sub(WINDOW_BYTES_MIN);
+        let former_excess = excess(state.requested);
+        change(&mut state);
+        if excess(state.requested) != former_excess {
+            // All answers fit, so one that is read later cannot block one that is read now.
+            let bytes = u64::from(WINDOW_BYTES) + excess(state.requested);
+            self.connection
+                .set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
+        }
+        let send_window = self
+            .needed_send_window(state.answered)
+            .min(state.send_window + free_budget());
+        if send_window != std::mem::replace(&mut state.send_window, send_window) {
+            self.connection.set_send_window(send_window);
+            let streams = BULK_STREAMS + (2 * excess(send_window)) as u32 / STREAM_WINDOW_BYTES;
+            self.connection
+                .set_max_concurrent_bi_streams(streams.into());
+        }
+        let charged = excess(state.awaited) + excess(send_window);
+        CHARGED_BYTES.fetch_add(charged, Relaxed);
+        CHARGED_BYTES.fetch_sub(std::mem::replace(&mut state.charged, charged), Relaxed);
+    }
+
+    fn needed_send_window(&self, answered: u64) -> u64 {
+        if answered <= WINDOW_BYTES_MIN || self.connection.min_rtt() < LONG_RTT_MIN {
+            return WINDOW_BYTES_MIN;
+        }
+        // On a slow path no stream may wait for the buffer: it would seem to have stalled.
+        let needed = (2 * self.connection.stats().path.cwnd).max(4 * WINDOW_BYTES_MIN);
+        needed
+            .min(answered + WINDOW_BYTES_MIN)
+            .min(WINDOW_BYTES_MAX)
+    }
+
+    fn state(&self) -> MutexGuard<'_, WindowState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl ReceiveCredit {
+    /// Notes that bytes of the answer have left the memory.
+    pub fn consume(&mut self, bytes: u64) {
+        let bytes = bytes.min(self.awaited);
+        self.awaited -= bytes;
+        self.window.change(|state| state.awaited -= bytes);
+    }
+}
+
+impl Drop for ReceiveCredit {
+    fn drop(&mut self) {
+        self.window.change(|state| {
+            state.awaited -= self.awaited;
+            state.requested -= self.bytes;
+        });
+    }
+}
+
+impl SendCredit {
+    /// Adapts the room of a long answer to the present congestion window.
+    pub fn renew(&self) {
+        self.window.change(|_| {});
+    }
+}
+
+impl Drop for SendCredit {
+    fn drop(&mut self) {
+        self.window.change(|state| state.answered -= self.bytes);
+    }
+}
+
+fn free_budget() -> u64 {
+    WINDOW_BUDGET_BYTES.saturating_sub(CHARGED_BYTES.load(Relaxed))
+}
+
+/// The used part of the budget.
+static CHARGED_BYTES: AtomicU64 = AtomicU64::new(0);
+/// The shortest time over which a rate is measured.
+const MEASURED_TIME_MIN: Duration = Duration::from_millis(20);
