@@ -288,3 +288,37 @@ fn the_wide_area_benchmark_measures_and_simulates_a_shape() {
         assert!(bench[field].as_f64() > Some(least), "{field}: {bench}");
     }
 }
+
+#[test]
+fn large_files_of_a_distant_user_go_both_ways_in_ranges() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::listening(&fixture, "master", "master --project p --share none");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+    let conditions = NetworkConditions {
+        delay: Span::millis(10),
+        lost_permille: 5,
+        mtu: Some(1_500),
+        ..NetworkConditions::GOOD
+    };
+    let link = UdpProxy::start_with(master.address().parse().unwrap(), 1, conditions).unwrap();
+    let whole_ranges = 3 * muster_transfer::SEGMENT_BYTES;
+    let inputs = [("a", whole_ranges), ("b", 17_000_001), ("c", 10)]
+        .map(|(name, bytes)| (name, Rng::new(bytes).bytes(bytes)));
+    inputs
+        .iter()
+        .for_each(|(name, contents)| fixture.write(name, contents));
+
+    let line = format!(
+        "submit --master {} --wait --output {{}}.2 {} ::: a b c",
+        link.address(),
+        sh("cat {} {} > {}.2")
+    );
+    fixture.run(line, LONG).ended_with(0);
+
+    for (name, contents) in inputs {
+        assert!(
+            fs::read(fixture.work().join(format!("{name}.2"))).unwrap() == contents.repeat(2),
+            "{name}"
+        );
+    }
+}

@@ -131,6 +131,8 @@ mod sim_vs_real;
 #[cfg(test)]
 mod simulated;
 #[cfg(test)]
+mod site_storage;
+#[cfg(test)]
 mod size_limits;
 #[cfg(test)]
 mod standby;

@@ -69,9 +69,10 @@ impl Restriction {
             .flatten()
             .flatten();
         let linked = links.map(|link| link.path()).filter(|dir| {
-            ["identity.pem", "authority.key"]
-                .iter()
-                .any(|name| dir.join(name).exists())
+            dir.is_file()
+                || ["identity.pem", "authority.key", "rclone.conf"]
+                    .iter()
+                    .any(|name| dir.join(name).exists())
         });
         let hidden = rules.hidden.iter().map(PathBuf::from).chain(linked);
         let mut hidden: Vec<PathBuf> = hidden.filter_map(|path| path.canonicalize().ok()).collect();

@@ -8,6 +8,7 @@
 //! itself. `retention` keeps outputs until their master frees them. `full_disk` frees space when a
 //! fetch has found none.
 
+pub(crate) mod data_writes;
 pub(crate) mod fetches;
 pub(crate) mod full_disk;
 pub(crate) mod inputs;

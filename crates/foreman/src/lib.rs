@@ -34,6 +34,7 @@ mod views;
 
 pub use durable::event::{SpoolEvent, SpooledResult};
 pub use durable::spool::Spool;
+pub use files::data_writes::WriteRequest;
 pub use files::site_data::{DataRequest, ForemanInput};
 pub use links::site_rules::{ServedProjects, SiteRules, SiteState};
 pub use views::status::SiteCapacity;
@@ -49,6 +50,7 @@ use crate::attempts::backlog::BacklogReports;
 use crate::attempts::leases::SiteLeases;
 use crate::attempts::recall::PendingRecalls;
 use crate::durable::journal::SpoolJournal;
+use crate::files::data_writes::SiteWrites;
 use crate::files::full_disk::DiskPressure;
 use crate::files::site_data::ForwardedData;
 use crate::links::master_copies::MasterCopies;
@@ -99,6 +101,7 @@ pub struct Foreman {
     cache: Cache,
     disk: DiskPressure,
     data_requests: ForwardedData,
+    writes: SiteWrites,
 
     queries: UserQueries,
     /// `None` where no view reads it, as in simulations.
@@ -145,6 +148,7 @@ impl Foreman {
             cache,
             disk: DiskPressure::default(),
             data_requests: ForwardedData::default(),
+            writes: SiteWrites::default(),
             queries: UserQueries::default(),
             activity: None,
             needs_tick: true,

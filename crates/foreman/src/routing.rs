@@ -4,7 +4,7 @@
 //! `attempts::results` or `files::fetches`. Work that many inputs can share waits for `turn`.
 
 use muster_proto::machine::{Input, Output, Relation, StoreEvent};
-use muster_proto::wire::{CloseCode, ExplainSubject, Frame};
+use muster_proto::wire::{CloseCode, DataWritten, ExplainSubject, Frame, WriteFailure};
 use muster_proto::{LinkId, Time};
 use muster_sched::ActivityTable;
 
@@ -12,7 +12,7 @@ use crate::attempts::{job_ends, long_runs, placement, releases, stragglers};
 use crate::files::{inputs, retention, site_data};
 use crate::links::{masters, site_rules};
 use crate::views::demand;
-use crate::{Effect, Foreman, ForemanInput, SiteRules};
+use crate::{Effect, Foreman, ForemanInput, LocalRequest, SiteRules};
 
 impl Foreman {
     /// Passes an input other than the tick to the part that it concerns.
@@ -53,6 +53,13 @@ impl Foreman {
             | Input::Tick => {}
             Input::Drain => self.policy.is_draining = true,
             Input::Local(ForemanInput::Rules(rules)) => self.set_rules(rules),
+            Input::Local(ForemanInput::Written(answer)) => {
+                let missed = self.writes.missed_file(&answer);
+                self.writes.answer(&mut self.cache, None, answer, out);
+                if let Some(digest) = missed {
+                    self.route(now, Input::Missed { digest }, out);
+                }
+            }
             Input::Local(ForemanInput::Found(request, found)) => {
                 site_data::answer_data(&mut self.cache, &mut self.journal, &request, found, out);
             }
@@ -147,7 +154,29 @@ impl Foreman {
                 .data_requests
                 .find_data(links, journal, policy, link, find, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
-            Frame::ReadOutputReply(reply) => self.queries.forward_output(link, reply, out),
+            Frame::ReadOutputReply(reply) => {
+                // A foreman of an earlier release answers a write like this.
+                let (ask, result) = (reply.ask, Err(WriteFailure::NotWritable));
+                self.writes
+                    .answer(cache, Some(link), DataWritten { ask, result }, out);
+                self.queries.forward_output(link, reply, out)
+            }
+            Frame::WriteData(frame) => {
+                if let Some(number) =
+                    self.writes
+                        .accept(links, journal.spool(), policy, link, frame, out)
+                {
+                    self.writes.begin(cache, number, out);
+                }
+            }
+            Frame::DataWritten(answer) => self.writes.answer(cache, Some(link), answer, out),
+            Frame::DataPaths(paths) => {
+                if links.parents.contains(link)
+                    && policy.serves_project(journal.spool(), paths.master)
+                {
+                    out.push(Output::Local(LocalRequest::DataPaths(paths.files)));
+                }
+            }
             Frame::Hello(_)
             | Frame::Addresses(_)
             | Frame::RaiseEpoch(_)
@@ -220,6 +249,7 @@ impl Foreman {
         self.links.outbox.disconnect(link);
         self.copies.disconnect(link);
         self.data_requests.disconnect(&self.journal, link, out);
+        self.writes.disconnect(&mut self.cache, link, out);
         self.queries.disconnect(link);
         self.note_activity(|table| table.disconnect(link));
         if self.pools.disconnect(link) {

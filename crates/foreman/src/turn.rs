@@ -23,6 +23,7 @@ impl Foreman {
 
         // 2. Free space goes to deferred results first, then to the inputs of parked leases.
         self.use_free_space(out);
+        self.writes.follow_fetches(&mut self.cache, out);
 
         // 3. Ready leases get slots.
         if self.policy.is_open() {

@@ -20,6 +20,7 @@ mod own_master;
 mod packed_directories;
 mod remote_master;
 mod session;
+mod site_data;
 mod state;
 mod submission_log;
 mod task_error;

@@ -19,6 +19,7 @@ pub(crate) mod allocation;
 pub(crate) mod arrivals;
 pub(crate) mod checkpoints;
 pub(crate) mod children;
+pub(crate) mod data_writes;
 pub(crate) mod host_faults;
 pub(crate) mod job_ends;
 pub(crate) mod leases;

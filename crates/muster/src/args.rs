@@ -9,6 +9,7 @@ mod journal_dir;
 mod keys;
 mod manager;
 mod master;
+pub mod offered_data;
 mod overlay;
 mod people;
 mod place;

@@ -193,10 +193,17 @@ fn with_former_keys(dir: &Path) -> Vec<PathBuf> {
 /// Lets this user's workers hide a directory of state or keys that an option has named. Without a usable home
 /// directory, only the worker that has it hides it.
 pub fn register_hidden_dir(dir: &Path) {
-    let (Some(links), Ok(dir)) = (links_dir(), std::path::absolute(dir)) else {
+    if dirs::create_private(dir).is_ok() {
+        register_hidden(dir);
+    }
+}
+
+/// Does the same for a file of credentials, or a directory that exists.
+pub fn register_hidden(path: &Path) {
+    let (Some(links), Ok(dir)) = (links_dir(), std::path::absolute(path)) else {
         return;
     };
-    if dirs::create_private(&links).is_err() || dirs::create_private(&dir).is_err() {
+    if dirs::create_private(&links).is_err() {
         return;
     }
     // Hosts may share a home directory, and do not see each other's disks.

@@ -15,4 +15,5 @@ pub mod host;
 pub mod pools;
 pub mod runtime;
 pub mod site_rules;
+pub mod storage;
 pub mod task_runner;

@@ -42,6 +42,8 @@ pub struct RulesFile {
     people: Vec<String>,
     /// Those whose tasks do not.
     banned_people: Vec<String>,
+    /// Those of the served people who may write to the site's data; all, if it is empty.
+    writers: Vec<String>,
     /// The weights of projects that share the site; one for each that is not named.
     pub weights: BTreeMap<String, Weight>,
 }
@@ -217,6 +219,10 @@ impl RulesFile {
                     .collect(),
                 projects: None,
                 drains: Vec::new(),
+                writers: ServedPeople {
+                    served: self.writers.clone(),
+                    banned: Vec::new(),
+                },
                 people: ServedPeople {
                     served: self.people.clone(),
                     banned: self.banned_people.clone(),

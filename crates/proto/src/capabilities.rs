@@ -50,14 +50,16 @@ capabilities! {
     LEASES_AHEAD = 18, "a lease before their predecessors have ended";
     EXCLUDE = 19, "--exclude";
     LARGE_TASKS = 20, "a command line above 128 KiB, or thousands of predecessors";
+    DESTINATIONS = 21, "--output-to";
 }
 
 impl Capabilities {
     /// The empty set.
     pub const NONE: Capabilities = Capabilities(0);
     /// Those that only a task's master needs.
-    pub const OF_MASTERS: Capabilities =
-        Capabilities(Self::PACING.0 | Self::DEPENDENCIES.0 | Self::RENAMED_INPUTS.0);
+    pub const OF_MASTERS: Capabilities = Capabilities(
+        Self::PACING.0 | Self::DEPENDENCIES.0 | Self::RENAMED_INPUTS.0 | Self::DESTINATIONS.0,
+    );
 
     /// Returns those that `other` lacks.
     #[must_use]
@@ -147,6 +149,7 @@ impl TaskBody {
             | Capabilities::DEPENDENCIES.when(!self.dependencies.is_empty())
             | Capabilities::LARGE_TASKS
                 .when(is_long(&self.argv) || self.dependencies.len() > FILES_PER_TASK_MAX)
+            | Capabilities::DESTINATIONS.when(!self.destinations.is_empty())
             | needs_of_text(self.argv.as_str())
             | needs_of_files(&self.inputs, &self.outputs)
     }

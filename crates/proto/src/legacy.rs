@@ -48,9 +48,9 @@ pub fn capabilities_of(version: u16) -> Capabilities {
                 | Capabilities::PACING
                 | Capabilities::DEPENDENCIES
         }
-        TAGGED_VERSION => {
-            Capabilities::ALL.without(Capabilities::EXCLUDE | Capabilities::LARGE_TASKS)
-        }
+        TAGGED_VERSION => Capabilities::ALL.without(
+            Capabilities::EXCLUDE | Capabilities::LARGE_TASKS | Capabilities::DESTINATIONS,
+        ),
         _ => Capabilities::ALL,
     }
 }

@@ -37,6 +37,12 @@ pub const SEPARATE_FILES_MAX: usize = 256;
 pub const LISTED_FILES_MAX: usize = 3_072;
 /// Bytes of their names together. With their digests they leave room in [`BODY_BYTES_MAX`].
 pub const LISTED_BYTES_MAX: usize = 256 << 10;
+/// Bytes of the names and places of a task's outputs that go to sites' storage. Its outcome repeats them.
+pub const DESTINATIONS_BYTES_MAX: usize = 16 << 10;
+/// Tasks whose outputs a master has written to one site at once. It relays no others meanwhile.
+pub const WRITING_TASKS_MAX: usize = 32;
+/// Times that a site's storage may fail for a file before its task fails. The pauses add up to a minute.
+pub const WRITE_TRIES_MAX: u32 = 6;
 /// Environment entries of one template.
 pub const ENVIRONMENT_MAX: usize = 1_024;
 /// Limits of resources that a program in the user's directory inherits; Linux has 16.

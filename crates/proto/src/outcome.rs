@@ -19,7 +19,9 @@ use crate::limits::NAME_BYTES_MAX;
 use crate::path::RelPath;
 use crate::submit::OutputDir;
 use crate::tagged_fields;
-use crate::task::{Basis, Checkpoint, FileRef, OutputLocation, ThinVec};
+use crate::task::{
+    Basis, Checkpoint, DataPlace, FileRef, OutputLocation, SiteDestination, ThinVec,
+};
 use crate::time::Span;
 
 /// The report of the end of an attempt, sent from child to parent.
@@ -94,6 +96,8 @@ pub struct RunResult {
     pub kind_works_here: bool,
     /// Whether it has failed in a user namespace that it had only for an overlay of its inputs.
     pub failed_in_user_namespace: bool,
+    /// The destinations to which its outputs have been written. The master sets it.
+    pub stored_at: ThinVec<SiteDestination>,
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
@@ -111,7 +115,7 @@ tagged_fields!(RunResult {
     required: [interruption],
     ignorable: [
         site, basis, ran_in_bash, killed_processes, moves, kind_works_here,
-        failed_in_user_namespace
+        failed_in_user_namespace, stored_at
     ],
 });
 
@@ -136,6 +140,7 @@ impl RunResult {
             moves: 0,
             kind_works_here: false,
             failed_in_user_namespace: false,
+            stored_at: Default::default(),
         }
     }
 
@@ -199,6 +204,7 @@ impl RunResult {
                 | Failure::OutputGone(_, name),
             ) => name.as_str().len(),
             Err(Failure::NoInterpreter(name)) => name.len(),
+            Err(Failure::NotStored(place, _)) => place.site.len() + place.path.as_str().len(),
             Ok(()) | Err(_) => 0,
         };
         self.worker.len()
@@ -207,6 +213,7 @@ impl RunResult {
             + outputs
             + self.checkpoint().map_or(0, Checkpoint::weight)
             + failure
+            + SiteDestination::weight_of(&self.stored_at)
             + self.killed_processes.len() * (NAME_BYTES_MAX + 2)
             + 320
     }
@@ -223,9 +230,10 @@ impl RunResult {
         self.files_at(|location| !location.is_at_site())
     }
 
-    /// Outputs that stay at their site.
+    /// Outputs that stay in the cache of their site, because they are in no storage.
     pub fn staying(&self) -> impl Iterator<Item = FileRef> {
         let staying = self.outputs.iter().filter(|it| it.location.is_at_site());
+        let staying = staying.filter(|file| !self.stored_at.iter().any(|it| it.covers(file)));
         staying.map(|output| output.file)
     }
 
@@ -356,6 +364,8 @@ pub enum Failure {
     DirectoryFull,
     /// It has twice used up the time or the memory of a whole batch job. This is the last of them.
     OutlastsJobs(crate::wire::JobEnd),
+    /// It has succeeded, but an output could not be written to this place.
+    NotStored(Box<DataPlace>, crate::wire::WriteFailure),
 }
 
 /// The reason why an archive is not unpacked.

@@ -1,5 +1,6 @@
 //! Tasks: each has a template that it shares with others, and a part of its own.
 
+mod destination;
 mod direct_files;
 mod lease_ahead;
 mod progress;
@@ -11,6 +12,7 @@ use arcstr::ArcStr;
 use serde::{Deserialize, Deserializer, Serialize};
 pub use thin_vec::ThinVec;
 
+pub use destination::{DataPlace, SiteDestination};
 pub use direct_files::{DirectInput, direct_output_path};
 pub use lease_ahead::{Basis, LeaseAhead};
 pub use progress::{Checkpoint, MadeInput, TaskProgress};
@@ -162,12 +164,14 @@ pub struct TaskBody {
     pub progress: Option<Box<TaskProgress>>,
     /// Its inputs in the template's `direct_dir`.
     pub direct_inputs: ThinVec<DirectInput>,
+    /// Its outputs that go to sites' storage. Only its master reads them.
+    pub destinations: ThinVec<SiteDestination>,
 }
 
 tagged_fields!(TaskBody {
     fixed: [argv, inputs, outputs],
     required: [dependencies, software, progress, direct_inputs],
-    ignorable: [output_dir],
+    ignorable: [output_dir, destinations],
     json: legacy::task::TaskBody,
 });
 
@@ -635,6 +639,7 @@ impl TaskBody {
                 .sum::<usize>()
             + self.progress.as_ref().map_or(0, |it| it.weight())
             + (self.direct_inputs.iter().map(DirectInput::weight)).sum::<usize>()
+            + SiteDestination::weight_of(&self.destinations)
             + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
             + 16
     }

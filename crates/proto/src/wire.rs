@@ -17,6 +17,7 @@ pub mod bulk;
 mod catalog;
 mod codec;
 pub mod copies;
+mod data_writes;
 mod demand;
 mod drains;
 mod frames;
@@ -43,6 +44,7 @@ pub use catalog::{
     CatalogCancel, CatalogOperation, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };
 pub use codec::{HEADER_BYTES, Header, WireError};
+pub use data_writes::{DataWritten, FileVersion, FileWrite, StorageKind, WriteData, WriteFailure};
 pub use demand::{Demand, PoolCapacity, WaitingTasks};
 pub use drains::{DrainChange, DrainWindow, Drains};
 pub use frames::{
@@ -65,7 +67,7 @@ pub use lost_sites::ForgetSite;
 pub use pools::{PoolNote, PoolSize, PoolSummary, PoolTime, Pools, job_of_worker, pool_of_worker};
 pub use project::ProjectInfo;
 pub use retry::{OptionChanges, RetryChanged};
-pub use site_data::{DataUnavailable, FindData, FoundData};
+pub use site_data::{DataPaths, DataUnavailable, FindData, FoundData};
 pub use status::{
     CacheStatus, FileStatistics, LinkStatus, SiteStatus, StandbyState, StandbyStatus, Status,
     StatusReply, TaskCounts,
@@ -170,8 +172,8 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::RetryChanged
         | FrameKind::ReleaseKeys
         | FrameKind::CancelWaiting => matches!(role, Role::User | Role::Submitter),
-        FrameKind::FindData => role.may_submit() || parent,
-        FrameKind::FoundData => parent,
+        FrameKind::FindData | FrameKind::WriteData => role.may_submit() || parent,
+        FrameKind::FoundData | FrameKind::DataWritten | FrameKind::DataPaths => parent,
         FrameKind::Explain | FrameKind::Inspect | FrameKind::Status | FrameKind::ReadOutput => {
             role.is_person() || parent
         }

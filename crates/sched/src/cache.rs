@@ -228,6 +228,36 @@ impl Cache {
         }
     }
 
+    /// Pins a file for which no task waits. Returns whether the caller has to fetch it from `link`.
+    pub fn request_pinned(&mut self, file: FileRef, link: LinkId) -> bool {
+        let entry = self.files.entry(file.digest).or_insert_with(|| CachedFile {
+            state: FileState::Fetching(PendingFetch::default()),
+            ..CachedFile::stored(file.bytes)
+        });
+        entry.pins += 1;
+        if entry.pins == 1 {
+            self.bytes_needed += entry.bytes;
+            self.idle.remove(&(entry.last_used, file.digest));
+        }
+        let FileState::Fetching(PendingFetch {
+            link: source @ None,
+            ..
+        }) = &mut entry.state
+        else {
+            return false;
+        };
+        *source = Some(link);
+        entry.fetches += 1;
+        self.counts.fetches += 1;
+        true
+    }
+
+    /// Whether a file is on its way from a parent.
+    pub fn is_being_fetched(&self, digest: Digest) -> bool {
+        let state = self.files.get(&digest).map(|it| &it.state);
+        matches!(state, Some(FileState::Fetching(fetch)) if fetch.link.is_some())
+    }
+
     /// Raises a file's urgency to that of a task that needs it; call it before the file is fetched. Returns whether the
     /// file was requested already with less urgency.
     pub fn raise_urgency(&mut self, digest: Digest, urgency: Urgency) -> bool {

@@ -47,6 +47,8 @@ pub enum LocalEffect {
     StopRun(u64),
     /// Put a file of the site's data directories into the store.
     ReadData(DataRequest),
+    /// Writes a file to the storage of the foreman's site.
+    WriteData(Box<muster_foreman::WriteRequest>),
     /// Take a run back unless it has started.
     RecallRun(u64),
     /// Kill the processes of a run. It still ends with a [`LocalInput`].
@@ -70,6 +72,8 @@ pub enum LocalInput {
     RunRecalled(u64),
     /// A file of the site's data directories is in the store.
     DataRead(DataRequest, FileRef),
+    /// A write to the site's storage has ended.
+    DataWritten(muster_proto::wire::DataWritten),
     /// The master of a user was restored from an older copy.
     MasterRestored,
     /// The site has new rules.
@@ -165,6 +169,15 @@ pub struct ActorId(pub usize);
 /// An event of the simulated world, as observers see it.
 #[derive(Debug)]
 pub enum Observation<'a> {
+    /// A file of a site's storage has got these contents.
+    DataWritten {
+        /// Its place.
+        place: &'a muster_proto::task::DataPlace,
+        /// The contents.
+        file: FileRef,
+        /// Their task.
+        writer: muster_proto::TaskId,
+    },
     /// A process started.
     ProcessStarted {
         /// The actor.

@@ -10,8 +10,8 @@ use muster_proto::task::{Argv, InvalidArgv};
 use muster_proto::{Digest, RelPath};
 
 pub use contents::{
-    CORRECTION, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, WrittenFiles, may_vary, path,
-    site_data,
+    BUCKET, CORRECTION, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, WrittenFiles, may_vary,
+    path, site_data, storage_key,
 };
 pub(crate) use runner::run_result;
 

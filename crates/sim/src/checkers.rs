@@ -28,6 +28,7 @@ mod progress;
 mod reference;
 mod rules;
 mod runs;
+mod storage;
 mod task_book;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,6 +202,7 @@ pub struct Checkers {
     durable: DurabilityChecker,
     failures: FailureChecker,
     host_faults: HostFaultChecker,
+    storage: storage::StorageChecker,
     identity: IdentityChecker,
     idle_fit: IdleFitChecker,
     limits: LimitChecker,
@@ -243,6 +245,7 @@ impl Checkers {
             ledger: OutcomeChecker::default(),
             failures: FailureChecker::default(),
             host_faults: HostFaultChecker::default(),
+            storage: storage::StorageChecker::default(),
             identity: IdentityChecker::default(),
             idle_fit: IdleFitChecker::default(),
             calm_since: Time(u64::MAX),
@@ -376,6 +379,7 @@ impl Checkers {
             self.failures.check(facts, key, outcome, findings);
             self.host_faults
                 .check(self.calm_since, facts, key, outcome, findings);
+            self.storage.check(facts, key, outcome, findings);
             self.order.check(facts.book, key, outcome, findings);
             self.reference.check(facts.book, key, outcome, findings);
         }
@@ -410,6 +414,7 @@ impl Observer for Checkers {
         self.durable.observe(facts, observation, findings);
         self.ledger.observe(facts, observation, findings);
         self.identity.observe(facts, observation, findings);
+        self.storage.observe(facts, observation, findings);
         self.host_faults.observe(now, facts, observation, findings);
         self.idle_fit.observe(now, facts, observation);
         self.cache.observe(observation, findings);

@@ -153,6 +153,7 @@ impl Observer for EventHash {
                 self.add_pair(8, *actor, *result as u64);
                 self.add_digest(*digest);
             }
+            Observation::DataWritten { file, .. } => self.add_digest(file.digest),
             Observation::ContentDeleted { actor, digest } => {
                 self.add_pair(9, *actor, 0);
                 self.add_digest(*digest);

@@ -301,8 +301,8 @@ impl User {
             self.note_outcome(&outcome);
             let files: BTreeMap<Digest, u64> = match &outcome.kind {
                 OutcomeKind::Ran { ran, .. } => {
-                    self.site_outputs
-                        .extend(ran.staying().map(|file| file.digest));
+                    let at_sites = ran.outputs.iter().filter(|it| it.location.is_at_site());
+                    self.site_outputs.extend(at_sites.map(|it| it.file.digest));
                     let files = if self.fetches_site_outputs {
                         Vec::from_iter(ran.files())
                     } else {

@@ -63,6 +63,9 @@ pub struct World<B: RoleStateMachine, O> {
     actors: Vec<Host<B>>,
     /// The downward and the upward channel of each link, one after the other, and what crosses them.
     bandwidth: Bandwidth,
+    /// The files that were written to the storage of sites. No fault damages them.
+    storage:
+        std::collections::BTreeMap<muster_proto::task::DataPlace, muster_proto::wire::FileVersion>,
     network: Network,
     stale_frames: StaleFrames,
     /// Whether a process has been given the name of another.
@@ -278,6 +281,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             due_now: VecDeque::new(),
             actors: Vec::new(),
             bandwidth: Bandwidth::default(),
+            storage: Default::default(),
             network: Network::new(config.loss_permille, config.jitter_percent),
             stale_frames: StaleFrames::default(),
             has_shared_names: false,
@@ -419,6 +423,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of event")]
     fn apply_event(&mut self, event: ScheduledEvent) {
         match event {
             ScheduledEvent::Wake { actor, incarnation } => self.wake(actor, incarnation),
@@ -485,6 +490,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 incarnation,
                 request,
             } => self.data_read(actor, incarnation, *request),
+            ScheduledEvent::DataWritten {
+                actor,
+                incarnation,
+                request,
+            } => self.data_written(actor, incarnation, &request.frame),
             ScheduledEvent::Restart { actor } => self.start_process(actor),
             ScheduledEvent::Resume { actor } => self.resume_process(actor),
             ScheduledEvent::Heal { from, to } => self.heal_direction(from, to),
@@ -504,6 +514,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             | ScheduledEvent::KillDone { actor, .. }
             | ScheduledEvent::RecallDone { actor, .. }
             | ScheduledEvent::DataRead { actor, .. }
+            | ScheduledEvent::DataWritten { actor, .. }
             | ScheduledEvent::StoreAnswered { actor, .. }
             | ScheduledEvent::OutputRead { actor, .. } => Some(actor),
             ScheduledEvent::PacketArrived { conn, from } => self.endpoint_actor(conn, from.other()),

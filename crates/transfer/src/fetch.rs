@@ -38,6 +38,28 @@ pub async fn fetch(
 /// Is told of stored contents while others of their batch are still on their way. Returns whether it accepts them.
 pub type ReportStored<'a> = &'a mut (dyn FnMut(Vec<Digest>) -> bool + Send);
 
+/// A source of this process that is tried before a peer: the data that a site offers.
+pub trait OwnSource: std::fmt::Debug + Send + Sync {
+    /// Whether it is worth a try.
+    fn may_have(&self, digest: Digest) -> bool;
+
+    /// Copies verified contents into the store, and returns whether it has. Blocks.
+    fn import(&self, file: FileRef) -> bool;
+}
+
+async fn import_own(store: &StoreHandle, file: FileRef) -> bool {
+    let Some(source) = store
+        .own_source()
+        .filter(|it| it.may_have(file.digest))
+        .cloned()
+    else {
+        return false;
+    };
+    tokio::task::spawn_blocking(move || source.import(file))
+        .await
+        .unwrap_or(false)
+}
+
 /// Returns the result of each file, or none if it was reported.
 async fn fetch_all(
     connections: &ConnectionPool,
@@ -56,7 +78,7 @@ async fn fetch_all(
     };
     let mut missing = Vec::new();
     for (at, held) in held.into_iter().enumerate() {
-        if held {
+        if held || import_own(store, wanted[at]).await {
             ends[at] = Some(FetchResult::Stored);
         } else {
             missing.push(at);

@@ -129,3 +129,89 @@ const MEASURED_TIME_MIN: Duration = Duration::from_millis(50);
 const IDLE_TIME: Duration = Duration::from_secs(10);
 /// Parallel connections of one peer.
 const ACCEPTED_MAX: usize = 16;
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::machine::{FetchResult, Urgency};
+    use muster_proto::task::FileRef;
+    use muster_proto::{LinkId, Peer, Role};
+    use muster_store::ContentStore;
+    use muster_transport::endpoint::{LinkKind, dial, listen};
+    use muster_transport::identity::Authority;
+
+    use super::*;
+    use crate::fetch::fetch;
+    use crate::fetch_queue::FetchQueue;
+
+    #[tokio::test]
+    async fn a_parent_fetches_a_file_over_all_parallel_connections_of_its_child() {
+        let (authority, dir) = (
+            Authority::ephemeral().unwrap(),
+            tempfile::tempdir().unwrap(),
+        );
+        let [(master, target), (foreman, source)] = [Role::Master, Role::Foreman].map(|role| {
+            let (site, name) = ("campus".to_owned(), role.to_string());
+            let store = Arc::new(ContentStore::open(&dir.path().join(&name)).unwrap());
+            (
+                authority.issue(&Peer { role, site, name }).unwrap(),
+                StoreHandle::start(store).unwrap(),
+            )
+        });
+        let mut writer = source.contents().writer(40 << 20).unwrap();
+        (1..=40).for_each(|byte| writer.write_all(&vec![byte; 1 << 20]).unwrap());
+        let (digest, bytes) = writer.finish(None).unwrap();
+        let mut listener = listen(([127, 0, 0, 1], 0).into(), &master, &[Role::Foreman]).unwrap();
+        let (address, pool, mut tasks) = (
+            listener.local_address(),
+            Arc::<ConnectionPool>::default(),
+            Tasks::new(),
+        );
+        let dialled = dial(address, &foreman, LinkKind::Bulk, &[Role::Master])
+            .await
+            .unwrap();
+        let accepted = listener.accept().await.unwrap();
+        let _guard = pool.insert(accepted.clone());
+        for _ in 0..3 {
+            let added = dial_parallel(address, &foreman, Role::Master)
+                .await
+                .unwrap();
+            let (first, source) = (dialled.clone(), source.clone());
+            tasks.spawn(
+                "test",
+                async move { serve_beside(&first, added, source).await },
+            );
+            assert!(
+                accepted
+                    .add_parallel(listener.accept().await.unwrap())
+                    .is_parallel()
+            );
+        }
+        let mut queue = FetchQueue::default();
+        queue.push(LinkId(1), FileRef { digest, bytes }, Urgency::default());
+
+        let ends = fetch(
+            &pool,
+            &target,
+            foreman.peer(),
+            &mut queue.next_batch().unwrap(),
+            &mut |_| false,
+        )
+        .await;
+
+        assert_eq!(ends, [FetchResult::Stored]);
+        assert!(target.contents().verify(digest).unwrap());
+        let links = accepted.parallel_links();
+        assert!(
+            links
+                .iter()
+                .all(|it| it.statistics().received_bytes > 2 << 20 && !it.window().is_used())
+        );
+        dialled.close(CloseCode::Done);
+        for link in links {
+            link.closed().await;
+        }
+        assert!(
+            accepted.parallel_links().is_empty() && accepted.statistics().received_bytes > bytes
+        );
+    }
+}

@@ -21,6 +21,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use crate::host_share::entry_name;
 use muster_transport::clock::wall_ms;
 
+use super::fetch::OwnSource;
 use super::parts::{IncomingParts, PartsSource};
 use super::url_source::UrlSources;
 use super::{SMALL_BYTES, SitePeers};
@@ -44,6 +45,7 @@ pub struct StoreHandle {
     url_sources: Arc<UrlSources>,
     /// Whether large contents are downloaded from URLs.
     uses_url_sources: bool,
+    own_source: Option<Arc<dyn OwnSource>>,
 }
 
 /// Events for the state machine.
@@ -127,6 +129,7 @@ impl StoreHandle {
             site_peers: None,
             url_sources: Arc::default(),
             uses_url_sources: false,
+            own_source: None,
         })
     }
 
@@ -157,6 +160,17 @@ impl StoreHandle {
             uses_url_sources,
             ..self
         }
+    }
+
+    /// Looks for contents in `source` before it asks a peer.
+    #[must_use]
+    pub fn with_own_source(mut self, source: Arc<dyn OwnSource>) -> StoreHandle {
+        self.own_source = Some(source);
+        self
+    }
+
+    pub(super) fn own_source(&self) -> Option<&Arc<dyn OwnSource>> {
+        self.own_source.as_ref()
     }
 
     pub(super) fn uses_url_sources(&self) -> bool {

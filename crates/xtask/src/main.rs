@@ -40,6 +40,7 @@ const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask soak parallel   2 000 generated commands beside GNU parallel
        cargo xtask soak resume     500 sequences of runs, interruptions and edits
        cargo xtask soak nfs        home, state and outputs on NFS 3 and 4.2 with a quota; as root
+       cargo xtask soak objects    200 tasks read and write an object store, while processes are killed
        cargo xtask soak campuses   a federation grows on separate networks, and its hosts fail; as root
        cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root
        cargo xtask compare [--tasks N] [--workers N]
@@ -62,6 +63,11 @@ fn main() -> ExitCode {
         ["soak", "parallel"] => {
             soak::run_test("parallel", "like_parallel::", "no difference is silent")
         }
+        ["soak", "objects"] => soak::run_test(
+            "objects",
+            "site_storage::x12_objects",
+            "every object is right",
+        ),
         ["soak", "resume"] => soak::run_models(),
         ["soak", "campuses"] => {
             soak::run_test("campuses", "far_campuses::c11_", "every result is right")

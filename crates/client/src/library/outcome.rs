@@ -173,9 +173,9 @@ impl TaskFailure {
                 Failure::InputMissing(_) | Failure::OutputGone(..) | Failure::BadArchive { .. } => {
                     FailureKind::Input
                 }
-                Failure::OutputMissing(_) | Failure::OutputUnchanged(_) => {
-                    FailureKind::OutputMissing
-                }
+                Failure::OutputMissing(_)
+                | Failure::OutputUnchanged(_)
+                | Failure::NotStored(..) => FailureKind::OutputMissing,
                 Failure::Dependency(_) => FailureKind::Dependency,
                 Failure::Cancelled => FailureKind::Cancelled,
                 Failure::TooMuchOutput | Failure::LostTooOften => FailureKind::Other,

@@ -186,6 +186,14 @@ impl Task {
         self.with("output_at_site", text(name.as_ref()))
     }
 
+    /// Writes an output to a site's storage instead of returning it. `place` is `SITE:DATA/PATH`,
+    /// which later tasks take as an input.
+    pub fn output_to_site(self, name: impl AsRef<Path>, place: &str) -> Task {
+        let mut value = name.as_ref().as_os_str().to_owned();
+        value.push(format!("={place}"));
+        self.with("output_to", text(Path::new(&value)))
+    }
+
     /// Sets the directory below which the relative paths of outputs begin.
     pub fn output_dir(self, dir: impl AsRef<Path>) -> Task {
         self.with("output_dir", text(dir.as_ref()))
@@ -595,6 +603,7 @@ mod tests {
             (new().output_on_success("a"), "output-on-success a"),
             (new().output_on_failure("a"), "output-on-failure a"),
             (new().output_at_site("a"), "output-at-site a"),
+            (new().output_to_site("a", "nd:r/a"), "output-to a=nd:r/a"),
             (new().output_dir("a"), "output-dir a"),
             (new().checkpoint("a"), "checkpoint a"),
             (new().allow_unchanged(), "allow-unchanged"),

@@ -69,6 +69,7 @@ impl Foreman {
         let is_disk_full = result == FetchResult::DiskFull;
         if is_disk_full {
             self.disk.note_refused_input(digest);
+            self.writes.refuse_file(cache, digest, out);
             staging::park_all_but_first(leases, cache, links);
         }
         match cache.finish_fetch(link, digest, result) {

@@ -16,12 +16,14 @@ use crate::{Effect, LocalRequest, SiteRules, SpoolEvent};
 
 /// An input that only foremen have.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "both are rare")]
+#[expect(clippy::large_enum_variant, reason = "all are rare")]
 pub enum ForemanInput {
     /// What the site allows from now on.
     Rules(SiteRules),
     /// The answer to a [`DataRequest`].
     Found(DataRequest, Result<FileRef, DataUnavailable>),
+    /// The answer to a [`WriteRequest`](crate::WriteRequest).
+    Written(muster_proto::wire::DataWritten),
 }
 
 /// Asks the driver to put a file of an offered directory into the store.

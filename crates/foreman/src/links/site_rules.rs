@@ -30,6 +30,8 @@ pub struct SiteRules {
     pub links_max: Option<u32>,
     /// The people whose tasks may run.
     pub people: ServedPeople,
+    /// Those of them who may write to the site's storage.
+    pub writers: ServedPeople,
     /// The projects whose tasks may run, if not all may.
     pub projects: Option<ServedProjects>,
     /// The weights of projects, by which masters share the site, in thousandths; 1000 for each that is not named.

@@ -17,6 +17,12 @@ use crate::{DataRequest, Effect, Spool};
 pub enum LocalRequest {
     /// Look for data that the site offers.
     Data(DataRequest),
+    /// Look for these inputs in the site's own data before a parent is asked.
+    DataPaths(Vec<(muster_proto::Digest, muster_proto::RelPath)>),
+    /// Write a file to the site's storage.
+    Write(Box<crate::WriteRequest>),
+    /// Give up the write with this number, unless it is done.
+    AbortWrite(u64),
     /// Add a task to the site's log. The driver sets the time and the site.
     Log(Box<SiteTask>),
 }

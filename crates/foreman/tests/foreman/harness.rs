@@ -128,7 +128,12 @@ impl Harness {
                 Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(LocalRequest::Data(request)) => self.data_requests.push(request),
-                Output::Local(LocalRequest::Log(_)) => {}
+                Output::Local(
+                    LocalRequest::Log(_)
+                    | LocalRequest::DataPaths(_)
+                    | LocalRequest::Write(_)
+                    | LocalRequest::AbortWrite(_),
+                ) => {}
             }
         }
     }

@@ -97,6 +97,8 @@ pub struct Client {
     files: Arc<FileTransfers>,
     /// Number of [`Client::read_output`] calls so far; matches replies to them.
     reads: AtomicU64,
+    /// The storage of sites, as `SITE:NAME`, that this user may write to.
+    writable: Mutex<std::collections::BTreeSet<String>>,
     failure: Arc<OnceLock<ClientError>>,
     identity: IdentityCheck,
     outcome_digests: Arc<OutcomeDigests>,
@@ -169,6 +171,7 @@ impl Client {
             session_key: RandomState::new().hash_one(1),
             files,
             reads: AtomicU64::new(0),
+            writable: Mutex::default(),
             failure,
             identity,
             outcome_digests,

@@ -8,6 +8,7 @@ mod argument_names;
 mod argument_sources;
 mod command;
 mod command_roles;
+mod destinations;
 mod direct_inputs;
 pub(crate) mod directory_files;
 mod error;
@@ -93,6 +94,8 @@ pub struct Ensemble {
     direct_inputs: Option<Mutex<DirectInputs>>,
     inputs: Vec<InputOption>,
     outputs: Vec<OutputOption>,
+    /// The name and the place of each `--output-to`.
+    destinations: Vec<[PlaceholderText; 2]>,
     /// The template, without its command and its files.
     settings: Template,
     /// Variables whose values have placeholders. Tasks get them through `env`.
@@ -172,6 +175,7 @@ impl Ensemble {
             direct_inputs: None,
             inputs: input_options(spec, &sources),
             outputs: output_options(spec, &sources),
+            destinations: options::destination_options(spec, &sources),
             own_environment: own_variables(spec, &sources, true).collect(),
             settings: Template {
                 environment: own_variables(spec, &sources, false)
@@ -527,6 +531,7 @@ impl Ensemble {
             output_dir: self.output_dir_of(row, &sandbox_row),
             progress: None,
             direct_inputs: direct_inputs.into(),
+            destinations: self.destinations_of(&sandbox_row)?.into(),
         })
     }
 

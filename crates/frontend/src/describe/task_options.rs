@@ -5,6 +5,7 @@
 //! command line fails until all of them exist.
 
 mod by_name;
+mod destinations;
 mod environment;
 pub mod host_list;
 pub mod values;
@@ -21,6 +22,8 @@ use crate::describe::arguments::Shell;
 use values::{GpuAmount, check_counted};
 
 pub use by_name::OptionValue;
+pub(crate) use destinations::parse_destinations;
+pub use destinations::split_output_to;
 pub use environment::{PassedVariables, select_variables};
 
 /// The options of tasks, named as those of `muster submit`. Texts are as [`os_text`] says.
@@ -44,6 +47,8 @@ pub struct TaskOptions {
     pub output_on_failure: Vec<String>,
     /// Outputs to keep at the task's site.
     pub output_at_site: Vec<String>,
+    /// Outputs to write to sites' storage: each name with its `SITE:NAME/PATH`.
+    pub output_to: Vec<(String, String)>,
     /// Files that an interrupted task saves for its next attempt.
     pub checkpoint: Vec<String>,
     /// The run time after which a task with a checkpoint is stopped, saved and continued.
@@ -163,7 +168,8 @@ const IN_PLACE: GivenOption = ("in_place", |options| options.in_place);
 const SPECULATE: GivenOption = ("speculate", |options| options.speculate_percent.is_some());
 
 /// Pairs of options that exclude each other.
-const CONFLICTS: [(GivenOption, GivenOption); 10] = [
+const CONFLICTS: [(GivenOption, GivenOption); 11] = [
+    (IN_PLACE, ("output_to", |it| !it.output_to.is_empty())),
     (IN_PLACE, ("unpack", |it| !it.unpack.is_empty())),
     (IN_PLACE, ("software", |it| it.software.is_some())),
     (IN_PLACE, ("url", |it| !it.url.is_empty())),
@@ -237,7 +243,8 @@ impl TaskOptions {
             allocation: self.allocation,
             speculation: self.speculate_percent.is_some(),
             keep_failed: self.keep_failed,
-            side_effects: self.side_effects,
+            // Successors may read the storage, so they wait for the outcome.
+            side_effects: self.side_effects || !self.output_to.is_empty(),
             excluded: self.exclude.clone(),
             ..Template::default()
         }
@@ -270,13 +277,18 @@ impl TaskOptions {
             (&self.checkpoint, Checkpoint, Master),
             (&self.output_at_site, Success, Site),
         ];
-        options.into_iter().flat_map(|(names, when, location)| {
+        let declared = options.into_iter().flat_map(|(names, when, location)| {
             names.iter().map(move |name| DeclaredOutput {
                 name,
                 when,
                 location,
             })
-        })
+        });
+        declared.chain(self.output_to.iter().map(|(name, _)| DeclaredOutput {
+            name,
+            when: Success,
+            location: Site,
+        }))
     }
 
     /// Returns what a task must do about an output that is no pattern.

@@ -269,6 +269,7 @@ fn split(text: &str, is_valid: impl Fn(&str) -> bool) -> (&str, Option<&str>) {
 
 fn exists(path: &str) -> bool {
     FileRef::of_reference(path).is_some()
+        || !path.contains('=') && super::site_data::place_of(path).is_some()
         || local_path(path).exists()
         || is_input_pattern(path) && matching_paths(path).is_ok()
 }

@@ -252,13 +252,19 @@ impl QueueHandle {
         }
         self.check_own_workers(&options.template().excluded)?;
         options.add_files(&mut task)?;
+        super::site_data::find_inputs(self, &mut task)?;
         let mut template = Arc::clone(options.template());
         if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {
             // As under `muster run`, the queue's own workers take every task.
             let own = Arc::make_mut(&mut template);
             (own.features, own.counted) = Default::default();
         }
-        self.submit(number, &self.find_equal(&template), task)
+        let mut task = self.prepare(number, &self.find_equal(&template), task)?;
+        if let Err(error) = super::site_data::add_destinations(self, options.options(), &mut task) {
+            self.discard(task);
+            return Err(error);
+        }
+        self.send_task(task)
     }
 
     /// Hashes the inputs of a task, and submits it under a reserved number. It is durable after the next flush.

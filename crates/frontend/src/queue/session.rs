@@ -123,6 +123,14 @@ impl QueueSession<'_> {
                         self.submit(position, WhenFull::Fail).await?;
                         reply.send(()).ok();
                     }
+                    QueueRequest::FindData(place, reply) => {
+                        // The master knows which files the earlier tasks will write.
+                        self.submit(position, WhenFull::Wait).await?;
+                        reply.send(self.client.find_data(place).await?).ok();
+                    }
+                    QueueRequest::CheckDestinations(all, reply) => {
+                        reply.send(self.client.check_destinations(&all).await).ok();
+                    }
                     QueueRequest::Status(reply) => {
                         self.submit(position, WhenFull::Wait).await?;
                         reply.send(self.client.status().await?).ok();

@@ -11,8 +11,10 @@ use std::time::Duration;
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::reason::{Explanation, Sentence};
+use muster_proto::task::{DataPlace, FileRef, SiteDestination};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::DataUnavailable;
 use muster_proto::wire::{DrainChange, DrainWindow, EventLines, LogPosition, StatusReply};
 use muster_proto::{Digest, TaskId};
 use muster_transport::clock::wall_ms;
@@ -45,6 +47,10 @@ pub struct QueueState {
 /// A request of the program.
 #[derive(Debug)]
 pub enum QueueRequest {
+    /// Finds a file of a site's data.
+    FindData(DataPlace, ReplySender<Result<FileRef, DataUnavailable>>),
+    /// Asks sites whether they would write these outputs.
+    CheckDestinations(Vec<SiteDestination>, ReplySender<Result<(), ClientError>>),
     /// Submit a task.
     Submit(Box<PendingTask>),
     /// Cancel tasks; the reply is the number of those without an outcome.

@@ -43,6 +43,7 @@ impl TaskError {
                 Failure::CannotStart(_) => "cannot_start",
                 Failure::InputMissing(_) | Failure::OutputGone(..) => "input_missing",
                 Failure::OutputMissing(_) | Failure::OutputUnchanged(_) => "output_missing",
+                Failure::NotStored(..) => "not_brought",
                 Failure::Dependency(_) => "dependency",
                 Failure::TooMuchOutput => "too_much_output",
                 Failure::LostTooOften => "lost_too_often",
@@ -128,6 +129,7 @@ fn detail_of(failure: &Failure) -> String {
         Failure::InputMissing(name)
         | Failure::OutputMissing(name)
         | Failure::OutputUnchanged(name) => name.to_string(),
+        Failure::NotStored(place, why) => format!("{place}: {why}"),
         Failure::OutputGone(_, name) => format!("{name}, which the master does not have any more"),
         Failure::NoCheckpoint(name) => format!("its checkpoint {name} does not change"),
         Failure::NoInterpreter(line) => format!("no interpreter {line}"),

@@ -87,6 +87,10 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
         (directory, &template.streams, &template.outputs, outputs),
         software.map(|software| software.file.digest),
     ));
+    let identity = match &task.body.destinations[..] {
+        [] => identity,
+        destinations => digest(&(identity, destinations)),
+    };
     Some(WorkKey {
         name,
         identity: u64::from_le_bytes(identity),

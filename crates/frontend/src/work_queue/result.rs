@@ -161,9 +161,9 @@ fn numbers(error: Option<&TaskError>, is_output_missing: bool) -> (i32, i32) {
     }
     match error {
         Some(TaskError::Failed(Failure::Signal(signal))) => (SIGNAL, *signal),
-        Some(TaskError::Failed(Failure::OutputMissing(_) | Failure::OutputUnchanged(_))) => {
-            (OUTPUT_MISSING, 0)
-        }
+        Some(TaskError::Failed(
+            Failure::OutputMissing(_) | Failure::OutputUnchanged(_) | Failure::NotStored(..),
+        )) => (OUTPUT_MISSING, 0),
         Some(
             TaskError::Failed(
                 Failure::InputMissing(_) | Failure::OutputGone(..) | Failure::BadArchive { .. },

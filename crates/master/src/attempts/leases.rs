@@ -14,6 +14,7 @@ use muster_sched::{
 
 use crate::attempts::ahead_table::LeasesAhead;
 use crate::attempts::arrivals::Arrivals;
+use crate::attempts::data_writes::DataWrites;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 use crate::attempts::project_resources::for_children;
 use crate::attempts::returned_runs::RefusedAttempts;
@@ -35,6 +36,7 @@ pub(crate) struct Leases {
     /// The frames for children that leave at the end of the turn.
     pub outbox: Outbox,
     pub arrivals: Arrivals,
+    pub writes: DataWrites,
     pub ahead: LeasesAhead,
     pub history: TaskHistory,
     pub(super) tasks: LiveTasks,
@@ -51,6 +53,7 @@ impl Leases {
             children: ChildRegistry::default(),
             outbox: Outbox::default(),
             arrivals: Arrivals::default(),
+            writes: DataWrites::default(),
             ahead: LeasesAhead::default(),
             history: TaskHistory::default(),
             tasks: LiveTasks::default(),
@@ -286,6 +289,7 @@ impl Leases {
     pub(super) fn end_arrival(&mut self, key: TaskKey, result: &ArrivingResult) {
         self.children.release_without_slot(result.child, key);
         self.arrivals.end(key.task, result);
+        self.writes.remove(key.task);
     }
 
     /// Checks that the stages agree with the scheduler and the counters.

@@ -1,7 +1,7 @@
 //! Results from children: finds out whether they count, fetches their files, and makes outcomes.
 //!
 //! ```text
-//!              counts             files stored, predecessors ended            last attempt
+//!              counts             files written, predecessors ended           last attempt
 //! judge_run ──────────> take_run ──────────> (take_arrived) ──> settle_run ──────────────> conclude
 //!                                                                   └──> back to the queue
 //! ```
@@ -18,6 +18,7 @@ use muster_sched::{ArrivingResult, ChildId, ChildRegistry};
 
 use crate::attempts::Attempts;
 use crate::attempts::checkpoints::{continue_task, is_interruption, keep_for_retry};
+use crate::attempts::data_writes::unwritten;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTask, LiveTasks, TaskStage};
 use crate::attempts::returned_runs::has_later_checkpoint;
@@ -78,7 +79,7 @@ impl Leases {
         self.tasks.close_attempt(state, run.attempt);
     }
 
-    /// Takes a run that counts. Returns it, unless it has to wait for files or predecessors.
+    /// Takes a run that counts. Returns it, unless it has to wait for files, predecessors or writes.
     pub fn take_run(
         &mut self,
         now: Time,
@@ -104,7 +105,9 @@ impl Leases {
             self.note_predecessor_at(state, key.task, run.child);
         }
         let files = files_to_fetch(&self.children, run.child, ran);
-        let must_wait = !files.is_empty() || state.is_dependent(key.task);
+        let destination = unwritten(state, key.task, ran).first();
+        let is_complete = files.is_empty() && !state.is_dependent(key.task);
+        let must_wait = !is_complete || destination.is_some();
         // Otherwise the run may become the outcome at once, and `conclude` cancels its rival.
         if !is_current && (is_interrupted || must_wait) {
             self.replace_attempt(state, run.attempt);
@@ -113,6 +116,9 @@ impl Leases {
             return Some(run);
         }
         self.begin_arrival(now, state, run, files, out);
+        if let Some(first) = destination.filter(|_| is_complete) {
+            self.writes.add(key.task, first);
+        }
         None
     }
 
@@ -265,6 +271,10 @@ impl Attempts {
         // Only now that all predecessors have ended is it known which of their runs count.
         if !state.accepts_basis(task, *attempt_no, result.ran.basis) {
             self.discard_attempt(now, journal, attempt, out);
+            return None;
+        }
+        if let Some(first) = unwritten(state, task, &result.ran).first() {
+            leases.writes.add(task, first);
             return None;
         }
         let stage = std::mem::take(&mut leases.tasks.get_mut(task)?.stage);

@@ -77,6 +77,8 @@ pub enum MasterEvent {
     StreamsPacked(Digest, Vec<TaskId>),
     /// A site has read these contents from this path of its data directories.
     DataRead(Digest, RelPath),
+    /// That path is at this site, below the foreman that keeps the contents.
+    DataSite(Digest, String),
     /// An invited person submits the next tasks, from the first to the last.
     SubmittedBy(TaskId, TaskId, String),
     /// Hosts that the tasks are kept away from: all of them.
@@ -174,6 +176,7 @@ impl Record for MasterEvent {
             MasterEvent::StreamsPacked(digest, tasks) => write(buffer, 30, PLAIN, &(digest, tasks)),
             MasterEvent::SiteLinked(site) => write(buffer, 31, PLAIN, site),
             MasterEvent::SiteForgotten(site) => write(buffer, 32, PLAIN, site),
+            MasterEvent::DataSite(digest, site) => write(buffer, 33, PLAIN, &(digest, site)),
             MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
@@ -218,6 +221,7 @@ impl Record for MasterEvent {
             }
             (31, 1) => read(payload).map(MasterEvent::SiteLinked),
             (32, 1) => read(payload).map(MasterEvent::SiteForgotten),
+            (33, 1) => read(payload).map(|(digest, site)| MasterEvent::DataSite(digest, site)),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
@@ -261,6 +265,7 @@ impl Record for MasterEvent {
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::SiteLinked(_)
             | MasterEvent::SiteForgotten(_)
+            | MasterEvent::DataSite(..)
             | MasterEvent::Drained(_) => Vec::new(),
         }
     }

@@ -129,10 +129,6 @@ impl RecordedState for DurableState {
         self.lineage.add_parts(&mut parts);
         parts.extend(self.submits.save().map(StatePart::Submit));
         self.add_output_parts(&mut parts);
-        let data = self
-            .data_paths
-            .iter()
-            .map(|(digest, path)| MasterEvent::DataRead(*digest, path.clone()));
         let submitters = { self.submitters.iter() }
             .map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name));
         let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
@@ -142,7 +138,7 @@ impl RecordedState for DurableState {
         parts
             .chain(submitters)
             .chain(ended.map(MasterEvent::SessionsEnded))
-            .chain(data.chain(self.pack_records()))
+            .chain(self.data_records().chain(self.pack_records()))
             .chain(
                 self.outdated
                     .iter()
@@ -161,6 +157,12 @@ impl RecordedState for DurableState {
 }
 
 impl DurableState {
+    fn data_records(&self) -> impl Iterator<Item = MasterEvent> {
+        let (paths, sites) = (self.data_paths.iter(), self.data_sites.iter());
+        let paths = paths.map(|(digest, path)| MasterEvent::DataRead(*digest, path.clone()));
+        paths.chain(sites.map(|(digest, site)| MasterEvent::DataSite(*digest, site.clone())))
+    }
+
     /// Adds a part of the state that a compaction has written.
     pub(crate) fn restore(&mut self, part: &StatePart) {
         match part {

@@ -25,6 +25,7 @@ use crate::durable::fan_in::FanIns;
 use crate::durable::identity::StartHistory;
 use crate::durable::key_table::{KeyEntry, KeyTable};
 use crate::durable::lineage::Lineage;
+use crate::durable::open_destinations::OpenDestinations;
 use crate::durable::progress::without_attempts;
 use crate::durable::recomputed::RecomputedOutputs;
 use crate::durable::unsuccessful_tasks::UnsuccessfulTasks;
@@ -71,6 +72,9 @@ pub struct DurableState {
     pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
     /// The paths of those site outputs that sites have read from their data directories.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
+    /// The sites of those among them that lie below their holder.
+    pub(crate) data_sites: BTreeMap<Digest, String>,
+    pub(crate) destinations: OpenDestinations,
     pub(crate) output_cache: OutputCache,
     pub(crate) fan_ins: FanIns,
     /// Failed tasks, which can run again.
@@ -177,6 +181,7 @@ impl DurableState {
             MasterEvent::Freed(files) => files.iter().for_each(|digest| {
                 self.site_outputs.remove(digest);
                 self.data_paths.remove(digest);
+                self.data_sites.remove(digest);
                 self.lineage.free(*digest);
             }),
             MasterEvent::Restored(part) => self.restore(part),
@@ -202,6 +207,7 @@ impl DurableState {
             MasterEvent::DataRead(digest, path) => {
                 drop(self.data_paths.insert(*digest, path.clone()))
             }
+            MasterEvent::DataSite(file, site) => drop(self.data_sites.insert(*file, site.clone())),
             MasterEvent::Ready(tasks) => {
                 for (task, inputs) in tasks {
                     self.make_ready(*task, inputs);
@@ -435,6 +441,7 @@ impl DurableState {
     pub(crate) fn add_task(&mut self, task: TaskId, open: OpenTask) {
         self.add_references(open.body.files());
         self.open_weight += open.body.weight();
+        self.destinations.add(&open.body);
         if let Some(lease) = open.body.lease_ahead() {
             self.successors
                 .extend(lease.awaited.iter().map(|it| (*it, task)));
@@ -462,6 +469,7 @@ impl DurableState {
             return;
         };
         self.open_weight -= task.body.weight();
+        self.destinations.remove(&task.body);
         self.outdated.remove(&outcome.task);
         if !self.successors.is_empty() {
             self.forget_predecessors(outcome.task, task.body.lease_ahead());
@@ -495,7 +503,9 @@ impl DurableState {
         }
         let producer = task.body.progress.as_ref().and_then(|it| it.recomputes);
         let is_batch_job = shared.template.batch_job.is_some();
-        let body = without_attempts(task.body);
+        let mut body = without_attempts(task.body);
+        // A recomputation leaves the files in sites' storage as they are.
+        body.destinations.clear();
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
         if let Some(changed) = self.lineage.end(outcome, &shared.template, body, is_kept) {
             self.replace_outputs(producer, changed);
@@ -563,6 +573,7 @@ impl DurableState {
                 self.count_new_tasks(1);
                 self.submits.add_retry(task, new);
                 self.open_weight += failed.body.weight();
+                self.destinations.add(&failed.body);
                 self.open.insert(new, failed);
                 self.drop_checkpoint(new);
                 if let Some(entry) = self.release_key(task) {

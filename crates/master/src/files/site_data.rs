@@ -2,17 +2,24 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::wire::{DataUnavailable, FindData, FoundData};
-use muster_proto::{Digest, LinkId, RelPath, Span};
+use muster_proto::batch::cut;
+use muster_proto::machine::Output;
+use muster_proto::task::DataPlace;
+use muster_proto::wire::{
+    DataPaths, DataUnavailable, DataWritten, FindData, FoundData, Frame, WriteData, WriteFailure,
+};
+use muster_proto::{Digest, LinkId, Span};
 use muster_sched::{ChildRegistry, send_now};
 
-use crate::files::site_outputs::{is_site_disconnected, link_to_holder};
+use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_holder};
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
 /// The numbers of requests to foremen begin here. A foreman of an earlier release takes them for reads of an output, which have smaller
 /// numbers.
 pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
+/// Those of requests to write outputs begin here.
+pub(crate) const FIRST_WRITE_REQUEST: u64 = 1 << 63;
 
 /// The time after which a site that could not be asked for a lost file is asked again.
 pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
@@ -22,13 +29,22 @@ pub(crate) const READ_AGAIN_AFTER: Span = Span::secs(5);
 pub(crate) struct DataRequests {
     count: u64,
     open: BTreeMap<u64, UserDataRequest>,
+    checks: BTreeMap<u64, WriteCheck>,
+}
+
+/// A user's question whether a site would write to a place.
+#[derive(Debug)]
+struct WriteCheck {
+    user: LinkId,
+    ask: u64,
+    foreman: LinkId,
 }
 
 /// A request to a foreman.
 #[derive(Debug)]
 pub(crate) struct UserDataRequest {
     pub asker: Asker,
-    pub path: RelPath,
+    pub place: DataPlace,
     foreman: LinkId,
 }
 
@@ -50,16 +66,78 @@ impl DataRequests {
         find: FindData,
         out: &mut Vec<Effect>,
     ) {
-        let Some(foreman) = children.link_to_site(&find.site) else {
-            let (ask, found) = (find.ask, Err(DataUnavailable::NoSite));
-            return out.push(send_now(link, FoundData { ask, found }));
+        let FindData {
+            ask, site, path, ..
+        } = find;
+        let place = DataPlace { site, path };
+        let found = match children.link_to_site(&place.site) {
+            // The reader would get the file of an earlier run.
+            _ if state.destinations.covers(&place) => Err(DataUnavailable::BeingWritten),
+            None => Err(DataUnavailable::NoSite),
+            Some(foreman) => {
+                let asker = Asker::User(link, ask);
+                return self.ask(
+                    state,
+                    UserDataRequest {
+                        asker,
+                        place,
+                        foreman,
+                    },
+                    out,
+                );
+            }
         };
-        let request = UserDataRequest {
-            asker: Asker::User(link, find.ask),
-            path: find.path,
+        out.push(send_now(link, FoundData { ask, found }));
+    }
+
+    /// Asks a foreman whether a user may write to a place. A user cannot have a file written.
+    pub fn check_writable(
+        &mut self,
+        state: &DurableState,
+        children: &ChildRegistry,
+        user: LinkId,
+        person: Option<&str>,
+        check: WriteData,
+        out: &mut Vec<Effect>,
+    ) {
+        let WriteData { ask, place, .. } = check;
+        let Some(foreman) = children.link_to_site(&place.site) else {
+            return out.push(send_now(
+                user,
+                DataWritten {
+                    ask,
+                    result: Err(WriteFailure::NoSite),
+                },
+            ));
+        };
+        self.count += 1;
+        let own = FIRST_DATA_REQUEST + self.count;
+        self.checks.insert(own, WriteCheck { user, ask, foreman });
+        let (master, person) = (state.master, person.map(str::to_owned));
+        out.push(send_now(
             foreman,
-        };
-        self.ask(state, find.site, request, out);
+            WriteData {
+                ask: own,
+                master,
+                person,
+                place,
+                write: None,
+            },
+        ));
+    }
+
+    /// Passes a foreman's answer on to the user who has asked, if one has.
+    pub fn answer_check(&mut self, link: LinkId, answer: DataWritten, out: &mut Vec<Effect>) {
+        if let Some(check) = self.checks.get(&answer.ask).filter(|it| it.foreman == link) {
+            out.push(send_now(
+                check.user,
+                DataWritten {
+                    ask: check.ask,
+                    ..answer
+                },
+            ));
+            self.checks.remove(&answer.ask);
+        }
     }
 
     /// Asks the site of a data file to read it again. Returns whether the file is one, and a
@@ -77,7 +155,7 @@ impl DataRequests {
         ) else {
             return false;
         };
-        let site = &output.holder.site;
+        let site = state.data_sites.get(&digest).unwrap_or(&output.holder.site);
         let holder = children.find(&output.holder).map(|(_, link)| link);
         let Some(foreman) = holder.or_else(|| children.link_to_site(site)) else {
             return false;
@@ -86,10 +164,13 @@ impl DataRequests {
         if self.open.values().all(|request| request.asker != asker) {
             let request = UserDataRequest {
                 asker,
-                path: path.clone(),
+                place: DataPlace {
+                    site: site.clone(),
+                    path: path.clone(),
+                },
                 foreman,
             };
-            self.ask(state, site.clone(), request, out);
+            self.ask(state, request, out);
         }
         true
     }
@@ -115,6 +196,17 @@ impl DataRequests {
 
     /// Ends the requests of a lost link. Returns the lost files for which a site is to be asked again.
     pub fn disconnect(&mut self, link: LinkId, out: &mut Vec<Effect>) -> Vec<Digest> {
+        self.checks.retain(|_, check| check.user != link);
+        for ask in Vec::from_iter(self.checks.keys().copied()) {
+            self.answer_check(
+                link,
+                DataWritten {
+                    ask,
+                    result: Err(WriteFailure::NoSite),
+                },
+                out,
+            );
+        }
         let (open, mut unanswered) = (&mut self.open, Vec::new());
         open.retain(|_, request| !matches!(request.asker, Asker::User(user, _) if user == link));
         open.retain(|_, request| {
@@ -132,20 +224,14 @@ impl DataRequests {
         unanswered
     }
 
-    fn ask(
-        &mut self,
-        state: &DurableState,
-        site: String,
-        request: UserDataRequest,
-        out: &mut Vec<Effect>,
-    ) {
+    fn ask(&mut self, state: &DurableState, request: UserDataRequest, out: &mut Vec<Effect>) {
         self.count += 1;
         let ask = FIRST_DATA_REQUEST + self.count;
         let find = FindData {
             ask,
             master: Some(state.master),
-            site,
-            path: request.path.clone(),
+            site: request.place.site.clone(),
+            path: request.place.path.clone(),
         };
         out.push(send_now(request.foreman, find));
         self.open.insert(ask, request);
@@ -158,13 +244,59 @@ pub(crate) fn record_data_path(
     children: &ChildRegistry,
     link: LinkId,
     digest: Digest,
-    path: RelPath,
+    place: DataPlace,
     out: &mut Vec<Effect>,
 ) {
     let state = journal.state();
-    if link_to_holder(state, children, digest) == Some(link)
-        && state.data_paths.get(&digest) != Some(&path)
-    {
-        journal.record(MasterEvent::DataRead(digest, path), out);
+    if link_to_holder(state, children, digest) != Some(link) {
+        return;
+    }
+    let of_holder = state.site_outputs.get(&digest).map(|it| &it.holder.site);
+    if state.data_sites.get(&digest).or(of_holder) != Some(&place.site) {
+        journal.record(MasterEvent::DataSite(digest, place.site), out);
+    }
+    if journal.state().data_paths.get(&digest) != Some(&place.path) {
+        journal.record(MasterEvent::DataRead(digest, place.path), out);
+    }
+}
+
+/// Puts the paths of their site data before the assignments to foremen in `out[first..]`.
+pub(crate) fn insert_data_paths(
+    state: &DurableState,
+    children: &ChildRegistry,
+    first: usize,
+    out: &mut Vec<Effect>,
+) {
+    if state.data_paths.is_empty() {
+        return;
+    }
+    for effect in out.split_off(first) {
+        if let Output::Send {
+            link,
+            frame: Frame::Assign(assign),
+            gate,
+        } = &effect
+            && children
+                .child_at(*link)
+                .is_some_and(|it| foreman_peer(children, it).is_some())
+        {
+            let shared = assign.templates.iter().flat_map(|(_, it)| it.files());
+            let inputs = shared.chain(assign.tasks.iter().flat_map(|it| it.body.files()));
+            let known = inputs.filter_map(|it| state.data_paths.get_key_value(&it.file.digest));
+            let known = BTreeMap::from_iter(known.map(|(digest, path)| (*digest, path.clone())));
+            for files in cut(known, |(_, path)| path.as_str().len() + 48) {
+                let frame = DataPaths {
+                    master: state.master,
+                    files,
+                }
+                .into();
+                out.push(Output::Send {
+                    link: *link,
+                    frame,
+                    gate: *gate,
+                });
+            }
+        }
+        out.push(effect);
     }
 }

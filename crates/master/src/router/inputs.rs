@@ -70,6 +70,7 @@ impl Machine for Master {
             leases.placement_deadline().filter(|_| !self.is_draining),
             leases.stopping().deadline(leases.tasks()),
             leases.children.deadline(),
+            leases.writes.deadline(),
             queues.deadline(),
             self.chains.awaited_outputs.deadline(),
             self.users.deadline(),
@@ -199,11 +200,21 @@ impl Master {
                 let requests = &mut self.files.data_requests;
                 requests.find(state, &leases.children, link, find, out);
             }
+            Frame::WriteData(check) => self.files.data_requests.check_writable(
+                state,
+                &leases.children,
+                link,
+                name,
+                check,
+                out,
+            ),
+            Frame::DataWritten(answer) => self.accept_written(now, link, answer, out),
             Frame::FoundData(found) => self.answer_data(now, link, found, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => self.forward_output(now, link, reply, out),
             Frame::Hello(_)
             | Frame::Addresses(_)
+            | Frame::DataPaths(_)
             | Frame::Demand(_)
             | Frame::Assign(_)
             | Frame::Ack(_)

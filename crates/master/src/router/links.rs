@@ -44,6 +44,7 @@ impl Master {
         for digest in files.data_requests.disconnect(link, out) {
             awaited_outputs.start_timeout(now + READ_AGAIN_AFTER, digest);
         }
+        leases.writes.disconnect(now, link);
         let cut_tasks = &mut self.attempts.queues.cut_tasks;
         cut_tasks.note_departure(now, state, leases, link, Departure::LinkLost);
         let child = disconnect_child(now, state, leases, link);

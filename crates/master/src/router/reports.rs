@@ -46,7 +46,11 @@ impl Master {
                 self.attempts.give_slot(now, &self.journal, task, out);
             }
             let loss = match end {
-                AttemptEnd::Ran(ran) => {
+                AttemptEnd::Ran(mut ran) => {
+                    if !ran.stored_at.is_empty() {
+                        // Only this master knows what has been written.
+                        std::sync::Arc::make_mut(&mut ran).stored_at.clear();
+                    }
                     let run = ReportedRun {
                         link,
                         child,

@@ -1,9 +1,10 @@
 //! Files at sites that are made, wanted, found or lost, and the tasks that wait for them.
 
-use muster_proto::wire::{DataUnavailable, FoundData, ReadOutputReply};
+use muster_proto::wire::{DataUnavailable, DataWritten, FoundData, ReadOutputReply, WriteFailure};
 use muster_proto::{Digest, LinkId, TaskId, Time};
 use muster_sched::{ChildId, QueueEnd, send_after};
 
+use crate::attempts::live_tasks::TaskStage;
 use crate::chains::recompute::plan_recomputation;
 use crate::files::site_data::{Asker, FIRST_DATA_REQUEST, READ_AGAIN_AFTER, record_data_path};
 use crate::files::site_outputs::{
@@ -160,7 +161,7 @@ impl Master {
         {
             self.record_site_outputs(out);
             let (journal, children) = (&mut self.journal, &self.attempts.leases.children);
-            record_data_path(journal, children, link, file.digest, request.path, out);
+            record_data_path(journal, children, link, file.digest, request.place, out);
         }
         match request.asker {
             Asker::User(user, ask) => {
@@ -197,5 +198,50 @@ impl Master {
         }
         let (ask, found) = (reply.ask, Err(DataUnavailable::NotOffered));
         self.answer_data(now, link, FoundData { ask, found }, out);
+        let result = Err(WriteFailure::NotWritable);
+        self.accept_written(now, link, DataWritten { ask, result }, out);
+    }
+
+    /// Goes on with the writes of outputs, and accepts the results that have all of them behind them.
+    pub(super) fn write_outputs(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let mut outcomes = Vec::new();
+        for task in self.attempts.leases.advance_writes(now, &self.journal, out) {
+            let leases = &self.attempts.leases;
+            if let Some(TaskStage::Arriving { result, .. }) = leases.tasks().stage_of(task) {
+                // A relayed copy goes before the outcome refers to it.
+                let relayed = result.ran.stored().map(|(it, _)| it.file.digest).collect();
+                self.files
+                    .delete_deferred(&self.journal, &leases.arrivals, relayed, out);
+            }
+            outcomes.extend(self.accept_arrived(now, task, out));
+        }
+        self.account(now, outcomes, out);
+    }
+
+    /// Takes a site's answer about a write. Later tasks read a written output as that site's data.
+    pub(super) fn accept_written(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        answer: DataWritten,
+        out: &mut Vec<Effect>,
+    ) {
+        self.files.data_requests.answer_check(link, answer, out);
+        let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        let Some((file, place)) = leases.writes.accept_answer(now, link, answer) else {
+            return;
+        };
+        let is_in_cache = state.site_outputs.contains_key(&file.digest)
+            && !state.data_paths.contains_key(&file.digest);
+        if !is_in_cache
+            && self
+                .files
+                .unrecorded
+                .add_data(&mut leases.sites(), link, file)
+        {
+            self.record_site_outputs(out);
+            let (journal, children) = (&mut self.journal, &self.attempts.leases.children);
+            record_data_path(journal, children, link, file.digest, place, out);
+        }
     }
 }

@@ -8,6 +8,7 @@ use crate::attempts::Attempts;
 use crate::attempts::recall::recall_tasks;
 use crate::chains::dependents::{Released, fail_dependents, give_outputs};
 use crate::chains::leases_ahead::lease_ahead;
+use crate::files::site_data::insert_data_paths;
 use crate::{Effect, Master, MasterEvent};
 
 impl Master {
@@ -33,6 +34,7 @@ impl Master {
             .follow_job_ends(now, &self.journal, pools, out);
         self.account(now, hopeless, out);
         self.needs_tick |= self.attempts.leases.resume_deferred(out);
+        self.write_outputs(now, out);
 
         // 3. The ends so far release or fail successors. These may need lost outputs again.
         let Attempts { leases, queues } = &mut self.attempts;
@@ -70,7 +72,9 @@ impl Master {
             .push_outcomes(journal, &mut users.streams, out);
         users.streams.pack(now, journal.state(), out);
         queues.retire_templates(journal, leases);
+        let first = out.len();
         leases.outbox.flush(journal.position().gates(), out);
+        insert_data_paths(journal.state(), &leases.children, first, out);
 
         // 7. Files are deleted when no step can add a reference any more.
         let sites = &mut leases.sites();

@@ -7,6 +7,7 @@ use muster_proto::wire::ExplainReply;
 use muster_proto::{Digest, Peer, TaskId, Time, WallStart};
 use muster_sched::{ChildId, PoolTracker, WaitReason};
 
+use crate::attempts::data_writes::unwritten;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::attempts::queues::Queues;
@@ -134,6 +135,13 @@ impl Explainer<'_> {
             },
             Some(TaskStage::Arriving { result, .. }) => {
                 let child = self.peer_of(result.child);
+                if result.missing.is_empty()
+                    && !self.state.is_dependent(task)
+                    && let [first, ..] = unwritten(self.state, task, &result.ran)
+                {
+                    let why = self.leases.writes.obstacle(task, &first.place.site);
+                    return CurrentState::Storing(first.place.clone(), why);
+                }
                 match self.state.awaited_task(task) {
                     Some(predecessor) => CurrentState::Unconfirmed { child, predecessor },
                     None => CurrentState::Arriving {

@@ -192,6 +192,7 @@ impl LogEntry {
             | MasterEvent::Drained(_)
             | MasterEvent::SiteLinked(_)
             | MasterEvent::SiteForgotten(_)
+            | MasterEvent::DataSite(..)
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::Continued(..)
             | MasterEvent::Ready(_)

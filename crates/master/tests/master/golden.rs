@@ -19,6 +19,7 @@ use muster_testkit::samples::ran_with_measurements;
 use crate::harness::{MASTER, attempt_no, digest, file, peer, ran, template};
 
 /// Returns a record of each kind with the name of its file. A new kind does not compile without a sample.
+#[expect(clippy::too_many_lines, reason = "one arm for each kind of record")]
 fn samples() -> Vec<(&'static str, MasterEvent)> {
     let next = |event: &MasterEvent| match event {
         MasterEvent::Opened(_) => Some(submitted()),
@@ -78,7 +79,11 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         }
         MasterEvent::StreamsPacked(..) => Some(MasterEvent::SiteLinked("campus".to_owned())),
         MasterEvent::SiteLinked(_) => Some(MasterEvent::SiteForgotten("campus".to_owned())),
-        MasterEvent::SiteForgotten(_) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::SiteForgotten(_) => Some(MasterEvent::DataSite(
+            muster_proto::Digest([4; 32]),
+            "lab".to_owned(),
+        )),
+        MasterEvent::DataSite(..) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {

@@ -139,6 +139,9 @@ pub struct TaskArgs {
     /// Output file that stays at the task's site for later tasks; `wait --json` prints the --input by which they get it
     #[arg(long, value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     output_at_site: Vec<String>,
+    /// Output file or directory that is written to a site's storage instead of being returned, such as out.bam=nd:results/{/.}.bam
+    #[arg(long, value_name = "NAME=SITE:DATA/PATH", value_parser = clap::builder::TypedValueParser::try_map(os_text_parser(), |text| muster_frontend::describe::task_options::split_output_to(&text)), help_heading = "Files")]
+    output_to: Vec<(String, String)>,
     /// Files from which the task continues after an interruption, such as 'state*.chk'
     ///
     /// They are saved when the task is told to exit (SIGTERM), and when the program ends with code 85. The next attempt finds
@@ -370,6 +373,7 @@ impl TaskArgs {
             output_on_success: self.output_on_success.clone(),
             output_on_failure: self.output_on_failure.clone(),
             output_at_site: self.output_at_site.clone(),
+            output_to: self.output_to.clone(),
             checkpoint: self.checkpoint.clone(),
             checkpoint_every: self.checkpoint_every,
             allow_unchanged: self.allow_unchanged,
@@ -463,7 +467,7 @@ mod tests {
     fn the_libraries_read_each_option_as_the_command_line_does() {
         let lines = [
             "input=a=b unpack=c software=d url=e=file:///f piece=g:1-2 output=h output-on-success=i \
-             output-on-failure=j output-at-site=k checkpoint=l checkpoint-every=1h allow-unchanged cores=0.5 memory=4096 \
+             output-on-failure=j output-at-site=k output-to=m=nd:r/m checkpoint=l checkpoint-every=1h allow-unchanged cores=0.5 memory=4096 \
              disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
              feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \
              side-effects prefer=o exclude=p[1-2] exclude=q env=P* env-all shell=zsh",

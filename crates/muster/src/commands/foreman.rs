@@ -1,6 +1,5 @@
 //! `muster foreman`: runs the foreman of a site.
 
-use std::path::PathBuf;
 use std::thread;
 
 use clap::Args;
@@ -40,9 +39,8 @@ pub struct ForemanArgs {
     /// Name of the foreman [default: the one it had before, or one made of the host's]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
-    /// Offer the files in a directory of this host to tasks, which name them as SITE:NAME/PATH
-    #[arg(long, value_name = "NAME=DIR", value_parser = parse_data)]
-    data: Vec<(String, PathBuf)>,
+    #[command(flatten)]
+    data: crate::args::offered_data::OfferedDataArgs,
     #[command(flatten)]
     site_grace: crate::args::SiteGraceArgs,
     /// Give a project a larger part of the site than others, such as --weight genome=3
@@ -71,6 +69,7 @@ pub struct ForemanArgs {
 
 /// Runs a foreman until it is told to exit.
 pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
+    let data = args.data.offers()?;
     let discovery = args.discovery.discovery(&args.daemon.keys_dir()?);
     let mut parents = args.parents.clone();
     if args.projects.is_some() && discovery.is_none() {
@@ -127,19 +126,9 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         cache_bytes_max,
         urls: args.file_source,
         rules,
-        data: args.data.iter().cloned().collect(),
+        data,
     })?;
     Ok(())
-}
-
-fn parse_data(text: &str) -> Result<(String, PathBuf), String> {
-    let (name, dir) = text.split_once('=').ok_or("write it as NAME=DIR")?;
-    let dir = std::path::absolute(dir).map_err(|error| error.to_string())?;
-    if dir.is_dir() {
-        Ok((parse_name(name)?, dir))
-    } else {
-        Err(format!("{} is not a directory", dir.display()))
-    }
 }
 
 fn parse_weight(text: &str) -> Result<(String, Weight), String> {

@@ -129,5 +129,6 @@ projects = "fold.*|genome"              # the projects that are served
 banned_projects = "fold-old"
 people = ["owner", "carol"]             # whose tasks run; owner is who holds the key of the federation
 banned_people = ["dave"]
+writers = ["carol"]                     # who may write to --writable-data; without it, all whose tasks run
 weights = { genome = 3 }                # it gets three times as much as each other project
 "#;

@@ -49,6 +49,8 @@ enum Cause {
     Limit(Resource, u64),
     /// An output with this extension is missing.
     Output(String),
+    /// A site has not written an output, for this kind of reason.
+    NotStored(Discriminant<muster_proto::wire::WriteFailure>),
     Kind(Discriminant<Failure>),
 }
 
@@ -181,6 +183,7 @@ impl Cause {
             | Failure::NoCheckpoint(_)
             | Failure::Dependency(_)
             | Failure::NoRoom(_) => Cause::Kind(discriminant(failure)),
+            Failure::NotStored(_, why) => Cause::NotStored(std::mem::discriminant(why)),
             Failure::OutlastsJobs(job) => Cause::Job(job.cause),
             Failure::Exit(_)
             | Failure::Signal(_)

@@ -59,6 +59,17 @@ pub fn outcome_json(
             .filter(|output| output.location.is_at_site());
         let staying = staying.map(|output| (output.name.as_str(), output.file.reference()));
         line["staying"] = json!(staying.collect::<BTreeMap<_, _>>());
+        if !ran.stored_at.is_empty() {
+            let stored = ran.stored().map(|(output, place)| {
+                json!({
+                    "name": os_text::display(output.name.as_str()),
+                    "place": place.to_string(),
+                    "bytes": output.file.bytes,
+                    "digest": output.file.digest.to_string(),
+                })
+            });
+            line["stored"] = stored.collect();
+        }
     }
     Ok(line)
 }

@@ -224,6 +224,7 @@ pub(super) mod tests {
             moves: 0,
             kind_works_here: false,
             failed_in_user_namespace: false,
+            stored_at: Default::default(),
             killed_processes: muster_proto::task::ThinVec::new(),
             dropped_files: muster_proto::task::ThinVec::new(),
             lower_limits: muster_proto::task::ThinVec::new(),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_foreman::{Foreman, ForemanConfig, ForemanInput, SiteRules, Spool};
@@ -23,6 +22,7 @@ use super::{
 use crate::catalog::NamePattern;
 use crate::catalog::watch::KnownItems;
 use crate::driver::{self, DriverConfig, GivenAddress, Parents, ProjectRules, listen_for_shutdown};
+use crate::storage::{DataOffer, SiteStorage};
 use muster_transfer::StoreHandle;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
@@ -52,8 +52,8 @@ pub struct ForemanOptions {
     pub urls: UrlPolicy,
     /// What the site allows.
     pub rules: watch::Receiver<ForemanRules>,
-    /// The directories that it offers, by name.
-    pub data: BTreeMap<String, PathBuf>,
+    /// The data that it offers, by name.
+    pub data: BTreeMap<String, DataOffer>,
 }
 
 /// Rules and found files that wait for the foreman.
@@ -191,12 +191,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         } = found;
         let project_rules =
             follow_rules(options.rules.clone(), weights, &mut tasks, inputs.clone());
-        let start_log = || TaskLog::start(&common.state_dir, options.site.clone());
-        let log = options.keeps_task_log.then(start_log);
-        let effects = ForemanEffects {
-            data: OfferedData::new(options.data.clone(), &store, inputs),
-            log: log.transpose().map_err(DaemonError::System)?,
-        };
+        let effects = start_effects(options, &store, &credentials.peer().to_string(), inputs)?;
         let setup = DriverConfig {
             clock,
             credentials,
@@ -204,6 +199,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
             store: StoreHandle::start(store)
                 .map_err(DaemonError::System)?
                 .with_host_share(host_share, false)
+                .with_own_source(effects.data.source())
                 .with_url_sources(options.urls == UrlPolicy::Download),
             link_rate: common.link_rate,
             parents: Parents {
@@ -222,6 +218,26 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         driver::run(foreman, setup).await?;
         discovery.leave().await;
         Ok(())
+    })
+}
+
+/// Opens the site's storage and its log, for the foreman with this identity.
+fn start_effects(
+    options: &ForemanOptions,
+    store: &Arc<muster_store::ContentStore>,
+    identity: &str,
+    inputs: mpsc::Sender<ForemanInput>,
+) -> Result<ForemanEffects, DaemonError> {
+    let state_dir = &options.common.state_dir;
+    let log = options
+        .keeps_task_log
+        .then(|| TaskLog::start(state_dir, options.site.clone()));
+    Ok(ForemanEffects {
+        data: OfferedData::new(
+            SiteStorage::new(&options.data, store, state_dir, identity),
+            inputs,
+        ),
+        log: log.transpose().map_err(DaemonError::System)?,
     })
 }
 

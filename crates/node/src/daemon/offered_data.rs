@@ -1,45 +1,21 @@
-//! Puts files of offered directories into a foreman's store.
+//! Runs a foreman's reads and writes of its site's data beside the event loop.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_foreman::{DataRequest, ForemanInput, LocalRequest};
-use muster_proto::RelPath;
+use muster_foreman::{DataRequest, ForemanInput, LocalRequest, WriteRequest};
 use muster_proto::task::FileRef;
-use muster_proto::wire::DataUnavailable;
-use muster_store::{ContentError, ContentStore};
+use muster_proto::wire::{DataUnavailable, DataWritten, WriteFailure};
+use muster_proto::{Digest, RelPath};
+use muster_transfer::fetch::OwnSource;
 use muster_transport::tasks::Tasks;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 
 use super::task_log::TaskLog;
 use crate::driver::LocalEffects;
-
-/// The directories that a foreman offers, by name.
-#[derive(Debug)]
-pub(super) struct OfferedData {
-    dirs: Arc<BTreeMap<String, PathBuf>>,
-    store: Arc<ContentStore>,
-    inputs: mpsc::Sender<ForemanInput>,
-    tasks: Tasks,
-}
-
-impl OfferedData {
-    pub(super) fn new(
-        dirs: BTreeMap<String, PathBuf>,
-        store: &Arc<ContentStore>,
-        inputs: mpsc::Sender<ForemanInput>,
-    ) -> OfferedData {
-        OfferedData {
-            dirs: Arc::new(dirs),
-            store: Arc::clone(store),
-            inputs,
-            tasks: Tasks::new(),
-        }
-    }
-}
+use crate::storage::SiteStorage;
 
 /// Performs what only a foreman asks for.
 #[derive(Debug)]
@@ -52,92 +28,157 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
     fn perform(&mut self, request: LocalRequest) {
         match (request, &self.log) {
             (LocalRequest::Data(request), _) => self.data.find(request),
+            (LocalRequest::DataPaths(files), _) => self.data.shared.add_paths(files),
+            (LocalRequest::Write(request), _) => self.data.write(*request),
+            (LocalRequest::AbortWrite(number), _) => {
+                if let Some(abort) = lock(&self.data.shared.aborts).get(&number) {
+                    abort.store(true, Ordering::Relaxed);
+                }
+            }
             (LocalRequest::Log(task), Some(log)) => log.add(*task),
             (LocalRequest::Log(_), None) => {}
         }
     }
 }
 
+/// The reads and writes that are under way. Dropping it gives them up.
+#[derive(Debug)]
+pub(super) struct OfferedData {
+    shared: Arc<SharedData>,
+    inputs: mpsc::Sender<ForemanInput>,
+    tasks: Tasks,
+}
+
+#[derive(Debug)]
+struct SharedData {
+    storage: SiteStorage,
+    /// The paths of recent inputs, and of those before them.
+    paths: Mutex<[BTreeMap<Digest, RelPath>; 2]>,
+    /// The flag that gives up each write.
+    aborts: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
+    is_closed: AtomicBool,
+    /// Writes of one path take turns by one of these.
+    path_locks: [tokio::sync::Mutex<()>; 256],
+    writers: Semaphore,
+}
+
 impl OfferedData {
+    pub(super) fn new(storage: SiteStorage, inputs: mpsc::Sender<ForemanInput>) -> OfferedData {
+        let shared = Arc::new(SharedData {
+            storage,
+            paths: Mutex::default(),
+            aborts: Mutex::default(),
+            is_closed: AtomicBool::new(false),
+            path_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
+            writers: Semaphore::new(WRITERS_MAX),
+        });
+        OfferedData {
+            shared,
+            inputs,
+            tasks: Tasks::new(),
+        }
+    }
+
+    /// Returns the site's data as a source of inputs.
+    pub(super) fn source(&self) -> Arc<dyn OwnSource> {
+        self.shared.clone()
+    }
+
     fn find(&mut self, request: DataRequest) {
-        let (dirs, store) = (Arc::clone(&self.dirs), Arc::clone(&self.store));
-        let inputs = self.inputs.clone();
+        let (shared, inputs) = (Arc::clone(&self.shared), self.inputs.clone());
         self.tasks.spawn("offered data", async move {
             let path = request.path.clone();
-            let found = spawn_blocking(move || import(&dirs, &store, &path)).await;
+            let found =
+                spawn_blocking(move || shared.storage.import(&path, None, &shared.is_closed)).await;
             let found = found.unwrap_or(Err(DataUnavailable::NoFile));
             // If the foreman has ended, nobody waits.
             inputs.send(ForemanInput::Found(request, found)).await.ok();
         });
     }
+
+    fn write(&mut self, request: WriteRequest) {
+        let (shared, inputs, ask) = (
+            Arc::clone(&self.shared),
+            self.inputs.clone(),
+            request.frame.ask,
+        );
+        let abort = Arc::clone(lock(&shared.aborts).entry(ask).or_default());
+        self.tasks.spawn("written data", async move {
+            let result = if request.frame.write.is_none() {
+                shared.storage.write(&request, &abort)
+            } else {
+                let hash = blake3::hash(request.frame.place.path.as_str().as_bytes());
+                let _turn = shared.path_locks[usize::from(hash.as_bytes()[0])]
+                    .lock()
+                    .await;
+                let (_permit, own) = (shared.writers.acquire().await, Arc::clone(&shared));
+                let write = move || {
+                    (!abort.load(Ordering::Relaxed)).then(|| own.storage.write(&request, &abort))
+                };
+                spawn_blocking(write)
+                    .await
+                    .ok()
+                    .flatten()
+                    .unwrap_or(Err(WriteFailure::Storage))
+            };
+            lock(&shared.aborts).remove(&ask);
+            inputs
+                .send(ForemanInput::Written(DataWritten { ask, result }))
+                .await
+                .ok();
+        });
+    }
 }
 
-/// Copies a file into the store. Links that lead out of the offered directory are refused.
-fn import(
-    dirs: &BTreeMap<String, PathBuf>,
-    store: &ContentStore,
-    path: &RelPath,
-) -> Result<FileRef, DataUnavailable> {
-    let (name, below) = path
-        .as_str()
-        .split_once('/')
-        .ok_or(DataUnavailable::NoFile)?;
-    let dir = dirs.get(name).ok_or(DataUnavailable::NotOffered)?;
-    let file = file_below(dir, below).map_err(|_| DataUnavailable::NoFile)?;
-    match store.import(&file) {
-        Ok((digest, bytes)) => Ok(FileRef { digest, bytes }),
-        Err(ContentError::Full(_)) => Err(DataUnavailable::NoRoom),
-        Err(error) => {
-            tracing::warn!(%path, %error, "cannot offer a file");
-            Err(DataUnavailable::NoFile)
+impl Drop for OfferedData {
+    fn drop(&mut self) {
+        self.shared.is_closed.store(true, Ordering::Relaxed);
+        for abort in lock(&self.shared.aborts).values() {
+            abort.store(true, Ordering::Relaxed);
         }
     }
 }
 
-fn file_below(dir: &Path, below: &str) -> io::Result<PathBuf> {
-    let dir = dir.canonicalize()?;
-    let below = muster_proto::os_text::decode(below);
-    let file = dir.join(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&below));
-    let file = file.canonicalize()?;
-    if file.starts_with(&dir) {
-        Ok(file)
-    } else {
-        Err(io::ErrorKind::PermissionDenied.into())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::fs;
-    use std::os::unix::fs::symlink;
-
-    #[test]
-    fn only_files_of_an_offered_directory_are_found() {
-        let home = tempfile::tempdir().expect("a directory");
-        let (offered, outside) = (home.path().join("data"), home.path().join("secret"));
-        fs::create_dir(&offered).expect("a directory");
-        fs::write(&outside, "a key").expect("a file");
-        fs::write(offered.join("x"), "a genome").expect("a file");
-        symlink("x", offered.join("latest")).expect("a link");
-        symlink(&outside, offered.join("out")).expect("a link");
-        let dirs = BTreeMap::from([("genomes".to_owned(), offered)]);
-        let store = ContentStore::open(&home.path().join("store")).expect("a store");
-        let find = |path: &str| {
-            let found = import(&dirs, &store, &RelPath::new(path).expect("a path"));
-            found.map(|file| file.bytes)
-        };
-        assert_eq!(find("genomes/x"), Ok(8));
-        assert_eq!(find("genomes/latest"), Ok(8));
-        assert_eq!(find("others/x"), Err(DataUnavailable::NotOffered));
-        for path in ["genomes", "genomes/y", "genomes/out", "genomes/./x/y"] {
-            if let Ok(path) = RelPath::new(path) {
-                assert_eq!(
-                    import(&dirs, &store, &path),
-                    Err(DataUnavailable::NoFile),
-                    "{path}"
-                );
-            }
+impl SharedData {
+    fn add_paths(&self, files: Vec<(Digest, RelPath)>) {
+        let [recent, earlier] = &mut *lock(&self.paths);
+        recent.extend(
+            files
+                .into_iter()
+                .filter(|(_, path)| self.storage.offers(path)),
+        );
+        if recent.len() > PATHS_MAX {
+            *earlier = std::mem::take(recent);
         }
     }
+
+    fn path_of(&self, digest: Digest) -> Option<RelPath> {
+        lock(&self.paths)
+            .iter()
+            .find_map(|paths| paths.get(&digest).cloned())
+    }
 }
+
+impl OwnSource for SharedData {
+    fn may_have(&self, digest: Digest) -> bool {
+        self.path_of(digest).is_some()
+    }
+
+    fn import(&self, file: FileRef) -> bool {
+        self.path_of(file.digest).is_some_and(|path| {
+            self.storage
+                .import(&path, Some(file), &self.is_closed)
+                .is_ok()
+        })
+    }
+}
+
+fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    // The values change in one step, so a poisoned lock is still consistent.
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Files that are written at once.
+const WRITERS_MAX: usize = 8;
+/// Paths of inputs that are remembered at least: one for each lease of a site.
+const PATHS_MAX: usize = muster_proto::limits::LEASES_PER_CHILD_MAX as usize;

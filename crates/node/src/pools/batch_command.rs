@@ -140,8 +140,9 @@ fn text_of(file: &mut File) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The variables that select or change what commands list and cancel begin with these.
-const FILTERS: [&str; 3] = ["SQUEUE_", "SCANCEL_", "SINFO_"];
+/// The variables that select or change what commands list and cancel begin with these. Those of rclone
+/// may hold the site's credentials, which jobs must not inherit.
+const FILTERS: [&str; 4] = ["RCLONE_", "SQUEUE_", "SCANCEL_", "SINFO_"];
 /// With these, `sbatch` would submit an array, or not return.
 const ESCAPES: [&str; 2] = ["SBATCH_ARRAY_INX", "SBATCH_WAIT"];
 /// Schedulers of large clusters may take long; one that takes longer has a fault.

@@ -50,7 +50,8 @@ const JOB_PREFIXES: [&str; 9] = [
     "_CONDOR_SCRATCH_DIR",
 ];
 /// Those that say where a daemon's files are, and its time zone.
-const OF_DAEMONS: [&str; 5] = [
+const OF_DAEMONS: [&str; 6] = [
+    "RCLONE_CONFIG",
     "XDG_STATE_HOME",
     "XDG_CONFIG_HOME",
     "XDG_CACHE_HOME",

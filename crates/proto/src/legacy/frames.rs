@@ -294,7 +294,7 @@ fn substitute_for_first(frame: &Frame) -> Option<Frame> {
 }
 
 /// Returns a frame that does nothing at a child.
-fn nothing_for_child(master: MasterId) -> Frame {
+pub(super) fn nothing_for_child(master: MasterId) -> Frame {
     Cancel {
         master,
         attempts: Vec::new(),

@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
+use crate::TaskId;
 use crate::outcome::{AttemptEnd, Failure, Loss, OutcomeKind, RunResult};
-use crate::wire::{Frame, JobEndCause, Started, SubmitRefusal, Submitted};
+use crate::wire::{
+    DataUnavailable, FoundData, Frame, JobEndCause, OutputSource, ReadOutput, Started,
+    SubmitRefusal, Submitted,
+};
 
 /// Returns a frame without the ends of attempts and the kinds that version 10 has added.
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
@@ -48,10 +52,36 @@ pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
     } else if let Frame::JobEnded(frame) = frame {
         frame.master
     } else {
-        return None;
+        return substitute_for_data(frame);
     };
     let attempts = Vec::new();
     Some(Started { master, attempts }.into())
+}
+
+fn substitute_for_data(frame: &Frame) -> Option<Frame> {
+    if let Frame::WriteData(write) = frame {
+        // The foreman answers that it does not have this output.
+        let (ask, master) = (write.ask, Some(write.master));
+        Some(
+            ReadOutput {
+                ask,
+                master,
+                task: TaskId(0),
+                source: OutputSource::Stdout,
+                from: 0,
+            }
+            .into(),
+        )
+    } else if let Frame::DataPaths(paths) = frame {
+        Some(super::frames::nothing_for_child(paths.master))
+    } else if let Frame::FoundData(reply) = frame
+        && let Err(DataUnavailable::Storage | DataUnavailable::BeingWritten) = reply.found
+    {
+        let (ask, found) = (reply.ask, Err(DataUnavailable::NoFile));
+        Some(FoundData { ask, found }.into())
+    } else {
+        None
+    }
 }
 
 /// Returns the failure that stands for one that version 10 has added.
@@ -63,6 +93,9 @@ pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
         } else {
             Failure::LostTooOften
         });
+    }
+    if let Failure::NotStored(place, _) = failure {
+        return Some(Failure::OutputMissing(place.path.clone()));
     }
     // It shows the system's text of ENOSPC.
     matches!(failure, Failure::NoRoom(_) | Failure::DirectoryFull)

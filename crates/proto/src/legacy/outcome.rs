@@ -208,6 +208,7 @@ fn reduce_failure(failure: &mut Failure) {
             .map_or(Failure::LostTooOften, Failure::InputMissing),
         Failure::NoRoom(_)
         | Failure::DirectoryFull
+        | Failure::NotStored(..)
         | Failure::OutlastsJobs(_)
         | Failure::NoCheckpoint(_)
         | Failure::OutputGone(..) => known_failure(failure),
@@ -287,6 +288,7 @@ impl From<RunResult> for Arc<model::RunResult> {
             moves: 0,
             kind_works_here: false,
             failed_in_user_namespace: false,
+            stored_at: Default::default(),
         })
     }
 }

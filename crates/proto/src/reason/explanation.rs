@@ -92,6 +92,8 @@ pub enum CurrentState {
     LostInRestore,
     /// No task has had this number.
     NeverSubmitted,
+    /// It has run, and an output is being written to this place. The last try may have failed.
+    Storing(crate::task::DataPlace, Option<crate::wire::WriteFailure>),
 }
 
 /// The events of a task at its master. `Child` names a worker or foreman. New variants go to the
@@ -293,6 +295,7 @@ impl CurrentState {
                 wait.cause != WaitCause::Next || !wait.pool_notes.is_empty()
             }
             CurrentState::LeasedAhead { .. } | CurrentState::Leased { .. } => true,
+            CurrentState::Storing(_, obstacle) => obstacle.is_some(),
             CurrentState::Arriving { is_disk_full, .. } => *is_disk_full,
             CurrentState::Unconfirmed { .. }
             | CurrentState::Undelivered(_)

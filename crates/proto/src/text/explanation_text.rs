@@ -91,6 +91,12 @@ fn describe_state(task: TaskId, state: &CurrentState) -> String {
             "{task} has run at {}; its result counts after that of {predecessor}",
             name_of(child)
         ),
+        CurrentState::Storing(place, None) => {
+            format!("{task} has run; its output is being written to {place}")
+        }
+        CurrentState::Storing(place, Some(why)) => {
+            format!("{task} has run; its output waits to be written to {place}: {why}")
+        }
         CurrentState::Arriving {
             child,
             files,

@@ -119,6 +119,9 @@ pub fn describe_cause(failure: &Failure) -> String {
             "used up {} twice without a new checkpoint, and no worker has more",
             describe_used_job(job)
         ),
+        Failure::NotStored(place, why) => {
+            format!("ran, but its output could not be written to {place}: {why}")
+        }
         Failure::LostTooOften => "was given up, because its worker was lost too often".to_owned(),
     }
 }
@@ -144,6 +147,7 @@ fn with_advice(cause: String, failure: &Failure) -> String {
         Failure::OutlastsJobs(job) => advice_for_job(job),
         Failure::LostTooOften => "the task may need more --memory",
         Failure::Exit(_)
+        | Failure::NotStored(..)
         | Failure::Signal(_)
         | Failure::Cancelled
         | Failure::NotFound

@@ -68,6 +68,8 @@ impl Bounded for Frame {
             Frame::InspectReply(frame) => frame.answer.within(),
             Frame::Inspect(frame) => frame.question.within(),
             Frame::Drains(frame) => frame.is_within(),
+            Frame::WriteData(frame) => frame.is_within(),
+            Frame::DataPaths(frame) => frame.files.len() <= BATCH_MAX,
             Frame::FindData(frame) => is_name(&frame.site),
             Frame::Pools(frame) => frame.is_within(),
             Frame::QueueInfo(frame) => frame.numbering.is_valid(),
@@ -96,6 +98,7 @@ impl Bounded for Frame {
             | Frame::ReadOutput(_)
             | Frame::TimeLeft(_)
             | Frame::FoundData(_)
+            | Frame::DataWritten(_)
             | Frame::MasterProcess(_)
             | Frame::CopyStarted(_)
             | Frame::RaiseEpoch(_)
@@ -314,6 +317,7 @@ impl Bounded for TaskBody {
         self.weight() <= TASK_BYTES_MAX
             && self.dependencies.len() <= PREDECESSORS_MAX
             && self.direct_inputs.len() <= FILES_PER_TASK_MAX
+            && crate::task::SiteDestination::are_within(&self.destinations)
             && { self.lease_ahead() }.is_none_or(|it| it.awaited.len() <= PREDECESSORS_AHEAD_MAX)
             && self.output_dir.as_deref().is_none_or(Bounded::within)
             && files_within(self.submitted_files(), &self.outputs)

@@ -22,6 +22,7 @@ use crate::wire::backlog::Backlog;
 use crate::wire::catalog::{
     CatalogCancel, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };
+use crate::wire::data_writes::{DataWritten, WriteData};
 use crate::wire::demand::{Demand, PoolCapacity};
 use crate::wire::drains::Drains;
 use crate::wire::inspect::{Inspect, InspectReply};
@@ -33,7 +34,7 @@ use crate::wire::lost_sites::ForgetSite;
 use crate::wire::pools::Pools;
 use crate::wire::project::ProjectInfo;
 use crate::wire::retry::RetryChanged;
-use crate::wire::site_data::{FindData, FoundData};
+use crate::wire::site_data::{DataPaths, FindData, FoundData};
 use crate::wire::status::{Status, StatusReply};
 use crate::wire::submits::{QuerySubmit, SubmitInfo};
 use crate::wire::take_over::{CopyStarted, RaiseEpoch};
@@ -235,6 +236,12 @@ frames! {
     RetryChanged = 69,
     /// A lost site that will not return. Since version 10.
     ForgetSite = 70,
+    /// Asks a site to write an output to its storage. Since version 10.
+    WriteData = 71,
+    /// The reply to [`Frame::WriteData`].
+    DataWritten = 72,
+    /// The paths of inputs that are site data. Since version 10.
+    DataPaths = 73,
 }
 
 /// The first frame each way: settles the version.

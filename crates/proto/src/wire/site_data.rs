@@ -28,6 +28,16 @@ pub struct FoundData {
     pub found: Result<FileRef, DataUnavailable>,
 }
 
+/// The paths at which some site has inputs of the next tasks. A foreman that offers data of the same
+/// name looks there before it asks its parent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataPaths {
+    /// The master of the tasks.
+    pub master: MasterId,
+    /// The contents, each with its path.
+    pub files: Vec<(crate::Digest, RelPath)>,
+}
+
 /// The reason why a site has no such file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum DataUnavailable {
@@ -43,4 +53,14 @@ pub enum DataUnavailable {
     /// The site has no room for a copy.
     #[error("that site has no room for a copy")]
     NoRoom,
+    /// The object store fails. Since version 10.
+    #[error(
+        "that site's object store fails or refuses access; the log of its foreman has the cause"
+    )]
+    Storage,
+    /// An open task has the path as a destination. Since version 10.
+    #[error(
+        "a task that has not ended will write this file; wait for that task, or take its output with --input-from TASK:NAME"
+    )]
+    BeingWritten,
 }

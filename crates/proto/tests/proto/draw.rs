@@ -306,6 +306,7 @@ impl Draw {
             software: self.some(Self::input).map(Box::new),
             output_dir: self.some(Self::output_dir),
             progress: self.some(Self::progress).map(Box::new),
+            destinations: Default::default(),
             direct_inputs: (self.many(3, |draw| muster_proto::task::DirectInput {
                 name: draw.path(),
                 number: draw.number(),
@@ -407,6 +408,7 @@ impl Draw {
             moves: self.of(&[0, 1, 2]),
             kind_works_here: self.flag(),
             failed_in_user_namespace: self.flag(),
+            stored_at: Default::default(),
             killed_processes: self.some(|_| "sleep".to_owned()).into_iter().collect(),
             basis: muster_proto::task::Basis(self.number()),
             result,

@@ -19,6 +19,7 @@ mod reason_samples;
 mod reasons;
 mod samples;
 mod status_samples;
+mod storage_samples;
 mod view_samples;
 mod waste_samples;
 mod weight;

@@ -132,6 +132,9 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::Backlog => vec![crate::waste_samples::backlog()],
         FrameKind::JobEnded => crate::waste_samples::job_ends(),
         FrameKind::Addresses => crate::network_samples::addresses(),
+        FrameKind::WriteData => crate::storage_samples::write_data(),
+        FrameKind::DataWritten => crate::storage_samples::data_written(),
+        FrameKind::DataPaths => crate::storage_samples::data_paths(),
         FrameKind::ForgetSite => crate::network_samples::forget_site(),
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
@@ -610,6 +613,7 @@ fn failures() -> Vec<Failure> {
         | Failure::OutputGone(..)
         | Failure::NoRoom(_)
         | Failure::DirectoryFull
+        | Failure::NotStored(..)
         | Failure::OutlastsJobs(_)
         | Failure::Dependency(_) => None,
     };
@@ -655,6 +659,7 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
         moves: 0,
         kind_works_here: false,
         failed_in_user_namespace: false,
+        stored_at: Default::default(),
         dropped_files: muster_proto::task::ThinVec::new(),
         lower_limits: muster_proto::task::ThinVec::new(),
         list_layout: muster_proto::legacy::outputs::ListLayout::default(),

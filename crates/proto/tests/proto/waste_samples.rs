@@ -54,9 +54,9 @@ fn a_peer_of_version_9_gets_a_failure_that_it_knows() {
 /// Returns a frame with only the capabilities that the release with wire version 9 has.
 pub fn as_released(mut frame: Frame) -> Frame {
     if let Frame::Offer(offer) = &mut frame {
-        offer.capabilities = offer
-            .capabilities
-            .without(Capabilities::EXCLUDE | Capabilities::LARGE_TASKS);
+        offer.capabilities = offer.capabilities.without(
+            Capabilities::EXCLUDE | Capabilities::LARGE_TASKS | Capabilities::DESTINATIONS,
+        );
     }
     frame
 }

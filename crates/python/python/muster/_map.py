@@ -30,7 +30,10 @@ _SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each"}
 _SINGLE = _SHARED & {"key", "shell", *_options.NAMES} - set(_options.REPEATED)
 
 #: The options whose texts are checked for placeholders that nothing fills.
-_FILLED = ("input", "inputs", "outputs", "output_on_success", "output_on_failure", "output_at_site", "checkpoint", "unpack", "piece", "env")
+_FILLED = (
+    "input", "inputs", "outputs", "output_on_success", "output_on_failure", "output_at_site", "output_to",
+    "checkpoint", "unpack", "piece", "env",
+)  # fmt: skip
 
 #: The directory of outputs whose names are the same for all tasks.
 _OUTPUT_DIR = "muster-run/{#}"
@@ -58,7 +61,7 @@ class Ensemble:
         another ensemble or list.
 
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
-    ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``allocation``, ``jobs``, ``delay``, ``feature``,
+    ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``output_to``, ``allocation``, ``jobs``, ``delay``, ``feature``,
     ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``shell``, ``after_each``, ``after_end``,
     ``after_failure``, ``exclude`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so

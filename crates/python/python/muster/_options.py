@@ -19,7 +19,8 @@ Amounts = Union[str, Sequence[str], Mapping[str, int]]
 
 #: Options that take several values.
 REPEATED = (
-    "unpack", "url", "piece", "output_on_success", "output_on_failure", "output_at_site", "checkpoint", "feature", "prefer", "exclude",
+    "unpack", "url", "piece", "output_on_success", "output_on_failure", "output_at_site", "output_to",
+    "checkpoint", "feature", "prefer", "exclude",
     "resource",
 )  # fmt: skip
 _SWITCHES = ("allow_unchanged", "in_place", "env_all", "side_effects")

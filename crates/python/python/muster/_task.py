@@ -88,6 +88,8 @@ class Task(_files.Maker):
         working directory, or a mapping of names to paths. :data:`AT_SITE` in place of a path is ``output_at_site``.
     :param output_on_success: Names of outputs that come back only if the task succeeds.
     :param output_on_failure: Names of outputs that come back only if it fails, such as a log.
+    :param output_to: A mapping of names of outputs to places in sites' storage, such as ``{"out.bam": "nd:results/s1.bam"}``.
+        They are not returned. Later tasks take such a place as an input.
     :param output_at_site: Names of outputs that stay at the site that made them. :attr:`Result.staying` has the input for later
         tasks, which preferably run there.
     :param output_dir: The directory below which the relative paths of outputs begin.
@@ -153,6 +155,7 @@ class Task(_files.Maker):
         output_on_success: Names = (),
         output_on_failure: Names = (),
         output_at_site: Names = (),
+        output_to: Sources = (),
         output_dir: PathLike | None = None,
         checkpoint: Names = (),
         allow_unchanged: bool = False,
@@ -203,6 +206,7 @@ class Task(_files.Maker):
         self.output_on_success = _options.repeated(output_on_success)
         self.output_on_failure = _options.repeated(output_on_failure)
         self.output_at_site = _options.repeated(output_at_site)
+        self.output_to = _options.repeated(output_to)
         self.output_dir = output_dir
         self.checkpoint = _options.repeated(checkpoint)
         self.allow_unchanged = allow_unchanged

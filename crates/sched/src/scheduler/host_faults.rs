@@ -698,6 +698,7 @@ fn symptom_of_failure(failure: &Failure) -> Symptom {
         | Failure::OutputGone(..)
         | Failure::NoRoom(_)
         | Failure::DirectoryFull
+        | Failure::NotStored(..)
         | Failure::OutlastsJobs(_) => Symptom::Unrelated,
     }
 }

@@ -190,6 +190,7 @@ impl Operator {
             },
         ];
         let rules = SiteRules {
+            writers: Default::default(),
             state: *rng.pick(&[
                 SiteState::Open,
                 SiteState::Closed,

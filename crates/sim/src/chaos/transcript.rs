@@ -244,6 +244,11 @@ impl Observer for Transcript {
                 .tasks
                 .is_empty()
                 .then(|| format!("{} fetched {digest:?}: {result:?}", actor.0)),
+            Observation::DataWritten {
+                place,
+                file,
+                writer,
+            } => Some(format!("{writer} wrote {:?} to {place}", file.digest)),
             Observation::ContentDeleted { actor, digest } => self
                 .tasks
                 .is_empty()

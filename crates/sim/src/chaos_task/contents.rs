@@ -200,6 +200,18 @@ pub fn site_data(path: &RelPath) -> FileRef {
     encode(hash(0, path.as_str().as_bytes()), 0)
 }
 
+/// The name of the object store that all sites offer.
+pub const BUCKET: &str = "bucket";
+
+/// Returns a place as it is the same for all sites that reach it.
+pub fn storage_key(place: &muster_proto::task::DataPlace) -> muster_proto::task::DataPlace {
+    let mut key = place.clone();
+    if place.storage() == BUCKET {
+        key.site.clear();
+    }
+    key
+}
+
 /// Returns a plain name as a path.
 ///
 /// # Panics

@@ -18,6 +18,8 @@ pub struct FailureChecker {
     cancelled: BTreeSet<TaskKey>,
     /// Processes that were killed.
     kills: u32,
+    /// The sites whose rules have shut out a person or a project.
+    strict_sites: BTreeSet<String>,
     /// The tasks that a parent has given to a child, and that are not reported.
     leased: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
     /// The links that were lost while each task was leased over them. If the lease was on its way, the
@@ -34,6 +36,12 @@ impl FailureChecker {
     pub(super) fn observe(&mut self, actors: &ActorsByRole, observation: &Observation<'_>) {
         match observation {
             Observation::ProcessKilled { .. } => self.kills += 1,
+            Observation::Operated {
+                actor,
+                action: crate::actor::OperatorAction::SetRules(rules),
+            } if rules.projects.is_some() || rules.people != Default::default() => {
+                self.strict_sites.insert(actors.peers[actor.0].site.clone());
+            }
             Observation::FrameSent {
                 from,
                 to,
@@ -116,6 +124,23 @@ impl FailureChecker {
                 it.output()
                     .is_some_and(|output| is_gone(facts.book, key, it.last, output))
             }),
+            Failure::NotStored(place, muster_proto::wire::WriteFailure::NotAllowed) => {
+                self.strict_sites.contains(&place.site)
+            }
+            // A user has submitted the same task again while the first one was open.
+            Failure::NotStored(place, muster_proto::wire::WriteFailure::WrittenBy(task)) => {
+                let other = facts
+                    .book
+                    .get(TaskKey { task: *task, ..key })
+                    .filter(|_| *task != key.task);
+                other.is_some_and(|it| {
+                    it.description
+                        .body
+                        .destinations
+                        .iter()
+                        .any(|it| it.place == **place)
+                })
+            }
             Failure::NoCheckpoint(_) => {
                 facts
                     .runs

@@ -305,7 +305,13 @@ pub(super) fn check_run(
         .is_some_and(|it| it.description.template.checkpoint);
     // The master says why an interrupted task is not continued.
     let is_same = |seen: &RunResult| {
-        (seen.result == ran.result || seen.is_interrupted() && ran.result.is_err())
+        (seen.result == ran.result
+            || seen.result.is_ok()
+                && matches!(
+                    ran.result,
+                    Err(muster_proto::outcome::Failure::NotStored(..))
+                )
+            || seen.is_interrupted() && ran.result.is_err())
             && (&seen.stdout, &seen.outputs) == (&ran.stdout, &ran.outputs)
             && (seen.measured.wall == ran.measured.wall
                 || has_checkpoints && seen.measured.wall < ran.measured.wall)

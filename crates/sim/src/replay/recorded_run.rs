@@ -94,6 +94,7 @@ impl JournaledRun {
             | MasterEvent::Drained(_)
             | MasterEvent::SiteLinked(_)
             | MasterEvent::SiteForgotten(_)
+            | MasterEvent::DataSite(..)
             | MasterEvent::Received(..)
             | MasterEvent::Checkpointed(..)
             | MasterEvent::AttemptFailed(..)

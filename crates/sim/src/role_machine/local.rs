@@ -48,7 +48,10 @@ pub(super) fn worker_input(input: LocalInput) -> Option<RunnerEvent> {
         LocalInput::OutputRead(look, chunk) => {
             return Some(RunnerEvent::OutputRead(look, Ok(chunk)));
         }
-        LocalInput::DataRead(..) | LocalInput::Rules(_) | LocalInput::MasterRestored => {
+        LocalInput::DataRead(..)
+        | LocalInput::DataWritten(_)
+        | LocalInput::Rules(_)
+        | LocalInput::MasterRestored => {
             return None;
         }
     };
@@ -63,6 +66,8 @@ pub(super) fn worker_input(input: LocalInput) -> Option<RunnerEvent> {
 pub(super) fn foreman_effect(request: LocalRequest) -> Option<LocalEffect> {
     if let LocalRequest::Data(request) = request {
         Some(LocalEffect::ReadData(request))
+    } else if let LocalRequest::Write(request) = request {
+        Some(LocalEffect::WriteData(request))
     } else {
         None
     }
@@ -71,6 +76,7 @@ pub(super) fn foreman_effect(request: LocalRequest) -> Option<LocalEffect> {
 pub(super) fn foreman_input(input: LocalInput) -> Option<ForemanInput> {
     match input {
         LocalInput::DataRead(request, file) => Some(ForemanInput::Found(request, Ok(file))),
+        LocalInput::DataWritten(answer) => Some(ForemanInput::Written(answer)),
         LocalInput::Rules(rules) => Some(ForemanInput::Rules(*rules)),
         LocalInput::MasterRestored
         | LocalInput::RunLost(..)

@@ -460,6 +460,7 @@ impl Observer for RunMetrics {
             | Observation::LinkDown { .. }
             | Observation::RecordDurable { .. }
             | Observation::FetchEnded { .. }
+            | Observation::DataWritten { .. }
             | Observation::ContentDeleted { .. } => {}
         }
     }

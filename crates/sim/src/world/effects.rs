@@ -31,6 +31,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 Output::Close { link, .. } => self.close_link(actor, link),
                 Output::Local(LocalEffect::StartRun(run_spec)) => self.start_run(actor, *run_spec),
                 Output::Local(LocalEffect::StopRun(run)) => self.stop_run(actor, run),
+                Output::Local(LocalEffect::WriteData(request)) => self.write_data(actor, request),
                 Output::Local(LocalEffect::ReadData(request)) => self.read_data(actor, request),
                 Output::Local(LocalEffect::RecallRun(run)) => self.recall_run(actor, run),
                 Output::Local(LocalEffect::KillRun(run)) => self.kill_run(actor, run),

@@ -85,6 +85,8 @@ pub enum Mutant {
     CancelReturningRun,
     /// Records are synced without the files that they name.
     SkipFileSync,
+    /// A site says that it has written an output which it has not got.
+    SkipRelay,
     /// A foreman frees nothing when a result finds its disk full, so that inputs keep results out.
     PinInputs,
     /// A master leaves site outputs at a site whose disk is full.

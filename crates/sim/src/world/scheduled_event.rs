@@ -74,6 +74,12 @@ pub(super) enum ScheduledEvent {
         incarnation: u32,
         request: Box<muster_foreman::DataRequest>,
     },
+    /// A foreman has written a file to its site's storage.
+    DataWritten {
+        actor: ActorId,
+        incarnation: u32,
+        request: Box<muster_foreman::WriteRequest>,
+    },
     StoreAnswered {
         actor: ActorId,
         incarnation: u32,

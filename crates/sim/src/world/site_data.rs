@@ -1,12 +1,15 @@
-//! Reads files of a site's data directories into its foreman's store.
+//! Reads files of a site's storage into its foreman's store, and writes outputs there.
 
-use muster_foreman::DataRequest;
+use muster_foreman::{DataRequest, WriteRequest};
+use muster_proto::Digest;
 use muster_proto::Span;
 use muster_proto::machine::Input;
+use muster_proto::task::DataPlace;
+use muster_proto::wire::{DataWritten, StorageKind, WriteData, WriteFailure};
 
-use crate::actor::{ActorId, LocalInput, Observer, RoleStateMachine};
-use crate::chaos_task::site_data;
-use crate::world::{ScheduledEvent, World};
+use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine};
+use crate::chaos_task::{BUCKET, site_data, storage_key};
+use crate::world::{Mutant, ScheduledEvent, World};
 
 /// The longest that it takes to read and hash such a file.
 const READ_US_MAX: u64 = 500_000;
@@ -25,9 +28,78 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
+    /// A simulated write is never given up, so it may end after that of a later attempt.
+    pub(super) fn write_data(&mut self, actor: ActorId, request: Box<WriteRequest>) {
+        let incarnation = self.actors[actor.0].incarnation;
+        let longest = if self.rng.permille(50) {
+            20 * READ_US_MAX
+        } else {
+            READ_US_MAX
+        };
+        let at = self.now + Span(self.rng.between(50, longest));
+        self.event_queue.schedule(
+            at,
+            ScheduledEvent::DataWritten {
+                actor,
+                incarnation,
+                request,
+            },
+        );
+    }
+
+    pub(super) fn data_written(&mut self, actor: ActorId, incarnation: u32, request: &WriteData) {
+        if self.process(actor, incarnation).is_some() {
+            let kind = if request.place.storage() == BUCKET {
+                StorageKind::Bucket(Digest([1; 32]))
+            } else {
+                StorageKind::Directory
+            };
+            let (ask, result) = (request.ask, self.write_file(actor, request).map(|()| kind));
+            self.handle_input(
+                actor,
+                Input::Local(LocalInput::DataWritten(DataWritten { ask, result })),
+            );
+        }
+    }
+
+    fn write_file(&mut self, actor: ActorId, request: &WriteData) -> Result<(), WriteFailure> {
+        let Some(write) = &request.write else {
+            return Ok(());
+        };
+        let (place, file) = (storage_key(&request.place), write.version.file);
+        if let Some(earlier) = self.storage.get(&place)
+            && !write.version.replaces(earlier)?
+        {
+            return Ok(());
+        }
+        if !write.sender_has_file
+            || !self.actors[actor.0]
+                .details
+                .contents
+                .contains_key(&file.digest)
+        {
+            return self
+                .has_mutant(Mutant::SkipRelay)
+                .then_some(())
+                .ok_or(WriteFailure::NoContents);
+        }
+        self.observe(&Observation::DataWritten {
+            place: &place,
+            file,
+            writer: write.version.task,
+        });
+        self.storage.insert(place, write.version);
+        Ok(())
+    }
+
     pub(super) fn data_read(&mut self, actor: ActorId, incarnation: u32, request: DataRequest) {
         if self.process(actor, incarnation).is_some() {
-            let file = site_data(&request.path);
+            let (site, path) = (
+                self.actors[actor.0].details.spec.peer.site.clone(),
+                request.path.clone(),
+            );
+            let written = self.storage.get(&storage_key(&DataPlace { site, path }));
+            let file = written.map_or_else(|| site_data(&request.path), |it| it.file);
             self.put_content(actor, file.digest, file.bytes);
             self.actors[actor.0]
                 .details

@@ -148,6 +148,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     store.grow_for(bytes_of(ran.files()));
                 }
             }
+        } else if let Frame::WriteData(frame) = frame
+            && let Some(write) = &frame.write
+        {
+            store.grow_for(write.version.file.bytes);
         } else if let Frame::FoundData(found) = frame
             && let Ok(file) = found.found
         {

@@ -227,7 +227,7 @@ impl HandshakeContext {
     /// Performs one handshake. A failure is logged.
     pub(super) async fn handshake(&self, incoming: Incoming, carrier: Carrier) -> Option<Arrived> {
         let remote = incoming.remote_address();
-        let thread = tuning::is_parallel(incoming.orig_dst_cid()).then(next_runtime);
+        let thread = tuning::is_parallel(&incoming.orig_dst_cid()).then(next_runtime);
         let config = match (Route::to(remote), &thread) {
             (Route::General, None) => &self.general,
             (Route::Loopback, None) => &self.loopback,

@@ -3,10 +3,13 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 
-use muster_proto::wire::{FindData, Frame};
+use muster_proto::MasterId;
+use muster_proto::task::{DataPlace, FileRef, SiteDestination};
+use muster_proto::wire::{DataUnavailable, FindData, Frame, VERSIONS, WriteData};
 use muster_proto::{Peer, RelPath};
 use tokio::sync::{mpsc, oneshot};
 
+use super::ClientError;
 use super::session::{ReplySender, SessionRequest};
 
 /// Finds files that lie at sites.
@@ -21,7 +24,7 @@ impl DataFinder {
     ///
     /// # Errors
     /// The site does not have it, or the master cannot be reached.
-    pub fn find(&self, site: &str, path: &str) -> io::Result<muster_proto::task::FileRef> {
+    pub fn find(&self, site: &str, path: &str) -> io::Result<FileRef> {
         if !self.user.role.may_submit() {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -39,5 +42,57 @@ impl DataFinder {
         self.requests.blocking_send(request).map_err(|_| lost())?;
         let found = receiver.blocking_recv().map_err(|_| lost())?;
         found.map_err(io::Error::other)
+    }
+}
+
+impl super::Client {
+    /// Does what [`DataFinder::find`] does, without blocking.
+    pub(crate) async fn find_data(
+        &self,
+        place: DataPlace,
+    ) -> Result<Result<FileRef, DataUnavailable>, ClientError> {
+        let (ask, DataPlace { site, path }) = (RandomState::new().hash_one(0), place);
+        let frame = FindData {
+            ask,
+            master: None,
+            site,
+            path,
+        };
+        self.request(frame.into(), |reply| ReplySender::Data(ask, reply))
+            .await
+    }
+
+    /// Asks sites whether they would write these outputs, so that no task runs in vain. A storage
+    /// is asked about until it has agreed once.
+    pub(crate) async fn check_destinations(
+        &self,
+        destinations: &[SiteDestination],
+    ) -> Result<(), ClientError> {
+        for SiteDestination { place, .. } in destinations {
+            let (mut writable, storage) = (
+                self.writable.lock().await,
+                format!("{}:{}", place.site, place.storage()),
+            );
+            // An earlier master is refused at the submit.
+            if writable.contains(&storage) || self.identity.version() < VERSIONS.1 {
+                continue;
+            }
+            let ask = RandomState::new().hash_one(&storage);
+            let frame = WriteData {
+                ask,
+                master: MasterId(0),
+                person: None,
+                place: place.clone(),
+                write: None,
+            };
+            let answer = self
+                .request(frame.into(), |reply| ReplySender::Writable(ask, reply))
+                .await?;
+            if let Err(why) = answer.result {
+                return Err(ClientError::NotWritable { storage, why });
+            }
+            writable.insert(storage);
+        }
+        Ok(())
     }
 }

@@ -14,6 +14,14 @@ use super::task_limits::ExceededLimit;
 /// The reason why a request to a master failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
+    /// A site would not write the outputs of `--output-to`.
+    #[error("outputs cannot be written to {storage}: {why}")]
+    NotWritable {
+        /// The site and the name of its storage.
+        storage: String,
+        /// The site's reason.
+        why: muster_proto::wire::WriteFailure,
+    },
     /// The master could not be reached within the reconnect timeout.
     #[error("the master at {address} cannot be reached")]
     Unreachable {
@@ -145,6 +153,7 @@ impl Diagnostic for ClientError {
             ClientError::OtherProject { .. } => "MU0316",
             ClientError::NotAllowed(_) => "MU0317",
             ClientError::Version { .. } | ClientError::EarlierRelease { .. } => "MU0303",
+            ClientError::NotWritable { .. } => "MU0321",
             ClientError::SubmitRefused(_) => "MU0304",
             ClientError::TasksLost { .. } => "MU0319",
             ClientError::ResultTaken { .. } => "MU0320",
@@ -166,6 +175,7 @@ impl Diagnostic for ClientError {
                 ExitCode::VersionMismatch
             }
             ClientError::SubmitRefused(_)
+            | ClientError::NotWritable { .. }
             | ClientError::TasksLost { .. }
             | ClientError::ResultTaken { .. }
             | ClientError::NotAllowed(_)

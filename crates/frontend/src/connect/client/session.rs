@@ -75,6 +75,7 @@ pub(super) enum ReplySender {
     Explained(ExplainSubject, oneshot::Sender<Vec<Sentence<Explanation>>>),
     /// To the request for a file at a site with this number.
     Data(u64, oneshot::Sender<Result<FileRef, DataUnavailable>>),
+    Writable(u64, oneshot::Sender<muster_proto::wire::DataWritten>),
     /// To the read of live output with this number.
     OutputRead(u64, oneshot::Sender<Result<OutputChunk, OutputUnavailable>>),
 }
@@ -464,6 +465,14 @@ impl Session {
         }
     }
 
+    fn answer_writable(&mut self, reply: muster_proto::wire::DataWritten) {
+        let is_asker =
+            |it: &ReplySender| matches!(it, ReplySender::Writable(ask, _) if *ask == reply.ask);
+        if let Some(ReplySender::Writable(_, sender)) = self.take_reply(is_asker) {
+            sender.send(reply).ok();
+        }
+    }
+
     fn answer_data(&mut self, reply: &FoundData) {
         let is_data = |waiting: &ReplySender| matches!(waiting, ReplySender::Data(ask, _) if *ask == reply.ask);
         if let Some(ReplySender::Data(_, sender)) = self.take_reply(is_data) {
@@ -493,6 +502,7 @@ impl Session {
             Frame::ExplainReply(explained) => self.answer_explain(explained.lines),
             Frame::ReadOutputReply(read) => self.answer_read(read),
             Frame::InspectReply(reply) => self.answer_question(reply),
+            Frame::DataWritten(reply) => self.answer_writable(reply),
             Frame::FoundData(found) => self.answer_data(&found),
             Frame::Outcomes(outcomes) => return self.forward_outcomes(outcomes, bytes),
             Frame::Hello(_)
@@ -518,6 +528,8 @@ impl Session {
             | Frame::CatalogCancel(_)
             | Frame::Trust(_)
             | Frame::FindData(_)
+            | Frame::WriteData(_)
+            | Frame::DataPaths(_)
             | Frame::MasterProcess(_)
             | Frame::ProjectInfo(_)
             | Frame::Follow(_)

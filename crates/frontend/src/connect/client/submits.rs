@@ -67,6 +67,9 @@ impl Client {
         tasks: NewTasks,
     ) -> Result<Vec<TaskRange>, ClientError> {
         self.check_release(template, &tasks.bodies)?;
+        for body in &tasks.bodies {
+            self.check_destinations(&body.destinations).await?;
+        }
         let mut ranges: Vec<TaskRange> = Vec::new();
         for frame in split_into_frames(&Arc::new(template.clone()), tasks)? {
             for (first, last) in self.submit_frame(frame).await? {

@@ -40,6 +40,12 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
     let outputs = template.outputs.len().max(body.outputs.len());
     let advice = "Name their directory or a pattern";
     check("outputs", outputs, FILES_PER_TASK_MAX, advice)?;
+    check(
+        "bytes in its options --output-to",
+        muster_proto::task::SiteDestination::weight_of(&body.destinations),
+        muster_proto::limits::DESTINATIONS_BYTES_MAX,
+        "Name their directory",
+    )?;
     let advice = "Wait for them, and give the task their results as files";
     check(
         "predecessors",

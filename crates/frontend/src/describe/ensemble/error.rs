@@ -164,6 +164,7 @@ impl Diagnostic for EnsembleError {
             EnsembleError::Argv { .. } => "MU0503",
             EnsembleError::NotSent(_) => "MU0308",
             EnsembleError::File { .. } => "MU0504",
+
             EnsembleError::Name { .. } => "MU0505",
             EnsembleError::SameName { .. } | EnsembleError::MadeTwice(_) => "MU0506",
             EnsembleError::SharedOutput { .. } => "MU0507",

@@ -28,7 +28,10 @@ pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     ];
     let urls = options.url.iter().flat_map(|(name, url)| [name, url]);
     let inputs = inputs.into_iter().flatten().chain(urls).map(String::as_str);
-    inputs.chain(options.outputs().map(|output| output.name))
+    let places = options.output_to.iter().map(|(_, place)| place.as_str());
+    inputs
+        .chain(options.outputs().map(|output| output.name))
+        .chain(places)
 }
 
 /// Returns the other texts that may have placeholders: the values of `--env`, resources and time.
@@ -81,4 +84,14 @@ pub(super) fn output_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> 
         location: output.location,
     });
     outputs.collect()
+}
+
+pub(super) fn destination_options(
+    spec: &EnsembleSpec,
+    sources: &ArgumentSources,
+) -> Vec<[PlaceholderText; 2]> {
+    let texts = spec.options.output_to.iter();
+    texts
+        .map(|(name, place)| [name, place].map(|it| PlaceholderText::new(it, sources)))
+        .collect()
 }

@@ -91,6 +91,8 @@ impl TaskIdentities {
             )
             .into_owned()
         });
+        let destinations = ensemble.destination_texts(sandbox_row);
+        let places = places.chain(destinations.map(|(name, place)| format!("{name}={place}")));
         let (mut inputs, mut outputs) = (Vec::from_iter(inputs), Vec::from_iter(outputs));
         inputs.sort();
         outputs.sort();

@@ -71,6 +71,9 @@ impl TaskOptions {
             "output_on_success" => self.output_on_success.push(value.text()?),
             "output_on_failure" => self.output_on_failure.push(value.text()?),
             "output_at_site" => self.output_at_site.push(value.text()?),
+            "output_to" => self
+                .output_to
+                .push(super::split_output_to(&value.name_and_place()?)?),
             "checkpoint" => self.checkpoint.push(value.text()?),
             "checkpoint_every" => self.checkpoint_every = Some(value.time(parse_time)?),
             "allow_unchanged" => self.allow_unchanged = value.flag()?,
@@ -174,6 +177,13 @@ impl OptionValue {
             }
         };
         Ok(Some(parse_multiple(&multiple)?))
+    }
+
+    fn name_and_place(&self) -> Result<String, Refusal> {
+        if let OptionValue::Named(name, place) = self {
+            return Ok(format!("{name}={place}"));
+        }
+        self.text()
     }
 
     fn path_and_name(&self) -> Result<String, Refusal> {

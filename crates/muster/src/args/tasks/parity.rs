@@ -41,8 +41,12 @@ fn each_option_exists_in_each_language() {
             continue;
         }
         let name = option.replace('-', "_");
-        // `Task::shell` creates a task from a line.
-        let method = if name == "shell" { "with_shell" } else { &name };
+        // `Task::shell` creates a task from a line, and `Task::output_to` names a path of this host.
+        let method = match name.as_str() {
+            "shell" => "with_shell",
+            "output_to" => "output_to_site",
+            name => name,
+        };
         let set = Task::default().set(&option, &OptionValue::Flag(true));
         let is_set = !set.is_err_and(|error| error.to_string().contains("has no option"));
         let languages = [

@@ -83,6 +83,14 @@ fn describe_files(
     let directory = ensemble.fill(output_dir, at);
     for output in spec.options.outputs() {
         let name = shown(&ensemble.fill_output(output.name, at));
+        if let Some((_, place)) = spec.options.output_to.iter().find(|it| it.0 == output.name) {
+            let _ = write!(
+                text,
+                "\n  # written to {}: {name}",
+                shown(&ensemble.fill_output(place, at))
+            );
+            continue;
+        }
         let when = match output.when {
             ReturnWhen::Always => "",
             ReturnWhen::Success => " after a success",

@@ -119,6 +119,10 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     if args.standby {
         allow_standby(&authority, &args.site, &args.master)?;
     }
+    wait_until_complete(args)
+}
+
+fn wait_until_complete(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let is_complete = wait_for("the foreman has not connected", || is_linked(args))?
         && (!args.replica
             || wait_for("the replica has no vote", || {

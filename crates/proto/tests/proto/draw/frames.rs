@@ -420,6 +420,9 @@ impl Draw {
             | FrameKind::Backlog
             | FrameKind::JobEnded
             | FrameKind::ForgetSite
+            | FrameKind::WriteData
+            | FrameKind::DataWritten
+            | FrameKind::DataPaths
             | FrameKind::Addresses
             | FrameKind::Inspect
             | FrameKind::InspectReply

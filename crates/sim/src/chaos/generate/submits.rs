@@ -8,16 +8,16 @@ use muster_proto::counted::Counted;
 use muster_proto::rng::Rng;
 use muster_proto::submit::{OutputDir, Signature, SubmitKey};
 use muster_proto::task::{
-    Algorithm, Argv, Command, Dependency, DependencyKind, FileAttributes, FileRef, InPlace,
-    InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody,
-    Template,
+    Algorithm, Argv, Command, DataPlace, Dependency, DependencyKind, FileAttributes, FileRef,
+    InPlace, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ReturnWhen,
+    SiteDestination, TaskBody, Template,
 };
 use muster_proto::{Capabilities, RelPath, Resources, Span, TaskId};
 
 use super::{LICENCE, TopologyBuilder};
 use crate::chaos_task::{
-    CARD, ChaosTask, DIRECTORY, OnSignal, PACK, Quirk, SEATS, SITE_DATA, STATE, digest_from_seed,
-    path, site_data,
+    BUCKET, CARD, ChaosTask, DIRECTORY, OnSignal, PACK, Quirk, SEATS, SITE_DATA, STATE,
+    digest_from_seed, path, site_data,
 };
 use crate::user::UserAction;
 
@@ -30,6 +30,8 @@ pub(super) struct SubmitContext {
     pub tasks_max: u64,
     /// A file that a site has ready.
     pub site_data: Option<RelPath>,
+    /// The sites to whose storage outputs may go.
+    pub sites: Vec<String>,
     pub earlier: Vec<EarlierSubmit>,
 }
 
@@ -69,7 +71,9 @@ impl TopologyBuilder {
         let slow = *rng.pick(&[
             4_000, 20_000, 500_000, 4_000_000, 4_000_000, 20_000_000, 90_000_000, 90_000_000,
         ]);
-        let template = draw_template(rng, context, self.tasks_made, slow);
+        let mut template = draw_template(rng, context, self.tasks_made, slow);
+        let storage = draw_storage(self.tasks_made ^ slow, context, &template);
+        template.side_effects |= storage.is_some();
         let count = rng.between(
             1,
             if slow > 20_000_000 {
@@ -94,11 +98,39 @@ impl TopologyBuilder {
             } else {
                 Vec::new()
             };
-            tasks.push(draw_body(rng, &template, &task, dependencies));
+            let mut body = draw_body(rng, &template, &task, dependencies);
+            let place = storage
+                .as_ref()
+                .and_then(|it| DataPlace::parse(&format!("{it}/{}", self.tasks_made)));
+            body.destinations.extend(place.map(|place| SiteDestination {
+                name: path(SITE_OUTPUT),
+                place,
+            }));
+            tasks.push(body);
         }
         context.add_submit(&template, count);
         UserAction::Submit(Arc::new(template), tasks)
     }
+}
+
+/// Draws the storage to which the site outputs of a submit go, as `SITE:NAME`.
+fn draw_storage(seed: u64, context: &SubmitContext, template: &Template) -> Option<String> {
+    let rng = &mut Rng::new(seed);
+    let has_output = template
+        .outputs
+        .iter()
+        .any(|it| it.name.as_str() == SITE_OUTPUT);
+    let is_drawn = has_output
+        && template.command != Command::Noop
+        && !context.sites.is_empty()
+        && rng.permille(300);
+    is_drawn.then(|| {
+        format!(
+            "{}:{}",
+            rng.pick(&context.sites),
+            rng.pick(&["results", BUCKET])
+        )
+    })
 }
 
 /// Draws the template of a submit whose tasks take about `slow` microseconds. It leaves out what
@@ -239,6 +271,7 @@ pub(super) fn draw_body(
         // A master refuses a submit that has any.
         progress: None,
         direct_inputs: muster_proto::task::ThinVec::new(),
+        destinations: muster_proto::task::ThinVec::new(),
     }
 }
 

@@ -92,6 +92,7 @@ impl TopologyBuilder {
             largest: worker.map(|it| it.shape).unwrap_or_default(),
             tasks_max: profile.tasks_max,
             site_data: None,
+            sites: sites.clone(),
             earlier: Vec::new(),
         };
         let (mut actions, mut at) = (Vec::new(), Time(0));

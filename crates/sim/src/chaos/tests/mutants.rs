@@ -173,6 +173,11 @@ fn x10_a_record_that_is_durable_before_its_files_is_caught() {
 }
 
 #[test]
+fn an_output_that_is_not_in_its_storage_is_found() {
+    caught(Mutant::SkipRelay, 20, &["storage"]);
+}
+
+#[test]
 fn x11_inputs_that_keep_results_out_are_caught() {
     caught(Mutant::PinInputs, 40, &["liveness"]);
 }

@@ -1,0 +1,40 @@
+//! The outputs of an ensemble that go to sites' storage.
+
+use muster_proto::task::SiteDestination;
+
+use super::{Ensemble, EnsembleError, Placeholders};
+use crate::describe::arguments::Row;
+use crate::describe::task_options::{InvalidOption, parse_destinations};
+
+impl Ensemble {
+    /// Returns the destinations of one task.
+    pub(super) fn destinations_of(&self, row: &Row) -> Result<Vec<SiteDestination>, EnsembleError> {
+        if self.destinations.is_empty() {
+            return Ok(Vec::new());
+        }
+        let has_several_tasks = self.sources.row_of(2).is_some();
+        for [name, place] in self.destinations.iter().filter(|_| has_several_tasks) {
+            let value = place.fill(row);
+            if !(place.has_placeholders() || value.ends_with('/') && name.has_placeholders()) {
+                let reason =
+                    "all tasks would write to this place; put a placeholder into it, such as {#}";
+                return Err(InvalidOption::Value {
+                    name: "output_to".to_owned(),
+                    value,
+                    reason: reason.to_owned(),
+                }
+                .into());
+            }
+        }
+        let mut outputs = self.output_files(row, Placeholders::With)?;
+        outputs.extend(self.output_files(row, Placeholders::Without)?);
+        Ok(parse_destinations(self.destination_texts(row), &outputs)?)
+    }
+
+    /// Returns the name and the place of each destination of one task.
+    pub(super) fn destination_texts(&self, row: &Row) -> impl Iterator<Item = (String, String)> {
+        self.destinations
+            .iter()
+            .map(|[name, place]| (name.fill(row), place.fill(row)))
+    }
+}

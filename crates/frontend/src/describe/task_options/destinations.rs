@@ -1,0 +1,73 @@
+//! The values of `--output-to`.
+
+use muster_proto::task::{DataPlace, OutputFile, OutputLocation, ReturnWhen, SiteDestination};
+
+use super::InvalidOption;
+use crate::describe::sandbox_name::parse_name;
+use crate::describe::sandbox_path::is_pattern;
+
+/// Splits `NAME=SITE:DATA/PATH` at the last `=` before the site. Both parts may contain `=`.
+///
+/// # Errors
+/// The text has another form.
+pub fn split_output_to(text: &str) -> Result<(String, String), String> {
+    let splits = text
+        .match_indices('=')
+        .map(|(at, _)| (&text[..at], &text[at + 1..]));
+    let mut splits = splits.filter(|(name, place)| {
+        !name.is_empty()
+            && place
+                .split_once(':')
+                .is_some_and(|(site, _)| !site.contains('='))
+    });
+    match splits.next() {
+        Some((name, _)) if is_pattern(name) => {
+            Err("name a file or a directory, and no pattern".to_owned())
+        }
+        Some((name, place)) => Ok((name.to_owned(), place.to_owned())),
+        None => Err(FORM.to_owned()),
+    }
+}
+
+/// Returns the destinations of a task that has these `outputs`. A place that ends in a slash gets
+/// the last part of the name, as under `cp`.
+pub(crate) fn parse_destinations(
+    texts: impl Iterator<Item = (String, String)>,
+    outputs: &[OutputFile],
+) -> Result<Vec<SiteDestination>, InvalidOption> {
+    let mut destinations: Vec<SiteDestination> = Vec::new();
+    for (name, mut place) in texts {
+        let value = format!("{name}={place}");
+        let invalid = |reason: &str| InvalidOption::Value {
+            name: "output_to".to_owned(),
+            value: value.clone(),
+            reason: reason.to_owned(),
+        };
+        let name = parse_name(&name).map_err(|error| invalid(&error.to_string()))?;
+        if place.ends_with('/') {
+            place += name.parts().last().unwrap_or_default();
+        }
+        let place = DataPlace::parse(&place).ok_or_else(|| invalid(FORM))?;
+        let is_returned = |it: &&OutputFile| {
+            it.location == OutputLocation::Master
+                && matches!(it.when, ReturnWhen::Always | ReturnWhen::Success)
+        };
+        if let Some(other) = outputs
+            .iter()
+            .filter(is_returned)
+            .find(|it| it.overlaps(&name))
+        {
+            return Err(invalid(&format!(
+                "the output {} returns the same files; name each file once",
+                other.name
+            )));
+        }
+        if destinations.iter().any(|it| it.place == place) {
+            return Err(invalid("another output of the task has the same place"));
+        }
+        destinations.push(SiteDestination { name, place });
+    }
+    Ok(destinations)
+}
+
+const FORM: &str = "write it as NAME=SITE:DATA/PATH, such as out.bam=nd:results/run1/out.bam";

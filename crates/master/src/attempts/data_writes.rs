@@ -1,0 +1,380 @@
+//! Has the outputs of an arriving result written to sites' storage before it becomes the outcome.
+//!
+//! The result is not acknowledged meanwhile, so its child keeps the files. After a lost link or a
+//! restart the child reports it again, and the writes are repeated: each is idempotent.
+//!
+//! ```text
+//!            bucket                     any answer          the site lacks the file
+//! Locate ────────────> WriteAtSource ──────────────> Write <───────────────────────> relay
+//!    └───────────────────────────────────────────────^  └──> stored, or failed
+//! ```
+//!
+//! A result of the named site begins at `Write`. That site always has the last word: it finds the
+//! object that another site has written for it, or writes its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::limits::{WRITE_TRIES_MAX, WRITING_TASKS_MAX};
+use muster_proto::machine::{Deadline, Urgency};
+use muster_proto::outcome::{Failure, RunResult};
+use muster_proto::task::{DataPlace, FileRef, SiteDestination};
+use muster_proto::wire::{
+    DataWritten, FileVersion, FileWrite, StorageKind, WriteData, WriteFailure,
+};
+use muster_proto::{Digest, LinkId, Span, TaskId, Time};
+use muster_sched::{ArrivingResult, ChildRegistry, send_after};
+
+use crate::attempts::checkpoints::is_interruption;
+use crate::attempts::leases::Leases;
+use crate::attempts::live_tasks::TaskStage;
+use crate::files::site_data::FIRST_WRITE_REQUEST;
+use crate::files::site_outputs::foreman_peer;
+use crate::journal::MasterJournal;
+use crate::{DurableState, Effect};
+
+/// The arriving results that wait for writes.
+#[derive(Debug, Default)]
+pub(crate) struct DataWrites {
+    /// Their tasks, by the site of their first destination.
+    sites: BTreeMap<String, SiteWrites>,
+    /// The task and the file of each request that has no answer.
+    asked: BTreeMap<u64, (TaskId, usize)>,
+    count: u64,
+    due: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+struct SiteWrites {
+    waiting: BTreeSet<TaskId>,
+    active: BTreeMap<TaskId, Vec<OutputWrite>>,
+}
+
+/// One file on its way to its place.
+#[derive(Debug)]
+struct OutputWrite {
+    place: DataPlace,
+    write: FileWrite,
+    step: Step,
+    /// The link of the request that has no answer.
+    asked_at: Option<LinkId>,
+    not_before: Time,
+    tries: u32,
+    last_failure: Option<WriteFailure>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Locate,
+    WriteAtSource(Digest),
+    Relay,
+    Write,
+    Ended(Result<(), WriteFailure>),
+}
+
+/// Returns the destinations to which the outputs of a run have yet to be written.
+pub(crate) fn unwritten<'a>(
+    state: &'a DurableState,
+    task: TaskId,
+    ran: &RunResult,
+) -> &'a [SiteDestination] {
+    let is_due = !state.destinations.is_empty() && ran.result.is_ok() && ran.stored_at.is_empty();
+    let open = is_due.then(|| state.open.get(&task)).flatten();
+    open.filter(|_| !is_interruption(state, task, ran))
+        .map_or(&[], |it| &it.body.destinations)
+}
+
+impl DataWrites {
+    /// Queues a task, unless its writes have begun.
+    pub(super) fn add(&mut self, task: TaskId, first: &SiteDestination) {
+        let site = self.sites.entry(first.place.site.clone()).or_default();
+        if !site.active.contains_key(&task) {
+            site.waiting.insert(task);
+            self.due = Some(Time(0));
+        }
+    }
+
+    /// Forgets a task whose result has arrived, or is not wanted.
+    pub(super) fn remove(&mut self, task: TaskId) {
+        for site in self.sites.values_mut() {
+            site.waiting.remove(&task);
+            if site.active.remove(&task).is_some() {
+                self.asked.retain(|_, (asker, _)| *asker != task);
+                self.due = Some(Time(0));
+            }
+        }
+    }
+
+    /// Takes a site's answer. Returns the file and its place if it is stored now.
+    pub fn accept_answer(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        answer: DataWritten,
+    ) -> Option<(FileRef, DataPlace)> {
+        let (task, at) = *self.asked.get(&answer.ask)?;
+        let files = self
+            .sites
+            .values_mut()
+            .find_map(|it| it.active.get_mut(&task))?;
+        let file = files.get_mut(at).filter(|it| it.asked_at == Some(link))?;
+        self.asked.remove(&answer.ask);
+        file.accept_answer(now, answer.result);
+        (file.step == Step::Ended(Ok(()))).then(|| (file.write.version.file, file.place.clone()))
+    }
+
+    /// Ends the requests of a lost link. They are repeated when its site is back.
+    pub fn disconnect(&mut self, now: Time, link: LinkId) {
+        for ask in Vec::from_iter(self.asked.keys().copied()) {
+            self.accept_answer(
+                now,
+                link,
+                DataWritten {
+                    ask,
+                    result: Err(WriteFailure::NoSite),
+                },
+            );
+        }
+    }
+
+    /// Returns the last failure that holds up the writes of a task, or of those before it.
+    pub fn obstacle(&self, task: TaskId, site: &str) -> Option<WriteFailure> {
+        let active = &self.sites.get(site)?.active;
+        let files = active.get(&task).or_else(|| active.values().next())?;
+        files.iter().find_map(|it| it.last_failure)
+    }
+
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.due.map(|at| Deadline {
+            at,
+            why: "an output is to be written to a site's storage",
+        })
+    }
+}
+
+impl Leases {
+    /// Sends the requests that are due. Returns the tasks whose writes have all ended.
+    pub fn advance_writes(
+        &mut self,
+        now: Time,
+        journal: &MasterJournal,
+        out: &mut Vec<Effect>,
+    ) -> Vec<TaskId> {
+        let (state, mut ended) = (journal.state(), Vec::new());
+        let DataWrites {
+            sites,
+            asked,
+            count,
+            due,
+        } = &mut self.writes;
+        *due = None;
+        sites.retain(|_, site| !site.active.is_empty() || !site.waiting.is_empty());
+        for site in sites.values_mut() {
+            while site.active.len() < WRITING_TASKS_MAX
+                && let Some(task) = site.waiting.pop_first()
+            {
+                if let Some(TaskStage::Arriving { result, .. }) = self.tasks.stage_of(task) {
+                    *count += 1;
+                    site.active.insert(
+                        task,
+                        plan_writes(state, &self.children, task, result, *count),
+                    );
+                }
+            }
+            for (task, files) in &mut site.active {
+                let Some(TaskStage::Arriving { result, .. }) =
+                    self.tasks.get_mut(*task).map(|it| &mut it.stage)
+                else {
+                    continue;
+                };
+                // A child that has lost its link reports the result again.
+                if self.children.link_of(result.child) != Some(result.link) {
+                    continue;
+                }
+                for (at, file) in files.iter_mut().enumerate() {
+                    let contents = file.write.version.file;
+                    if file.begin_relay() && result.missing.insert(contents.digest) {
+                        self.arrivals.fetches.start(
+                            result.link,
+                            contents,
+                            Urgency::default(),
+                            Some(*task),
+                            out,
+                        );
+                    }
+                    if file.not_before > now {
+                        *due = Some(due.map_or(file.not_before, |it| it.min(file.not_before)));
+                    } else if let Some((link, request)) =
+                        file.next_request(state, &self.children, result)
+                    {
+                        *count += 1;
+                        let ask = FIRST_WRITE_REQUEST + *count;
+                        asked.insert(ask, (*task, at));
+                        // The outcomes of its predecessors come first.
+                        out.push(send_after(
+                            journal.last(),
+                            link,
+                            WriteData { ask, ..request },
+                        ));
+                    }
+                }
+                if files.iter().all(|it| matches!(it.step, Step::Ended(_))) {
+                    complete_result(
+                        state,
+                        *task,
+                        files,
+                        std::sync::Arc::make_mut(&mut result.ran),
+                    );
+                    ended.push(*task);
+                }
+            }
+        }
+        ended.iter().for_each(|task| self.writes.remove(*task));
+        ended
+    }
+}
+
+/// Returns the writes of the `number`th result that is chosen in this epoch.
+fn plan_writes(
+    state: &DurableState,
+    children: &ChildRegistry,
+    task: TaskId,
+    result: &ArrivingResult,
+    number: u64,
+) -> Vec<OutputWrite> {
+    let is_at_site = foreman_peer(children, result.child).is_some();
+    let mut writes = Vec::new();
+    for destination in unwritten(state, task, &result.ran) {
+        let is_elsewhere = children.link_to_site(&destination.place.site) != Some(result.link);
+        let first = if is_at_site && is_elsewhere {
+            Step::Locate
+        } else {
+            Step::Write
+        };
+        for (output, place) in destination.files_of(&result.ran) {
+            let version = FileVersion {
+                file: output.file,
+                master: state.master,
+                task,
+                last_task: state.numbering.last_used,
+                order: (state.epoch, number),
+            };
+            writes.push(OutputWrite {
+                step: place
+                    .as_ref()
+                    .map_or(Step::Ended(Err(WriteFailure::BadPath)), |_| first),
+                place: place.unwrap_or_else(|| destination.place.clone()),
+                write: FileWrite {
+                    version,
+                    executable: output.executable,
+                    sender_has_file: !is_at_site,
+                    bucket: None,
+                },
+                asked_at: None,
+                not_before: Time(0),
+                tries: 0,
+                last_failure: None,
+            });
+        }
+    }
+    writes
+}
+
+/// Notes in a result where its outputs are, or makes it a failure. Then they stay as site outputs.
+fn complete_result(state: &DurableState, task: TaskId, files: &[OutputWrite], ran: &mut RunResult) {
+    let destinations = unwritten(state, task, ran);
+    let failed = files.iter().find_map(|file| {
+        let Step::Ended(Err(why)) = file.step else {
+            return None;
+        };
+        Some(Failure::NotStored(Box::new(file.place.clone()), why))
+    });
+    let empty = destinations
+        .iter()
+        .find(|it| it.files_of(ran).next().is_none());
+    match failed.or_else(|| empty.map(|it| Failure::OutputMissing(it.name.clone()))) {
+        Some(failure) => ran.result = Err(failure),
+        None => ran.stored_at = destinations.into(),
+    }
+}
+
+impl OutputWrite {
+    /// Returns whether the master has to fetch the file now.
+    fn begin_relay(&mut self) -> bool {
+        let is_due = self.step == Step::Relay;
+        if is_due {
+            (self.step, self.write.sender_has_file) = (Step::Write, true);
+        }
+        is_due
+    }
+
+    /// Returns the request of the present step without its number, if it can be sent.
+    fn next_request(
+        &mut self,
+        state: &DurableState,
+        children: &ChildRegistry,
+        result: &ArrivingResult,
+    ) -> Option<(LinkId, WriteData)> {
+        let version = self.write.version;
+        if self.asked_at.is_some() || result.missing.contains(&version.file.digest) {
+            return None;
+        }
+        let (site, write) = match self.step {
+            Step::Relay | Step::Ended(_) => return None,
+            Step::Locate => (&self.place.site, None),
+            Step::Write => (&self.place.site, Some(self.write.clone())),
+            Step::WriteAtSource(bucket) => (
+                &children.peer_of(result.child)?.site,
+                Some(FileWrite {
+                    bucket: Some(bucket),
+                    ..self.write.clone()
+                }),
+            ),
+        };
+        self.asked_at = children.link_to_site(site);
+        let Some(link) = self.asked_at else {
+            self.last_failure = Some(WriteFailure::NoSite);
+            return None;
+        };
+        self.last_failure.take_if(|it| *it == WriteFailure::NoSite);
+        let request = WriteData {
+            ask: 0,
+            master: state.master,
+            person: state
+                .described(version.task)
+                .and_then(|(it, _)| it.submitter.clone()),
+            place: DataPlace {
+                site: site.clone(),
+                path: self.place.path.clone(),
+            },
+            write: write.map(Box::new),
+        };
+        Some((link, request))
+    }
+
+    fn accept_answer(&mut self, now: Time, result: Result<StorageKind, WriteFailure>) {
+        use WriteFailure::{CacheFull, NoContents, NoRoom, NoSite, Storage};
+        (self.asked_at, self.last_failure) = (None, None);
+        let is_at_source = matches!(self.step, Step::WriteAtSource(_));
+        self.step = match (self.step, result) {
+            (Step::Locate, Ok(StorageKind::Bucket(bucket))) => Step::WriteAtSource(bucket),
+            (Step::Locate, Ok(StorageKind::Directory)) => Step::Write,
+            _ if is_at_source => Step::Write,
+            (_, Err(NoContents)) if !self.write.sender_has_file => Step::Relay,
+            // These pass, or end with the attempt.
+            (step, Err(why @ (NoSite | CacheFull | NoContents))) => {
+                (self.not_before, self.last_failure) = (now + WAIT_INTERVAL, Some(why));
+                if why == NoContents { Step::Relay } else { step }
+            }
+            (step, Err(why @ (NoRoom | Storage))) if self.tries + 1 < WRITE_TRIES_MAX => {
+                self.tries += 1;
+                (self.not_before, self.last_failure) =
+                    (now + Span::secs(1 << self.tries), Some(why));
+                step
+            }
+            (_, result) => Step::Ended(result.map(drop)),
+        };
+    }
+}
+
+/// The time after which a site is asked again that could not take a request.
+const WAIT_INTERVAL: Span = Span::secs(5);

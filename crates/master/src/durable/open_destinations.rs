@@ -1,0 +1,47 @@
+//! The places to which open tasks will write. It is derived from these tasks.
+
+use std::collections::BTreeMap;
+
+use muster_proto::RelPath;
+use muster_proto::task::{DataPlace, TaskBody};
+
+/// The number of open tasks for each place.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct OpenDestinations(BTreeMap<DataPlace, u32>);
+
+impl OpenDestinations {
+    pub fn add(&mut self, body: &TaskBody) {
+        for destination in &body.destinations {
+            *self.0.entry(destination.place.clone()).or_default() += 1;
+        }
+    }
+
+    pub fn remove(&mut self, body: &TaskBody) {
+        for destination in &body.destinations {
+            match self.0.get_mut(&destination.place) {
+                Some(count @ 2..) => *count -= 1,
+                Some(_) | None => drop(self.0.remove(&destination.place)),
+            }
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a task will write to a place, or to a directory above it.
+    pub fn covers(&self, place: &DataPlace) -> bool {
+        let text = place.path.as_str();
+        let ends = text
+            .match_indices('/')
+            .map(|(at, _)| at)
+            .chain([text.len()]);
+        let mut paths = ends.filter_map(|end| RelPath::new(&text[..end]).ok());
+        paths.any(|path| {
+            self.0.contains_key(&DataPlace {
+                site: place.site.clone(),
+                path,
+            })
+        })
+    }
+}

@@ -1,0 +1,123 @@
+//! The options by which a foreman offers directories and object stores.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::Args;
+use muster_node::storage::{DataLocation, DataOffer, Remote, rclone_configuration};
+use muster_proto::diagnostic::{Diagnostic, ExitCode};
+
+use super::values::parse_name;
+use crate::task_protection::register_hidden;
+
+/// The data of a site.
+#[derive(Args, Debug)]
+pub struct OfferedDataArgs {
+    /// Offer the files in a directory of this host to tasks, which name them as SITE:NAME/PATH
+    #[arg(long, value_name = "NAME=DIR", value_parser = parse_directory)]
+    data: Vec<(String, PathBuf)>,
+    /// Offer a directory, and let tasks put outputs there with --output-to; NAME alone makes that of --remote-data writable
+    #[arg(long, value_name = "NAME[=DIR]", value_parser = parse_writable)]
+    writable_data: Vec<(String, Option<PathBuf>)>,
+    /// Offer the objects of a bucket or server, through a remote of `rclone config`
+    #[arg(long, value_name = "NAME=REMOTE:BUCKET/PATH", value_parser = parse_remote)]
+    remote_data: Vec<(String, Remote)>,
+}
+
+/// The reason why data cannot be offered.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidOffer {
+    #[error("two directories or remotes are offered as {0}; give each a name of its own")]
+    SameName(String),
+    #[error("--writable-data {0} names no --remote-data; for a directory, write {0}=DIR")]
+    UnknownName(String),
+    #[error("cannot use --remote-data: {0}")]
+    Rclone(std::io::Error),
+}
+
+impl Diagnostic for InvalidOffer {
+    fn code(&self) -> &'static str {
+        "MU0321"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
+impl OfferedDataArgs {
+    /// Returns the offers by their names, and hides rclone's configuration from tasks.
+    ///
+    /// # Errors
+    /// The names do not fit together, or rclone cannot reach a remote's settings.
+    pub fn offers(&self) -> Result<BTreeMap<String, DataOffer>, InvalidOffer> {
+        let offer = |location| DataOffer {
+            location,
+            is_writable: false,
+        };
+        let read_only = self
+            .data
+            .iter()
+            .cloned()
+            .map(|(name, dir)| (name, offer(DataLocation::Directory(dir))));
+        let mut offers = BTreeMap::from_iter(read_only);
+        let writable = self
+            .writable_data
+            .iter()
+            .filter_map(|(name, dir)| Some((name, DataLocation::Directory(dir.clone()?))));
+        let remotes = self
+            .remote_data
+            .iter()
+            .map(|(name, it)| (name, DataLocation::Remote(it.clone())));
+        for (name, location) in writable.chain(remotes) {
+            if offers
+                .insert(name.clone(), offer(location.clone()))
+                .is_some_and(|it| it.location != location)
+            {
+                return Err(InvalidOffer::SameName(name.clone()));
+            }
+        }
+        for (name, _) in &self.writable_data {
+            offers
+                .get_mut(name)
+                .ok_or_else(|| InvalidOffer::UnknownName(name.clone()))?
+                .is_writable = true;
+        }
+        if !self.remote_data.is_empty()
+            && let Some(file) = rclone_configuration(self.remote_data.iter().map(|it| &it.1))
+                .map_err(InvalidOffer::Rclone)?
+        {
+            // rclone replaces the file when it renews a token, so its own directory is hidden whole.
+            let own_dir = file
+                .parent()
+                .filter(|_| file.ends_with("rclone/rclone.conf"));
+            register_hidden(own_dir.unwrap_or(&file));
+        }
+        Ok(offers)
+    }
+}
+
+fn parse_directory(text: &str) -> Result<(String, PathBuf), String> {
+    let (name, dir) = text.split_once('=').ok_or("write it as NAME=DIR")?;
+    let dir = std::path::absolute(dir).map_err(|error| error.to_string())?;
+    if dir.is_dir() {
+        Ok((parse_name(name)?, dir))
+    } else {
+        Err(format!("{} is not a directory", dir.display()))
+    }
+}
+
+fn parse_writable(text: &str) -> Result<(String, Option<PathBuf>), String> {
+    if text.contains('=') {
+        let parsed = parse_directory(text).map_err(|why| format!("{why}; for an object store, give --remote-data NAME=REMOTE:BUCKET --writable-data NAME"));
+        return parsed.map(|(name, dir)| (name, Some(dir)));
+    }
+    Ok((parse_name(text)?, None))
+}
+
+fn parse_remote(text: &str) -> Result<(String, Remote), String> {
+    let (name, remote) = text
+        .split_once('=')
+        .ok_or("write it as NAME=REMOTE:BUCKET/PATH")?;
+    Ok((parse_name(name)?, remote.parse()?))
+}

@@ -1,0 +1,327 @@
+//! The directories and object stores that a foreman offers as its site's data. All calls block.
+//!
+//! Each file that Muster writes has a *mark*, which says who wrote which version. A directory keeps
+//! it in an extended attribute, and an object store in metadata. Where these do not exist, the
+//! foreman's `ledger` keeps it. A file without a valid mark is never replaced.
+
+mod directory;
+mod ledger;
+mod rclone;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::{fmt, io};
+
+use muster_foreman::WriteRequest;
+use muster_proto::task::FileRef;
+use muster_proto::wire::{DataUnavailable, FileVersion, FileWrite, StorageKind, WriteFailure};
+use muster_proto::{Digest, RelPath};
+use muster_store::ContentStore;
+use muster_store::content::FileUse;
+use serde::{Deserialize, Serialize};
+
+use directory::Directory;
+use ledger::Ledger;
+pub use rclone::{Remote, rclone_configuration};
+
+/// What a foreman offers under one name.
+#[derive(Clone, Debug)]
+pub struct DataOffer {
+    /// The storage.
+    pub location: DataLocation,
+    /// Whether outputs may be written there.
+    pub is_writable: bool,
+}
+
+/// The location of offered data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DataLocation {
+    /// A directory of this host.
+    Directory(PathBuf),
+    /// An object store.
+    Remote(Remote),
+}
+
+/// All that a foreman offers.
+#[derive(Debug)]
+pub(crate) struct SiteStorage {
+    offers: BTreeMap<String, OpenOffer>,
+    store: Arc<ContentStore>,
+    ledger: Ledger,
+}
+
+#[derive(Debug)]
+struct OpenOffer {
+    backend: Box<dyn Backend>,
+    is_writable: bool,
+}
+
+/// A kind of storage. Paths are relative to it.
+trait Backend: fmt::Debug + Send + Sync {
+    fn kind(&self) -> StorageKind;
+
+    /// Copies a file into the store, unless it differs from the `expected` one.
+    fn import(
+        &self,
+        path: &Path,
+        store: &ContentStore,
+        expected: Option<FileRef>,
+        abort: &AtomicBool,
+    ) -> Result<FileRef, DataUnavailable>;
+
+    /// Returns what a write would replace.
+    fn find(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<ExistingFile>>;
+
+    fn hash(&self, path: &Path, abort: &AtomicBool) -> io::Result<Digest>;
+
+    /// Writes a file, which gets its name when it is whole and durable.
+    ///
+    /// # Errors
+    /// `AlreadyExists` if another file than the replaced one has the name.
+    fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()>;
+}
+
+/// A file in a storage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ExistingFile {
+    bytes: u64,
+    /// Changes when the file is written.
+    stamp: String,
+    mark: Option<Mark>,
+}
+
+/// Says who has written a file. Its JSON is a stored format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Mark {
+    project: String,
+    person: Option<String>,
+    version: FileVersion,
+}
+
+/// A mark that holds while its file has this stamp. Its JSON is a stored format.
+#[derive(Debug, Serialize, Deserialize)]
+struct StampedMark {
+    stamp: String,
+    mark: Mark,
+}
+
+impl StampedMark {
+    fn encode(stamp: &str, mark: &Mark) -> io::Result<Vec<u8>> {
+        Ok(serde_json::to_vec(&StampedMark {
+            stamp: stamp.to_owned(),
+            mark: mark.clone(),
+        })?)
+    }
+
+    fn decode(bytes: &[u8], stamp: &str) -> Option<Mark> {
+        let stamped: StampedMark = serde_json::from_slice(bytes).ok()?;
+        (stamped.stamp == stamp).then_some(stamped.mark)
+    }
+}
+
+struct NewFile<'a> {
+    source: &'a Path,
+    executable: bool,
+    mark: &'a Mark,
+    replaces: Option<&'a ExistingFile>,
+}
+
+impl SiteStorage {
+    /// `writer` tells this foreman from others that offer the same directories.
+    pub fn new(
+        offers: &BTreeMap<String, DataOffer>,
+        store: &Arc<ContentStore>,
+        state_dir: &Path,
+        writer: &str,
+    ) -> SiteStorage {
+        let open = |(name, offer): (&String, &DataOffer)| {
+            let backend: Box<dyn Backend> = match offer.location.clone() {
+                DataLocation::Directory(root) => Box::new(Directory {
+                    root,
+                    writer: writer.to_owned(),
+                }),
+                DataLocation::Remote(remote) => Box::new(remote),
+            };
+            (
+                name.clone(),
+                OpenOffer {
+                    backend,
+                    is_writable: offer.is_writable,
+                },
+            )
+        };
+        SiteStorage {
+            offers: offers.iter().map(open).collect(),
+            store: Arc::clone(store),
+            ledger: Ledger::new(state_dir),
+        }
+    }
+
+    /// Whether the site offers the storage that a path begins with.
+    pub fn offers(&self, path: &RelPath) -> bool {
+        self.locate(path).is_some()
+    }
+
+    /// Copies a file into the store, unless it differs from the `expected` one.
+    pub fn import(
+        &self,
+        path: &RelPath,
+        expected: Option<FileRef>,
+        abort: &AtomicBool,
+    ) -> Result<FileRef, DataUnavailable> {
+        let (offer, below) = self.locate(path).ok_or(DataUnavailable::NotOffered)?;
+        offer.backend.import(
+            &below.ok_or(DataUnavailable::NoFile)?,
+            &self.store,
+            expected,
+            abort,
+        )
+    }
+
+    /// Carries out a request. The caller lets no other request write the same path meanwhile.
+    pub fn write(
+        &self,
+        request: &WriteRequest,
+        abort: &AtomicBool,
+    ) -> Result<StorageKind, WriteFailure> {
+        let located = self
+            .locate(&request.frame.place.path)
+            .filter(|(offer, _)| offer.is_writable);
+        let (offer, below) = located.ok_or(WriteFailure::NotWritable)?;
+        let kind = offer.backend.kind();
+        match &request.frame.write {
+            None => Ok(kind),
+            Some(write)
+                if write
+                    .bucket
+                    .is_some_and(|it| kind != StorageKind::Bucket(it)) =>
+            {
+                Err(WriteFailure::NotWritable)
+            }
+            Some(write) => self
+                .write_file(
+                    &*offer.backend,
+                    &below.ok_or(WriteFailure::BadPath)?,
+                    request,
+                    write,
+                    abort,
+                )
+                .map(|()| kind),
+        }
+    }
+
+    fn write_file(
+        &self,
+        backend: &dyn Backend,
+        below: &Path,
+        request: &WriteRequest,
+        write: &FileWrite,
+        abort: &AtomicBool,
+    ) -> Result<(), WriteFailure> {
+        let (path, file) = (&request.frame.place.path, write.version.file);
+        let failed = |error| failure_of(path, &error);
+        let mark = Mark {
+            project: request.project.clone(),
+            person: request.frame.person.clone(),
+            version: write.version,
+        };
+        let existing = backend.find(below, abort).map_err(failed)?;
+        if let Some(existing) = &existing {
+            let is_needed = match existing
+                .mark
+                .clone()
+                .or_else(|| self.ledger.find(path, &existing.stamp))
+            {
+                Some(earlier)
+                    if (&earlier.project, &earlier.person) == (&mark.project, &mark.person) =>
+                {
+                    write.version.replaces(&earlier.version)?
+                }
+                Some(earlier) if earlier.version.file == file => false,
+                Some(_) => return Err(WriteFailure::OtherOwner),
+                None if existing.bytes == file.bytes
+                    && backend.hash(below, abort).map_err(failed)? == file.digest =>
+                {
+                    false
+                }
+                None => return Err(WriteFailure::ForeignFile),
+            };
+            if !is_needed {
+                return Ok(());
+            }
+        }
+        if !write.sender_has_file
+            || self
+                .store
+                .ensure_verified(file.digest, FileUse::Data)
+                .is_err()
+        {
+            // This removes a damaged copy, so that it is fetched again.
+            self.store.verify(file.digest).ok();
+            return Err(WriteFailure::NoContents);
+        }
+        let new = NewFile {
+            source: &self.store.path(file.digest),
+            executable: write.executable,
+            mark: &mark,
+            replaces: existing.as_ref(),
+        };
+        backend.write(below, &new, abort).map_err(failed)?;
+        match backend
+            .find(below, abort)
+            .map_err(failed)?
+            .filter(|it| it.bytes == file.bytes)
+        {
+            Some(ExistingFile {
+                mark: None, stamp, ..
+            }) => self.ledger.add(path, &stamp, &mark).map_err(failed),
+            Some(written) if written.mark == Some(mark) => Ok(()),
+            Some(_) | None => Err(failed(io::ErrorKind::AlreadyExists.into())),
+        }
+    }
+
+    /// Returns the offer that a path begins with, and the rest of the path if that stays below it.
+    fn locate(&self, path: &RelPath) -> Option<(&OpenOffer, Option<PathBuf>)> {
+        let offer = self.offers.get(path.parts().next()?)?;
+        let bytes = path.as_bytes();
+        let parts = Vec::from_iter(bytes.split(|byte| *byte == b'/').skip(1));
+        let is_below = !parts.is_empty()
+            && parts
+                .iter()
+                .all(|part| !matches!(*part, b"" | b"." | b".."));
+        Some((
+            offer,
+            is_below.then(|| parts.into_iter().map(OsStr::from_bytes).collect()),
+        ))
+    }
+}
+
+/// Logs an error, and returns what the master is told. After a file has appeared during a write,
+/// the next try finds out whose it is.
+fn failure_of(path: &RelPath, error: &io::Error) -> WriteFailure {
+    tracing::warn!(%path, %error, "cannot write an output to the site's storage");
+    if muster_store::is_full(error) {
+        WriteFailure::NoRoom
+    } else if matches!(
+        error.kind(),
+        io::ErrorKind::NotADirectory | io::ErrorKind::InvalidFilename
+    ) {
+        WriteFailure::BadPath
+    } else {
+        WriteFailure::Storage
+    }
+}
+
+/// Fails once a request has been given up.
+fn check_abort(abort: &AtomicBool) -> io::Result<()> {
+    if abort.load(std::sync::atomic::Ordering::Relaxed) {
+        return Err(io::Error::other("the request was given up"));
+    }
+    Ok(())
+}

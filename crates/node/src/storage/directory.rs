@@ -1,0 +1,243 @@
+//! A directory as a site's storage. Reads follow links that stay inside it; writes follow none.
+
+use std::ffi::OsStr;
+use std::fs::{File, Metadata};
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+
+use muster_proto::Digest;
+use muster_proto::task::FileRef;
+use muster_proto::wire::{DataUnavailable, StorageKind};
+use muster_store::publish::{self, Draft, Durability};
+use muster_store::{ContentError, ContentStore};
+use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags, XattrFlags};
+use rustix::io::Errno;
+
+use super::{Backend, ExistingFile, NewFile, StampedMark, check_abort};
+
+#[derive(Debug)]
+pub(super) struct Directory {
+    pub root: PathBuf,
+    /// Makes the names of unfinished files differ from those of other foremen.
+    pub writer: String,
+}
+
+impl Backend for Directory {
+    fn kind(&self) -> StorageKind {
+        StorageKind::Directory
+    }
+
+    fn import(
+        &self,
+        path: &Path,
+        store: &ContentStore,
+        expected: Option<FileRef>,
+        _: &AtomicBool,
+    ) -> Result<FileRef, DataUnavailable> {
+        let file = self.resolve(path).ok_or(DataUnavailable::NoFile)?;
+        let imported = match expected {
+            Some(expected)
+                if file
+                    .metadata()
+                    .is_ok_and(|it| it.is_file() && it.len() == expected.bytes) =>
+            {
+                copy_expected(&file, store, expected)
+            }
+            Some(_) => return Err(DataUnavailable::NoFile),
+            None => store.import(&file),
+        };
+        match imported {
+            Ok((digest, bytes)) => Ok(FileRef { digest, bytes }),
+            Err(ContentError::Full(_)) => Err(DataUnavailable::NoRoom),
+            Err(error) => {
+                tracing::warn!(?path, %error, "cannot offer a file");
+                Err(DataUnavailable::NoFile)
+            }
+        }
+    }
+
+    fn find(&self, path: &Path, _: &AtomicBool) -> io::Result<Option<ExistingFile>> {
+        let (dir, name) = self.open_parent(path)?;
+        let found = find_in(&dir, name)?;
+        if found.is_some() {
+            // A foreman may have ended between its rename and its sync.
+            publish::sync(&dir)?;
+        }
+        Ok(found)
+    }
+
+    fn hash(&self, path: &Path, _: &AtomicBool) -> io::Result<Digest> {
+        let (dir, name) = self.open_parent(path)?;
+        let file = open_in(&dir, name, OFlags::NONBLOCK)?;
+        Ok(Digest(
+            *blake3::Hasher::new()
+                .update_reader(file)?
+                .finalize()
+                .as_bytes(),
+        ))
+    }
+
+    fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()> {
+        let (directory, name) = self.open_parent(path)?;
+        // The next try has the same name, and so removes what a killed foreman has left.
+        let hash = blake3::hash(&[self.writer.as_bytes(), name.as_encoded_bytes()].concat());
+        let temporary = format!(".muster-{}.part", &hash.to_hex()[..16]);
+        rustix::fs::unlinkat(&directory, &temporary, AtFlags::empty()).ok();
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mode = Mode::from_raw_mode(if new.executable { 0o777 } else { 0o666 });
+        let file = rustix::fs::openat(&directory, &temporary, flags, mode)?.into();
+        let draft = OutputDraft {
+            file,
+            directory,
+            temporary,
+            name,
+            replaces: new.replaces,
+        };
+        let source = File::open(new.source)?;
+        while io::copy(&mut (&source).take(COPIED_BYTES), &mut &draft.file)? > 0 {
+            check_abort(abort)?;
+        }
+        // A file server sets the time when it has all writes.
+        publish::flush(&draft.file, Durability::Unsynced)?;
+        let mark = StampedMark::encode(&stamp_of(&draft.file.metadata()?), new.mark)?;
+        // If this fails, the ledger keeps the mark.
+        rustix::fs::fsetxattr(&draft.file, MARK_ATTRIBUTE, &mark, XattrFlags::empty()).ok();
+        publish::publish(&[draft], Durability::Synced)
+            .into_iter()
+            .collect()
+    }
+}
+
+impl Directory {
+    fn resolve(&self, path: &Path) -> Option<PathBuf> {
+        let root = self.root.canonicalize().ok()?;
+        root.join(path)
+            .canonicalize()
+            .ok()
+            .filter(|file| file.starts_with(&root))
+    }
+
+    /// Opens the directory of a file, and creates it if it is missing. Returns the file's name too.
+    fn open_parent<'a>(&self, path: &'a Path) -> io::Result<(File, &'a OsStr)> {
+        let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
+        let mut dir = File::open(&self.root)?;
+        for part in path.parent().into_iter().flatten() {
+            dir = match open_in(&dir, part, OFlags::DIRECTORY) {
+                Err(Errno::NOENT) => {
+                    match rustix::fs::mkdirat(&dir, part, Mode::from_raw_mode(0o777)) {
+                        Ok(()) | Err(Errno::EXIST) => publish::sync(&dir)?,
+                        Err(errno) => return Err(errno.into()),
+                    }
+                    open_in(&dir, part, OFlags::DIRECTORY)?
+                }
+                opened => opened?,
+            };
+        }
+        Ok((dir, name))
+    }
+}
+
+/// An output under its temporary name, which is removed with this value.
+struct OutputDraft<'a> {
+    file: File,
+    directory: File,
+    temporary: String,
+    name: &'a OsStr,
+    replaces: Option<&'a ExistingFile>,
+}
+
+impl Draft for OutputDraft<'_> {
+    fn file(&self) -> &File {
+        &self.file
+    }
+
+    fn directory(&self) -> &File {
+        &self.directory
+    }
+
+    fn rename(&self) -> io::Result<()> {
+        let (dir, from, to) = (&self.directory, &self.temporary, self.name);
+        if find_in(dir, to)?.as_ref() != self.replaces {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        if self.replaces.is_none() {
+            // NFS lacks the flag, and some file systems lack hard links.
+            let named = rustix::fs::renameat_with(dir, from, dir, to, RenameFlags::NOREPLACE)
+                .or_else(|_| rustix::fs::linkat(dir, from, dir, to, AtFlags::empty()));
+            if matches!(named, Ok(()) | Err(Errno::EXIST)) {
+                return Ok(named?);
+            }
+        }
+        Ok(rustix::fs::renameat(dir, from, dir, to)?)
+    }
+}
+
+impl Drop for OutputDraft<'_> {
+    fn drop(&mut self) {
+        rustix::fs::unlinkat(&self.directory, &self.temporary, AtFlags::empty()).ok();
+    }
+}
+
+fn find_in(dir: &File, name: &OsStr) -> io::Result<Option<ExistingFile>> {
+    let found = match open_in(dir, name, OFlags::PATH) {
+        Err(Errno::NOENT) => return Ok(None),
+        opened => opened?.metadata()?,
+    };
+    let readable = found
+        .is_file()
+        .then(|| open_in(dir, name, OFlags::NONBLOCK).ok());
+    let Some(file) = readable.flatten() else {
+        // No output has this length, so it is taken for none.
+        return Ok(Some(ExistingFile {
+            bytes: u64::MAX,
+            stamp: String::new(),
+            mark: None,
+        }));
+    };
+    // A file server's attributes are fresh after the file was opened.
+    let found = file.metadata()?;
+    let (stamp, mut bytes) = (stamp_of(&found), [0; MARK_BYTES_MAX]);
+    let length = rustix::fs::fgetxattr(&file, MARK_ATTRIBUTE, &mut bytes[..]).unwrap_or(0);
+    let mark = StampedMark::decode(&bytes[..length], &stamp);
+    Ok(Some(ExistingFile {
+        bytes: found.len(),
+        stamp,
+        mark,
+    }))
+}
+
+fn open_in(dir: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
+    let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    rustix::fs::openat(dir, name, flags, Mode::empty()).map(File::from)
+}
+
+/// A copy keeps attributes and time, but has another inode.
+fn stamp_of(found: &Metadata) -> String {
+    format!(
+        "{} {} {}.{}",
+        found.ino(),
+        found.len(),
+        found.mtime(),
+        found.mtime_nsec()
+    )
+}
+
+fn copy_expected(
+    path: &Path,
+    store: &ContentStore,
+    expected: FileRef,
+) -> Result<(Digest, u64), ContentError> {
+    let (mut file, mut writer) = (File::open(path)?, store.writer(expected.bytes)?);
+    let mut chunk = vec![0; muster_transfer::CHUNK_BYTES];
+    while let count @ 1.. = file.read(&mut chunk)? {
+        writer.write_all(&chunk[..count])?;
+    }
+    writer.finish(Some(expected.digest))
+}
+
+const MARK_ATTRIBUTE: &str = "user.muster.written";
+const MARK_BYTES_MAX: usize = 1_024;
+/// Bytes that are copied before the request is looked at again.
+const COPIED_BYTES: u64 = 64 << 20;

@@ -1,0 +1,35 @@
+//! The marks of files whose storage cannot keep them: a small file for each, in the foreman's state.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use muster_proto::RelPath;
+use muster_store::publish::{Durability, create_dirs, write_file};
+
+use super::{Mark, StampedMark};
+
+#[derive(Debug)]
+pub(super) struct Ledger(PathBuf);
+
+impl Ledger {
+    pub fn new(state_dir: &Path) -> Ledger {
+        Ledger(state_dir.join("written"))
+    }
+
+    /// Returns the mark of a file, unless the file has changed.
+    pub fn find(&self, path: &RelPath, stamp: &str) -> Option<Mark> {
+        StampedMark::decode(&fs::read(self.entry_of(path)).ok()?, stamp)
+    }
+
+    pub fn add(&self, path: &RelPath, stamp: &str, mark: &Mark) -> io::Result<()> {
+        let (entry, bytes) = (self.entry_of(path), StampedMark::encode(stamp, mark)?);
+        create_dirs(entry.parent().unwrap_or(&self.0), Durability::Synced)?;
+        write_file(&entry, Durability::Synced, |file| file.write_all(&bytes))
+    }
+
+    fn entry_of(&self, path: &RelPath) -> PathBuf {
+        let name = blake3::hash(path.as_str().as_bytes()).to_hex();
+        self.0.join(&name[..2]).join(&name[2..])
+    }
+}

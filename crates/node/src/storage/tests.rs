@@ -1,0 +1,154 @@
+//! Tests of a directory as a site's storage.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use muster_proto::rng::Rng;
+use muster_proto::task::DataPlace;
+use muster_proto::wire::WriteData;
+use muster_proto::{Epoch, MasterId, TaskId};
+
+use super::*;
+
+#[test]
+fn only_files_of_an_offered_directory_are_found() {
+    let site = Site::new();
+    fs::write(site.path("../secret"), "a key").unwrap();
+    fs::write(site.path("x"), "a genome").unwrap();
+    symlink("x", site.path("latest")).unwrap();
+    symlink("../secret", site.path("out")).unwrap();
+    let find = |path| {
+        site.storage
+            .import(&RelPath::new(path).unwrap(), None, &AtomicBool::new(false))
+            .map(|file| file.bytes)
+    };
+
+    assert_eq!([find("data/x"), find("data/latest")], [Ok(8), Ok(8)]);
+    assert_eq!(find("others/x"), Err(DataUnavailable::NotOffered));
+    for path in ["data", "data/y", "data/out", "data/x/y"] {
+        assert_eq!(find(path), Err(DataUnavailable::NoFile), "{path}");
+    }
+}
+
+#[test]
+fn nothing_is_written_through_a_link() {
+    let site = Site::new();
+    fs::create_dir(site.path("../outside")).unwrap();
+    symlink("../outside", site.path("dir")).unwrap();
+    symlink("../outside/file", site.path("file")).unwrap();
+
+    assert_eq!(
+        site.write("dir/x", "a", 1, "text"),
+        Err(WriteFailure::BadPath)
+    );
+    assert_eq!(
+        site.write("file", "a", 1, "text"),
+        Err(WriteFailure::ForeignFile)
+    );
+    assert_eq!(fs::read_dir(site.path("../outside")).unwrap().count(), 0);
+}
+
+/// The model knows who has written each file last. Tasks are submitted ten at a time.
+#[test]
+fn a_file_is_replaced_only_by_a_later_submit_of_its_writer() {
+    let (site, mut rng) = (Site::new(), Rng::new(1));
+    let mut model: BTreeMap<&str, (&str, u64, String)> = BTreeMap::new();
+    for task in 1..300 {
+        let name = *rng.pick(&["x", "y", "z"]);
+        let (who, text) = (
+            *rng.pick(&["a", "a", "a", "b", "editor", "rm"]),
+            rng.below(4).to_string(),
+        );
+        let is_replaced = model
+            .get(name)
+            .is_none_or(|it| it.0 == who && it.1 / 10 < task / 10);
+        if who == "rm" {
+            fs::remove_file(site.path(name)).ok();
+            model.remove(name);
+        } else if who == "editor" {
+            fs::write(site.path(name), "edited").unwrap();
+            model.insert(name, (who, task, "edited".to_owned()));
+        } else {
+            let written = site.write(name, who, task, &text);
+            if is_replaced {
+                model.insert(name, (who, task, text.clone()));
+            }
+            assert_eq!(
+                written.is_ok(),
+                model[name].2 == text,
+                "{task}: {written:?}"
+            );
+        }
+        assert_eq!(
+            fs::read_to_string(site.path(name)).ok().as_ref(),
+            model.get(name).map(|it| &it.2)
+        );
+        assert_eq!(fs::read_dir(site.path("")).unwrap().count(), model.len());
+    }
+}
+
+struct Site {
+    home: tempfile::TempDir,
+    storage: SiteStorage,
+}
+
+impl Site {
+    fn new() -> Site {
+        let home = tempfile::tempdir().unwrap();
+        fs::create_dir(home.path().join("data")).unwrap();
+        let offer = DataOffer {
+            location: DataLocation::Directory(home.path().join("data")),
+            is_writable: true,
+        };
+        let store = Arc::new(ContentStore::open(&home.path().join("store")).unwrap());
+        let storage = SiteStorage::new(
+            &[("data".to_owned(), offer)].into(),
+            &store,
+            home.path(),
+            "head",
+        );
+        Site { home, storage }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join("data").join(name)
+    }
+
+    fn write(
+        &self,
+        name: &str,
+        person: &str,
+        task: u64,
+        text: &str,
+    ) -> Result<StorageKind, WriteFailure> {
+        let mut writer = self.storage.store.writer(text.len() as u64).unwrap();
+        writer.write_all(text.as_bytes()).unwrap();
+        let (digest, bytes) = writer.finish(None).unwrap();
+        let version = FileVersion {
+            file: FileRef { digest, bytes },
+            master: MasterId(1),
+            task: TaskId(task),
+            last_task: TaskId(task / 10 * 10 + 9),
+            order: (Epoch(1), task),
+        };
+        let frame = WriteData {
+            ask: 1,
+            master: MasterId(1),
+            person: Some(person.to_owned()),
+            place: DataPlace::parse(&format!("nd:data/{name}")).unwrap(),
+            write: Some(Box::new(FileWrite {
+                version,
+                executable: false,
+                sender_has_file: true,
+                bucket: None,
+            })),
+        };
+        self.storage.write(
+            &WriteRequest {
+                frame,
+                project: "p".to_owned(),
+            },
+            &AtomicBool::new(false),
+        )
+    }
+}

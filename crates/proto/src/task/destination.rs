@@ -1,0 +1,105 @@
+//! Outputs that go to a site's storage, and not to the master.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::DESTINATIONS_BYTES_MAX;
+use crate::outcome::{ReturnedFile, RunResult};
+use crate::peer::is_name;
+use crate::{HERE, RelPath, os_text};
+
+/// A path in the data that a site offers: `SITE:NAME/PATH`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DataPlace {
+    /// The site.
+    pub site: String,
+    /// The name of the offered directory or bucket, and the path below it.
+    pub path: RelPath,
+}
+
+impl DataPlace {
+    /// Reads `SITE:NAME/PATH`; none if the text has another form.
+    pub fn parse(text: &str) -> Option<DataPlace> {
+        let (site, path) = text.split_once(':')?;
+        let (site, path) = (site.to_owned(), RelPath::new(path).ok()?);
+        Some(DataPlace { site, path }).filter(DataPlace::is_valid)
+    }
+
+    /// Whether it names something below a storage of a site.
+    pub fn is_valid(&self) -> bool {
+        let path = self.path.as_bytes();
+        is_name(&self.site)
+            && is_name(self.storage())
+            && path.contains(&b'/')
+            && self.path.parts().all(|part| part != HERE)
+            && path
+                .split(|byte| *byte == b'/')
+                .all(|part| !matches!(part, b"" | b"." | b".."))
+    }
+
+    /// Returns the name of the offered directory or bucket.
+    pub fn storage(&self) -> &str {
+        self.path.parts().next().unwrap_or_default()
+    }
+}
+
+impl fmt::Display for DataPlace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.site, os_text::display(self.path.as_str()))
+    }
+}
+
+/// The place to which an output is written before its task counts as done.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SiteDestination {
+    /// The name of the file or directory in the sandbox. The task declares it as a site output.
+    pub name: RelPath,
+    /// Its place.
+    pub place: DataPlace,
+}
+
+impl SiteDestination {
+    /// Returns the files of a result that go here, each with its place unless that is too long.
+    pub fn files_of<'a>(
+        &'a self,
+        ran: &'a RunResult,
+    ) -> impl Iterator<Item = (&'a ReturnedFile, Option<DataPlace>)> {
+        let files = ran.outputs.iter().filter(|it| self.covers(it));
+        files.map(|file| {
+            let (site, path) = (
+                self.place.site.clone(),
+                file.name.moved(&self.name, &self.place.path),
+            );
+            (
+                file,
+                path.map(|path| DataPlace { site, path })
+                    .filter(DataPlace::is_valid),
+            )
+        })
+    }
+
+    /// Whether a returned file goes here.
+    pub fn covers(&self, file: &ReturnedFile) -> bool {
+        !file.is_archive() && file.name.below(&self.name).is_some()
+    }
+
+    /// An upper bound of the bytes of a list on the wire.
+    pub fn weight_of(all: &[SiteDestination]) -> usize {
+        let names =
+            |it: &Self| it.name.as_str().len() + it.place.site.len() + it.place.path.as_str().len();
+        all.iter().map(|it| names(it) + 16).sum()
+    }
+
+    pub(crate) fn are_within(all: &[SiteDestination]) -> bool {
+        Self::weight_of(all) <= DESTINATIONS_BYTES_MAX && all.iter().all(|it| it.place.is_valid())
+    }
+}
+
+impl RunResult {
+    /// Returns the outputs that were written to sites' storage, each with its place.
+    pub fn stored(&self) -> impl Iterator<Item = (&ReturnedFile, DataPlace)> {
+        let files = self.stored_at.iter().flat_map(|it| it.files_of(self));
+        files.filter_map(|(file, place)| Some((file, place?)))
+    }
+}

@@ -1,0 +1,134 @@
+//! Requests to write outputs to a site's storage, and the rule for replacing a file there.
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::FILE_BYTES_MAX;
+use crate::peer::is_name;
+use crate::task::{DataPlace, FileRef};
+use crate::{Digest, Epoch, MasterId, TaskId};
+
+/// Asks a site to write a file, or whether it would. It is passed on to a foreman there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteData {
+    /// The number of the request, chosen by the sender; the reply repeats it.
+    pub ask: u64,
+    /// The master that asks. It sets this for its users.
+    pub master: MasterId,
+    /// The person whose task it is, if that person was invited. The master sets it.
+    pub person: Option<String>,
+    /// The place.
+    pub place: DataPlace,
+    /// The file; none asks whether the person may write there.
+    pub write: Option<Box<FileWrite>>,
+}
+
+/// A file to write.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileWrite {
+    /// The contents and their origin.
+    pub version: FileVersion,
+    /// Whether it may be executed.
+    pub executable: bool,
+    /// Whether the sender has the contents for a receiver that lacks them.
+    pub sender_has_file: bool,
+    /// The bucket that the storage must be, if the site writes in the place of another.
+    pub bucket: Option<Digest>,
+}
+
+/// One version of a file in a site's storage. The site keeps it with the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileVersion {
+    /// The contents.
+    pub file: FileRef,
+    /// The master of its task.
+    pub master: MasterId,
+    /// The task.
+    pub task: TaskId,
+    /// The last task that had been submitted when it was written.
+    pub last_task: TaskId,
+    /// Orders the results that the master has chosen: its epoch, and their number within that.
+    pub order: (Epoch, u64),
+}
+
+impl FileVersion {
+    /// Returns whether it has to be written in the place of a version of the same person.
+    ///
+    /// A task replaces what was written before its submit, as a repeated command does. Two tasks
+    /// that were open together would lose one result in silence.
+    ///
+    /// # Errors
+    /// The earlier version stays, and has other contents.
+    pub fn replaces(&self, earlier: &FileVersion) -> Result<bool, WriteFailure> {
+        let is_later = if self.master != earlier.master {
+            true
+        } else if self.task == earlier.task {
+            self.order > earlier.order && self.file != earlier.file
+        } else {
+            self.task > earlier.last_task
+        };
+        (is_later || self.file == earlier.file)
+            .then_some(is_later)
+            .ok_or(WriteFailure::WrittenBy(earlier.task))
+    }
+}
+
+/// The answer to a [`WriteData`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataWritten {
+    /// The number of the request.
+    pub ask: u64,
+    /// The kind of the storage. If the request had a file, that is there now.
+    pub result: Result<StorageKind, WriteFailure>,
+}
+
+/// The kind of a site's storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageKind {
+    /// A directory, which only its site reaches.
+    Directory,
+    /// An object store, which other sites may offer too: the digest of its bucket and path.
+    Bucket(Digest),
+}
+
+/// The reason why a site has not written a file.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error,
+)]
+#[expect(missing_docs, reason = "each has its message")]
+pub enum WriteFailure {
+    #[error("no foreman of that site is linked to the master")]
+    NoSite,
+    #[error("that site has no writable data of this name; start its foreman with --writable-data")]
+    NotWritable,
+    #[error("the rules of that site do not let this person or project write; ask its operator")]
+    NotAllowed,
+    #[error("the file has not reached that site")]
+    NoContents,
+    #[error(
+        "a file is there that Muster did not write, or that was changed since; move it, or choose another path"
+    )]
+    ForeignFile,
+    #[error("another person or project has written a file there; choose another path")]
+    OtherOwner,
+    #[error("task {} has written another file there; give each task a path of its own", .0.0)]
+    WrittenBy(TaskId),
+    #[error("the path is too long for that storage, or leads through a link or a file")]
+    BadPath,
+    #[error("the disk or quota of that storage is full")]
+    NoRoom,
+    #[error("the storage fails or refuses access; the log of the site's foreman has the cause")]
+    Storage,
+    #[error("the cache of a foreman on the way has no room for the file")]
+    CacheFull,
+}
+
+impl WriteData {
+    pub(super) fn is_within(&self) -> bool {
+        self.place.is_valid()
+            && self.person.as_deref().is_none_or(is_name)
+            && self
+                .write
+                .as_ref()
+                .is_none_or(|it| it.version.file.bytes <= FILE_BYTES_MAX)
+    }
+}

@@ -1,0 +1,81 @@
+//! Samples of the frames about sites' storage, and the forms of a place.
+
+use muster_proto::task::{DataPlace, FileRef};
+use muster_proto::wire::{
+    DataPaths, DataWritten, FileVersion, FileWrite, Frame, StorageKind, WriteData, WriteFailure,
+};
+use muster_proto::{Digest, Epoch, MasterId, TaskId};
+
+#[test]
+fn a_place_lies_below_a_storage() {
+    assert_eq!(place().to_string(), "nd:results/run 1/a=b:c");
+    for text in [
+        "nd:results",
+        "nd:/etc/x",
+        "nd:results/../x",
+        "nd:../x",
+        "results/x",
+        ":a/b",
+        "https://a/b",
+    ] {
+        assert_eq!(DataPlace::parse(text), None, "{text}");
+    }
+}
+
+pub fn write_data() -> Vec<Frame> {
+    let version = FileVersion {
+        file: FileRef {
+            digest: DIGEST,
+            bytes: 5_000_000,
+        },
+        master: MasterId(7),
+        task: TaskId(3),
+        last_task: TaskId(200),
+        order: (Epoch(2), 9),
+    };
+    let write = FileWrite {
+        version,
+        executable: false,
+        sender_has_file: true,
+        bucket: Some(DIGEST),
+    };
+    let frame = |write| {
+        WriteData {
+            ask: 1,
+            master: MasterId(7),
+            person: Some("guest".to_owned()),
+            place: place(),
+            write,
+        }
+        .into()
+    };
+    vec![frame(None), frame(Some(Box::new(write)))]
+}
+
+pub fn data_written() -> Vec<Frame> {
+    let results = [
+        Ok(StorageKind::Directory),
+        Ok(StorageKind::Bucket(DIGEST)),
+        Err(WriteFailure::WrittenBy(TaskId(3))),
+        Err(WriteFailure::CacheFull),
+    ];
+    results
+        .map(|result| DataWritten { ask: 1, result }.into())
+        .into()
+}
+
+pub fn data_paths() -> Vec<Frame> {
+    vec![
+        DataPaths {
+            master: MasterId(7),
+            files: vec![(DIGEST, place().path)],
+        }
+        .into(),
+    ]
+}
+
+fn place() -> DataPlace {
+    DataPlace::parse("nd:results/run 1/a=b:c").expect("a place")
+}
+
+const DIGEST: Digest = Digest([5; 32]);

@@ -1,0 +1,83 @@
+//! Checks that a site's storage has the output that an outcome names, and keeps it.
+
+use std::collections::BTreeMap;
+
+use muster_proto::TaskKey;
+use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::task::{DataPlace, FileRef};
+
+use super::{Facts, Findings};
+use crate::actor::Observation;
+use crate::chaos_task::storage_key;
+
+#[derive(Debug, Default)]
+pub(super) struct StorageChecker {
+    files: BTreeMap<DataPlace, FileRef>,
+    /// The task whose outcome names each place.
+    promised: BTreeMap<DataPlace, TaskKey>,
+}
+
+impl StorageChecker {
+    pub fn observe(
+        &mut self,
+        facts: Facts<'_>,
+        observation: &Observation<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        let Observation::DataWritten {
+            place,
+            file,
+            writer,
+        } = observation
+        else {
+            return;
+        };
+        let has_changed = self.files.insert((*place).clone(), *file) != Some(*file);
+        // Only a later task may write there again, or a restored master that has forgotten the outcome.
+        if let Some(key) = self.promised.get(place)
+            && has_changed
+            && *writer <= key.task
+            && !facts.book.is_restored(key.master)
+        {
+            findings.add(
+                "storage",
+                format!("{place} has changed after the outcome of {key}"),
+                vec![*key],
+            );
+        }
+    }
+
+    pub fn check(
+        &mut self,
+        facts: Facts<'_>,
+        key: TaskKey,
+        outcome: &Outcome,
+        findings: &mut Findings<'_>,
+    ) {
+        let (OutcomeKind::Ran { ran, .. }, Some(task)) = (&outcome.kind, facts.book.get(key))
+        else {
+            return;
+        };
+        let is_original = task.origin != super::task_book::Origin::Recomputation;
+        for wanted in task
+            .description
+            .body
+            .destinations
+            .iter()
+            .filter(|_| ran.result.is_ok() && is_original)
+        {
+            let place = storage_key(&wanted.place);
+            let output = ran.outputs.iter().find(|it| it.name == wanted.name);
+            if !ran.stored_at.contains(wanted)
+                || self.files.get(&place) != output.map(|it| &it.file)
+            {
+                findings.add(
+                    "storage",
+                    format!("{key} has succeeded, and {place} lacks its output"),
+                    vec![key],
+                );
+            }
+            self.promised.insert(place, key);
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Outputs in sites' storage, and object stores as site data. The tests read the storage themselves.
+
+use std::fs;
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
+
+use muster_testkit::require_program;
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Running, is_soak, sh};
+use crate::rng::Rng;
+use crate::wait::{LONG, SOON, until_true};
+
+#[test]
+fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut upper = site(&fixture, "upper", &master.address(), "");
+    let mut nd = writable_site(&fixture, &upper.address());
+    let mut other = site(&fixture, "other", &master.address(), "");
+    let parents = [
+        ("nd", nd.address()),
+        ("upper", upper.address()),
+        ("other", other.address()),
+        ("home", master.address()),
+    ];
+    let run = |line: String| {
+        fixture
+            .run(format!("submit --wait {line}"), LONG)
+            .ended_with(0)
+    };
+
+    for (name, parent) in parents {
+        let mut worker = worker(&fixture, name, &parent);
+        let script = sh("mkdir -p d/e; head -c 3000000 /dev/urandom > d/e/big; cksum < d/e/big");
+        let made = run(format!("--json --output-to d=nd:results/{name} {script}")).last_json();
+
+        let sum = fixture.sum_of(&format!("results/{name}/e/big"));
+        let has_sum = |text: &str| text.split_whitespace().next() == sum.split_whitespace().next();
+        assert!(has_sum(made["stdout"].as_str().unwrap()), "{made}");
+        assert_eq!(
+            made["stored"][0]["place"],
+            format!("nd:results/{name}/e/big")
+        );
+        assert_eq!(made["stored"][0]["bytes"], 3_000_000);
+        let digest = made["stored"][0]["digest"].as_str().unwrap();
+        until_true("the master has no copy", SOON, || {
+            files_below(&master.state_dir())
+                .iter()
+                .all(|(file, _)| !digest.ends_with(file))
+        });
+        for input in [
+            "--input-from last:d".to_owned(),
+            format!("--input nd:results/{name}/e/big=d/e/big"),
+        ] {
+            let read = run(format!("--json {input} {}", sh("cksum < d/e/big"))).last_json();
+            assert!(has_sum(read["stdout"].as_str().unwrap()), "{read}");
+        }
+        worker.leave();
+    }
+    assert!(!fixture.work().join("d").exists());
+}
+
+#[test]
+fn x12_a_write_that_would_lose_a_file_is_refused() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut nd = writable_site(&fixture, &master.address());
+    let line = |place: &str, text: &str| {
+        format!("--output-to o={place} {}", sh(&format!("echo {text} > o")))
+    };
+    let refused = |line: String, reason: &str| {
+        let ran = fixture.run(format!("submit --wait {line}"), LONG);
+        assert!(ran.stderr.contains(reason), "{line}: {}", ran.stderr);
+    };
+    fixture.write("results/mine", "by hand");
+    for text in ["first", "second"] {
+        fixture
+            .run(format!("submit {}", line("nd:results/x", text)), SOON)
+            .ended_with(0);
+    }
+
+    refused(
+        "--input nd:results/x true".to_owned(),
+        "will write this file",
+    );
+    let _worker = worker(&fixture, "nd", &nd.address());
+    let both = fixture.run("wait all", LONG).ended_with(1);
+    assert!(
+        both.stderr.contains("has written another file there"),
+        "{}",
+        both.stderr
+    );
+    fixture
+        .run(
+            format!("submit --wait {}", line("nd:results/x", "later")),
+            LONG,
+        )
+        .ended_with(0);
+    refused(line("nd:results/mine", "x"), "Muster did not write");
+    refused(line("nd:result/x", "x"), "no writable data");
+    refused(line("dn:results/x", "x"), "no foreman");
+    refused(line("nd:results/../x", "x"), "write it as");
+    refused(line("nd:results/x", "{}") + " ::: a b", "placeholder");
+    fs::write(nd.state_dir().join("site.toml"), "writers = ['guest']").unwrap();
+    nd.kill_and_start();
+    wait_for_site(&fixture, "nd", "do not let this person");
+
+    assert_eq!(
+        [fixture.read("results/x"), fixture.read("results/mine")],
+        ["later\n", "by hand"]
+    );
+}
+
+#[test]
+fn x12_objects_pass_no_master_while_processes_are_killed() {
+    if !require_program("object store", "rclone") {
+        return;
+    }
+    let (count, bytes) = if is_soak() {
+        (200, 5_000_000)
+    } else {
+        (16, 1_500_000)
+    };
+    let (mut fixture, mut rng) = (Fixture::new(), Rng::new(1));
+    let _server = serve_bucket(&mut fixture);
+    for number in 1..=count {
+        fixture.write(&format!("s3/bucket/in/{number}"), rng.bytes(bytes));
+    }
+    let mut master = Daemon::master(&fixture, "p");
+    let options = "--remote-data results=test:bucket --writable-data results";
+    let mut sites = ["a", "b"].map(|name| site(&fixture, name, &master.address(), options));
+    let mut workers = [0, 1].map(|at| worker(&fixture, ["a", "b"][at], &sites[at].address()));
+    wait_for_site(&fixture, "a", "no such file");
+    let script = sh(
+        "sleep 1; name=$(cat /proc/sys/kernel/random/uuid); echo $name | cat - in > out; echo $name",
+    );
+    let files = "--input a:results/in/{}=in --output-to out=a:results/out/{}";
+
+    fixture
+        .run(format!("submit --array 1-{count} {files} {script}"), LONG)
+        .ended_with(0);
+    let (written, mut master_bytes) = (
+        || files_below(&fixture.work().join("s3/bucket/out")).len(),
+        0,
+    );
+    for step in 1..=5 {
+        until_true("more objects are written", LONG, || {
+            master_bytes = stored_bytes(&master).max(master_bytes);
+            written() >= step * count / 5
+        });
+        match step {
+            1 | 3 => workers[step / 2].kill_and_start(),
+            2 | 4 => sites[step / 4].kill_and_start(),
+            _ => {}
+        }
+    }
+    let outcomes = fixture
+        .run("wait --json all", LONG)
+        .ended_with(0)
+        .json_lines();
+
+    assert_eq!((outcomes.len(), written(), master_bytes), (count, count, 0));
+    for outcome in &outcomes {
+        let object = |dir| {
+            fs::read(
+                fixture
+                    .work()
+                    .join(format!("s3/bucket/{dir}/{}", outcome["task"])),
+            )
+            .unwrap()
+        };
+        assert!(
+            object("out")
+                == [
+                    outcome["stdout"].as_str().unwrap().as_bytes(),
+                    &object("in")
+                ]
+                .concat(),
+            "{outcome}"
+        );
+    }
+    let has_run = |site| outcomes.iter().any(|it| it["site"] == site);
+    assert!(has_run("a") && has_run("b"));
+    assert!(sites.iter().all(|site| !site.log().contains(SECRET)));
+}
+
+/// Starts a foreman that shares no files on this host.
+fn site<'a>(fixture: &'a Fixture, name: &str, parent: &str, options: &str) -> Daemon<'a> {
+    let line =
+        format!("foreman --site {name} --name {name} --parent {parent} --share none {options}");
+    Daemon::listening(fixture, &format!("foreman-{name}"), line)
+}
+
+fn writable_site<'a>(fixture: &'a Fixture, parent: &str) -> Daemon<'a> {
+    fs::create_dir(fixture.work().join("results")).unwrap();
+    let foreman = site(fixture, "nd", parent, "--writable-data results=results");
+    wait_for_site(fixture, "nd", "no such file");
+    foreman
+}
+
+/// Waits until a site refuses a submit for this reason: a missing input, or else its rules.
+fn wait_for_site(fixture: &Fixture, site: &str, reason: &str) {
+    let option = if reason == "no such file" {
+        "--input "
+    } else {
+        "--output-to o="
+    };
+    until_true("the site answers", SOON, || {
+        fixture
+            .run(format!("submit {option}{site}:results/none true"), SOON)
+            .stderr
+            .contains(reason)
+    });
+}
+
+fn worker<'a>(fixture: &'a Fixture, site: &str, parent: &str) -> Daemon<'a> {
+    let line = format!("worker {parent} --site {site} --name w-{site} --cores 2 --share none");
+    Daemon::mute(fixture, &format!("worker-{site}"), line)
+}
+
+/// Serves the directory `s3` on loopback, and gives all further processes the remote `test` for it.
+fn serve_bucket(fixture: &mut Fixture) -> Running {
+    let address = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let configuration = fixture.path("rclone.conf");
+    let settings = format!(
+        "[test]\ntype = s3\nprovider = Rclone\nenv_auth = false\nendpoint = http://{address}\naccess_key_id = dummykey\nsecret_access_key = {SECRET}\n"
+    );
+    fs::write(&configuration, settings).unwrap();
+    fs::create_dir_all(fixture.work().join("s3/bucket/in")).unwrap();
+    fixture.set_prefix(vec![
+        "env".to_owned(),
+        format!("RCLONE_CONFIG={}", configuration.display()),
+    ]);
+    let mut server = Command::new("rclone");
+    server
+        .args(["serve", "s3", "s3", "--log-file=server.log"])
+        .args([
+            format!("--addr={address}"),
+            format!("--auth-key=dummykey,{SECRET}"),
+        ]);
+    server
+        .env("RCLONE_CONFIG", configuration)
+        .current_dir(fixture.work());
+    let server = Running::start(server);
+    until_true("the object store listens", SOON, || {
+        TcpStream::connect(address).is_ok()
+    });
+    server
+}
+
+/// Returns the bytes of the contents in a daemon's store, which are named by their digests.
+fn stored_bytes(daemon: &Daemon<'_>) -> u64 {
+    let files = files_below(&daemon.state_dir().join("files"));
+    files
+        .iter()
+        .filter(|it| it.0.len() > 60)
+        .map(|it| it.1)
+        .sum()
+}
+
+/// Returns the name and the length of each file below a directory.
+fn files_below(dir: &Path) -> Vec<(String, u64)> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        match entry.metadata() {
+            Ok(found) if found.is_file() => {
+                files.push((entry.file_name().into_string().unwrap(), found.len()))
+            }
+            Ok(_) | Err(_) => files.extend(files_below(&entry.path())),
+        }
+    }
+    files
+}
+
+const SECRET: &str = "dummysecret";
