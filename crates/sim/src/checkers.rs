@@ -414,6 +414,7 @@ impl Observer for Checkers {
         self.durable.observe(facts, observation, findings);
         self.ledger.observe(facts, observation, findings);
         self.identity.observe(facts, observation, findings);
+        self.cache.observe_writes(observation);
         self.storage.observe(facts, observation, findings);
         self.host_faults.observe(now, facts, observation, findings);
         self.idle_fit.observe(now, facts, observation);

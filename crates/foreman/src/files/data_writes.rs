@@ -134,19 +134,17 @@ impl SiteWrites {
             match self.open.get_mut(&number) {
                 Some(open) if cache.is_stored(file.digest) => open.pass_on(cache, Some(file), out),
                 Some(_) if cache.is_being_fetched(file.digest) => {
-                    drop(self.fetching.insert(number, file))
+                    self.fetching.insert(number, file);
                 }
                 Some(_) | None => self.end(cache, number, WriteFailure::NoContents, out),
             }
         }
     }
 
-    /// Ends the requests that wait for a file which the disk has refused.
-    pub fn refuse_file(&mut self, cache: &mut Cache, digest: Digest, out: &mut Vec<Effect>) {
-        for (number, file) in self.fetching.clone() {
-            if file.digest == digest {
-                self.end(cache, number, WriteFailure::CacheFull, out);
-            }
+    /// Ends the requests that wait for their files, because the disk stays full.
+    pub fn refuse_fetching(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
+        for number in std::mem::take(&mut self.fetching).into_keys() {
+            self.end(cache, number, WriteFailure::CacheFull, out);
         }
     }
 

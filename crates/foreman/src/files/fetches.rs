@@ -34,6 +34,7 @@ impl Foreman {
                 self.journal.spool(),
             );
             if self.disk.take_stall(now) {
+                self.writes.refuse_fetching(&mut self.cache, out);
                 retention::free_outputs_of_absent(
                     now,
                     &mut self.cache,
@@ -69,7 +70,6 @@ impl Foreman {
         let is_disk_full = result == FetchResult::DiskFull;
         if is_disk_full {
             self.disk.note_refused_input(digest);
-            self.writes.refuse_file(cache, digest, out);
             staging::park_all_but_first(leases, cache, links);
         }
         match cache.finish_fetch(link, digest, result) {

@@ -361,11 +361,13 @@ impl OutputWrite {
             _ if is_at_source => Step::Write,
             (_, Err(NoContents)) if !self.write.sender_has_file => Step::Relay,
             // These pass, or end with the attempt.
-            (step, Err(why @ (NoSite | CacheFull | NoContents))) => {
+            (step, Err(why @ (NoSite | NoContents))) => {
                 (self.not_before, self.last_failure) = (now + WAIT_INTERVAL, Some(why));
                 if why == NoContents { Step::Relay } else { step }
             }
-            (step, Err(why @ (NoRoom | Storage))) if self.tries + 1 < WRITE_TRIES_MAX => {
+            (step, Err(why @ (NoRoom | Storage | CacheFull)))
+                if self.tries + 1 < WRITE_TRIES_MAX =>
+            {
                 self.tries += 1;
                 (self.not_before, self.last_failure) =
                     (now + Span::secs(1 << self.tries), Some(why));

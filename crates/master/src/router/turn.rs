@@ -18,6 +18,7 @@ impl Master {
     /// its predecessor to its lease. A step that leaves work asks for another tick.
     pub(super) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
+        let first = out.len();
         self.log_capacity(out);
 
         // 1. Timers return tasks to their queues.
@@ -72,7 +73,6 @@ impl Master {
             .push_outcomes(journal, &mut users.streams, out);
         users.streams.pack(now, journal.state(), out);
         queues.retire_templates(journal, leases);
-        let first = out.len();
         leases.outbox.flush(journal.position().gates(), out);
         insert_data_paths(journal.state(), &leases.children, first, out);
 

@@ -43,6 +43,9 @@ pub struct CacheChecker {
     outputs: BTreeMap<(ActorId, TaskKey), BTreeSet<Digest>>,
     /// Outputs that are retained at foremen, and the master that they are retained for.
     site_outputs: BTreeSet<(ActorId, MasterId, Digest)>,
+    /// The files of the writes that foremen have not answered, by foreman, parent and request. A
+    /// request may have come twice.
+    writes: BTreeMap<(ActorId, ActorId, u64), Vec<Digest>>,
 }
 
 #[derive(Debug)]
@@ -80,6 +83,7 @@ impl CacheChecker {
             results: BTreeMap::new(),
             outputs: BTreeMap::new(),
             site_outputs: BTreeSet::new(),
+            writes: BTreeMap::new(),
         }
     }
 
@@ -110,11 +114,38 @@ impl CacheChecker {
             .flat_map(|(_, files)| files);
         let staying = self.site_outputs.iter();
         let staying = staying.filter_map(|(at, _, digest)| (*at == actor).then_some(digest));
+        let written = self.writes.iter().filter(|(key, _)| key.0 == actor);
+        let outputs = outputs.chain(written.flat_map(|(_, files)| files));
         let needed: BTreeSet<&Digest> = inputs.chain(outputs).chain(staying).collect();
         held.iter()
             .filter(|(digest, _)| !needed.contains(digest))
             .map(|(digest, bytes)| (*digest, *bytes))
             .collect()
+    }
+
+    pub(super) fn observe_writes(&mut self, observation: &Observation<'_>) {
+        match observation {
+            Observation::FrameReceived {
+                from,
+                to,
+                frame: Frame::WriteData(request),
+                ..
+            } => {
+                let files = self.writes.entry((*to, *from, request.ask)).or_default();
+                files.extend(request.write.iter().map(|it| it.version.file.digest));
+            }
+            Observation::FrameSent {
+                from,
+                to,
+                frame: Frame::DataWritten(answer),
+                ..
+            } => {
+                self.writes
+                    .get_mut(&(*from, *to, answer.ask))
+                    .and_then(Vec::pop);
+            }
+            _ => {}
+        }
     }
 
     pub(super) fn observe(&mut self, observation: &Observation<'_>, findings: &mut Findings<'_>) {

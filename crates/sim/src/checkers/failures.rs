@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::task::DataPlace;
 use muster_proto::task::{DependencyKind, EXIT_CODE_RESTART, OutputLocation};
-use muster_proto::wire::{CancelTasks, CancelWaiting, Frame, StopTasks};
+use muster_proto::wire::{CancelTasks, CancelWaiting, Frame, StopTasks, WriteFailure};
 use muster_proto::{RelPath, TaskId, TaskKey};
 
 use crate::actor::{ActorId, Observation};
@@ -20,6 +21,8 @@ pub struct FailureChecker {
     kills: u32,
     /// The sites whose rules have shut out a person or a project.
     strict_sites: BTreeSet<String>,
+    /// The sites at which a disk has refused a file.
+    full_sites: BTreeSet<String>,
     /// The tasks that a parent has given to a child, and that are not reported.
     leased: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
     /// The links that were lost while each task was leased over them. If the lease was on its way, the
@@ -33,9 +36,41 @@ impl FailureChecker {
         self.cancelled.contains(&key)
     }
 
+    fn is_write_refused(
+        &self,
+        facts: Facts<'_>,
+        key: TaskKey,
+        place: &DataPlace,
+        why: WriteFailure,
+    ) -> bool {
+        match why {
+            WriteFailure::NotAllowed => self.strict_sites.contains(&place.site),
+            WriteFailure::CacheFull => self.full_sites.contains(&place.site),
+            // A user has submitted the same task again while the first one was open.
+            WriteFailure::WrittenBy(task) if task != key.task => {
+                let other = facts.book.get(TaskKey { task, ..key });
+                other.is_some_and(|it| {
+                    it.description
+                        .body
+                        .destinations
+                        .iter()
+                        .any(|it| it.place == *place)
+                })
+            }
+            _ => false,
+        }
+    }
+
     pub(super) fn observe(&mut self, actors: &ActorsByRole, observation: &Observation<'_>) {
         match observation {
             Observation::ProcessKilled { .. } => self.kills += 1,
+            Observation::FetchEnded {
+                actor,
+                result: muster_proto::machine::FetchResult::DiskFull,
+                ..
+            } => {
+                self.full_sites.insert(actors.peers[actor.0].site.clone());
+            }
             Observation::Operated {
                 actor,
                 action: crate::actor::OperatorAction::SetRules(rules),
@@ -124,23 +159,7 @@ impl FailureChecker {
                 it.output()
                     .is_some_and(|output| is_gone(facts.book, key, it.last, output))
             }),
-            Failure::NotStored(place, muster_proto::wire::WriteFailure::NotAllowed) => {
-                self.strict_sites.contains(&place.site)
-            }
-            // A user has submitted the same task again while the first one was open.
-            Failure::NotStored(place, muster_proto::wire::WriteFailure::WrittenBy(task)) => {
-                let other = facts
-                    .book
-                    .get(TaskKey { task: *task, ..key })
-                    .filter(|_| *task != key.task);
-                other.is_some_and(|it| {
-                    it.description
-                        .body
-                        .destinations
-                        .iter()
-                        .any(|it| it.place == **place)
-                })
-            }
+            Failure::NotStored(place, why) => self.is_write_refused(facts, key, place, *why),
             Failure::NoCheckpoint(_) => {
                 facts
                     .runs
