@@ -36,6 +36,18 @@ impl Foreman {
             return;
         };
         if !self.journal.spool().masters.contains_key(&frame.master) {
+            // The inventory before these reports may have listed the attempts as running.
+            for report in &frame.reports {
+                let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
+                if self.leases.is_leased(attempt, child) {
+                    self.leases.lose(
+                        &mut self.cache,
+                        &mut self.links,
+                        attempt.key,
+                        Loss::Forgotten,
+                    );
+                }
+            }
             return refuse_reports(&mut self.links.outbox, link, &frame);
         }
         // A frame that fills a batch by itself gains nothing from waiting for more results.

@@ -237,6 +237,11 @@ impl Lineage {
         self.remove_entries(replaced);
     }
 
+    /// Notes that a site keeps contents again, which it may have read from its data.
+    pub(crate) fn note_kept(&mut self, digest: Digest) {
+        self.gone.remove(&digest);
+    }
+
     /// Notes that no site keeps an output any more. It is forgotten when no other output is made of
     /// it, and not while it is recomputed: that may need the makers of its inputs.
     pub(crate) fn free(&mut self, digest: Digest) {

@@ -398,6 +398,7 @@ impl DurableState {
                 holder: peer.clone(),
                 bytes: file.bytes,
             };
+            self.lineage.note_kept(file.digest);
             let before = self.site_outputs.insert(file.digest, output);
             // The site of an output that has moved home is connected, and is told at once.
             let before = before.filter(|_| peer.role != muster_proto::peer::Role::Master);

@@ -127,3 +127,14 @@ fn told(report: &ChaosReport) -> String {
         .map(ToString::to_string)
         .collect()
 }
+
+/// Each has shown a rare fault: a write at a full cache; a lease that a refused report has left
+/// behind; an output that was gone and came back as site data.
+#[test]
+fn seeds_that_have_broken_a_promise_hold() {
+    let profile = super::Profile::named("default").expect("a profile");
+    for seed in [57, 431, 1_345] {
+        let report = super::run_seeds(seed..seed + 1, &profile);
+        assert!(report.failures.is_empty(), "{}", report.failures[0]);
+    }
+}
