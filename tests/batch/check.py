@@ -200,6 +200,7 @@ def main() -> None:
                 check_nodes()
                 one_command.check_all_nodes()
                 one_command.check_foreman_job()
+                one_command.check_scratch()
             if name in one_command.SYSTEMS and not only_pools:
                 one_command.check_up(name)
 

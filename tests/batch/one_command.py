@@ -79,6 +79,27 @@ def check_up(name: str) -> None:
     print(f"{name}, up: 20 results are right after a logout; down has left no job and no process")
 
 
+def check_scratch() -> None:
+    """Sends 400 MB through jobs of Slurm and back. The files stay out of the home directory."""
+    with Account() as account:
+        scratch = account.place / "scratch"
+        scratch.mkdir()
+        shutil.chown(scratch, account.user.pw_uid)
+        account.env["MUSTER_SCRATCH"] = str(scratch)
+        used = account.run(
+            "muster up lab -- --partition main > /dev/null; mkdir $MUSTER_SCRATCH/work; cd $MUSTER_SCRATCH/work\n"
+            "for n in {1..20}; do head -c 20M /dev/urandom > $n.in; done\n"
+            "muster run --on lab --array 1-20 --input {}.in --output {}.out -- '{ echo; cat {}.in; } > {}.out'\n"
+            "for n in {1..20}; do cmp --ignore-initial=0:1 $n.in $n.out; done\n"
+            "du -sk $HOME | cut -f1"
+        )
+        assert int(used) < 20_000, f"the home directory has {used} kB"
+        account.run("muster down")
+        left = account.run("find $MUSTER_SCRATCH /tmp/muster-$UID* -type f -size +0 ! -path '*/work/*' ! -path '*/stores/*' || true")
+        assert not left, left
+    print(f"slurm, MUSTER_SCRATCH: 400 MB in and out have left {int(used)} kB in the home directory, and nothing on the nodes")
+
+
 def check_all_nodes() -> None:
     """Runs tasks on the four nodes of one job of Slurm."""
     with Account() as account:

@@ -97,7 +97,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 51] = [
+const NAMES: [&str; 52] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -129,6 +129,7 @@ const NAMES: [&str; 51] = [
     "30-streams-packed.1",
     "31-site-linked.1",
     "32-site-forgotten.1",
+    "33-data-site.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",
