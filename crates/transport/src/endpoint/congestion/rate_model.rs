@@ -22,6 +22,11 @@ pub(super) struct RateModel {
     /// Bytes per second of the latest rounds.
     rates: [u64; RATE_ROUNDS],
     rtt_min: Duration,
+    /// The largest rise of the round trip from one packet to the next, in each of the latest rounds.
+    /// A queue grows slowly, so this is a pause of a busy host or a radio link.
+    pauses: [Duration; RATE_ROUNDS],
+    /// The round trip of the last acknowledged packet.
+    last_rtt: Duration,
     round: Round,
     last_round: Round,
     /// The lost bytes beyond the tolerated share.
@@ -76,6 +81,8 @@ impl RateModel {
             window: INITIAL_PACKETS * u64::from(packet_bytes),
             rates,
             rtt_min: Duration::MAX,
+            pauses: [Duration::ZERO; RATE_ROUNDS],
+            last_rtt: Duration::MAX,
             round: Round::default(),
             last_round: Round::default(),
             excess_loss: 0,
@@ -97,6 +104,8 @@ impl RateModel {
     pub fn on_ack(&mut self, now: Duration, ack: &Ack) {
         let rtt = now.saturating_sub(ack.sent);
         self.rtt_min = self.rtt_min.min(rtt);
+        self.pauses[0] = self.pauses[0].max(rtt.saturating_sub(self.last_rtt));
+        self.last_rtt = rtt;
         self.round.rtt_min = Some(self.round.rtt_min.map_or(rtt, |it| it.min(rtt)));
         self.round.acked_bytes += ack.bytes;
         self.round.app_limited_bytes += ack.bytes * u64::from(ack.is_app_limited);
@@ -150,6 +159,8 @@ impl RateModel {
             self.rates.rotate_right(1);
             self.rates[0] = rate;
         }
+        self.pauses.rotate_right(1);
+        self.pauses[0] = Duration::ZERO;
         self.last_round = round;
         self.round = Round {
             begins: now,
@@ -213,7 +224,8 @@ impl RateModel {
 
     /// The queue that keeps the bottleneck busy although acknowledgements come in batches.
     fn queue_time(&self) -> Duration {
-        (self.rtt_min / 4).max(QUEUE_TIME_MIN)
+        let pause = self.pauses.into_iter().max().unwrap_or_default();
+        (self.rtt_min / 4).max(pause.clamp(QUEUE_TIME_MIN, PAUSE_MAX))
     }
 
     fn window_min(&self) -> u64 {
@@ -237,5 +249,7 @@ const RATE_ROUNDS: usize = 10;
 const LOSS_DIVISOR: u64 = 50;
 /// A busy host delays a process by about this time.
 const QUEUE_TIME_MIN: Duration = Duration::from_millis(10);
+/// Longer pauses make the window no larger, because control messages wait behind it.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A longer round trip, or one that is not measured yet, makes the window no larger.
 const RTT_MAX: Duration = Duration::from_secs(3);

@@ -17,6 +17,7 @@ fn a_link_is_filled_with_few_drops_and_a_short_queue() {
             rtt_ms: pick(&[10, 40, 100, 200]),
             queue_ms: pick(&[20, 40, 100, 1_000]),
             lost_permille: pick(&[0, 0, 1, 10]),
+            pause_ms: 0,
         };
         let seen = link.run(1);
         assert!(seen.shares[0] > 0.9, "{link:?} {seen:?}");
@@ -35,6 +36,7 @@ fn later_senders_get_a_share() {
             rtt_ms: 40,
             queue_ms,
             lost_permille: 0,
+            pause_ms: 0,
         };
         let seen = link.run(3);
         assert!(
@@ -48,12 +50,29 @@ fn later_senders_get_a_share() {
     }
 }
 
+#[test]
+fn a_busy_receiver_does_not_shrink_the_window() {
+    for pause_ms in [20, 50, 100] {
+        let link = Bottleneck {
+            mbit: 100,
+            rtt_ms: 20,
+            queue_ms: 100,
+            lost_permille: 5,
+            pause_ms,
+        };
+        let seen = link.run(1);
+        assert!(seen.shares[0] > 0.9, "{link:?} {seen:?}");
+    }
+}
+
 #[derive(Debug)]
 struct Bottleneck {
     mbit: u64,
     rtt_ms: u64,
     queue_ms: u64,
     lost_permille: u64,
+    /// The longest time for which the receiver gets no processor.
+    pause_ms: u64,
 }
 
 #[derive(Debug)]
@@ -92,7 +111,7 @@ impl Bottleneck {
             rtt_us,
             delivered: 0,
         }));
-        let (mut rng, mut free_us) = (Rng::new(1), 0);
+        let (mut rng, mut free_us, mut awake_us) = (Rng::new(1), 0, 0);
         let (mut sent, mut dropped, mut waited_us) = (0, 0, 0);
         for now in (0..RUN_US).step_by(1_000) {
             let (count, first) = (senders.len(), rng.below(6) as usize);
@@ -106,9 +125,12 @@ impl Bottleneck {
                     dropped += u64::from(is_dropped);
                     waited_us += free_us - now;
                     free_us += packet_us * u64::from(!is_dropped);
+                    if self.pause_ms > 0 && free_us > awake_us {
+                        awake_us = free_us + rng.below(self.pause_ms * 1_000);
+                    }
                     sender.in_flight.push_back(Packet {
                         sent_us: now,
-                        known_us: free_us + rtt_us,
+                        known_us: free_us.max(awake_us) + rtt_us,
                         is_lost: is_dropped || rng.below(1_000) < self.lost_permille,
                     });
                 }
