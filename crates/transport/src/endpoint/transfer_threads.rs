@@ -36,6 +36,7 @@ pub(super) fn next_runtime() -> Handle {
 }
 
 fn start_thread() -> Option<Handle> {
+    crate::memory::keep_chunks();
     let (sender, started) = mpsc::channel();
     let run = move || {
         let mut builder = Builder::new_current_thread();
