@@ -428,6 +428,12 @@ impl From<ConnectionError> for CloseReason {
                 CloseReason::of_transport_code(close.error_code.into())
             }
             ConnectionError::LocallyClosed => CloseReason::Local,
+            // quinn reports the end of its socket so, such as that of a tunnel.
+            ConnectionError::TransportError(error)
+                if error.code == quinn::TransportErrorCode::INTERNAL_ERROR =>
+            {
+                CloseReason::Local
+            }
             ConnectionError::TimedOut => CloseReason::TimedOut,
             ConnectionError::Reset => CloseReason::Restarted,
             ConnectionError::TransportError(error) if u64::from(error.code) == EXPIRED_CODE => {
