@@ -51,7 +51,7 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
                 .all(|(file, _)| !digest.ends_with(file))
         });
         for input in [
-            "--input-from last:d".to_owned(),
+            format!("--input-from {}:d", made["task"]),
             format!("--input nd:results/{name}/e/big=d/e/big"),
         ] {
             let read = run(format!("--json {input} {}", sh("cksum < d/e/big"))).last_json();
@@ -60,6 +60,24 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
         worker.leave();
     }
     assert!(!fixture.work().join("d").exists());
+}
+
+#[test]
+fn arguments_stay_text_in_the_name_and_the_place_of_an_output() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut nd = writable_site(&fixture, &master.address());
+    let _worker = worker(&fixture, "nd", &nd.address());
+    let outputs = "--output-to {}.o=nd:results/names/ --output-to p=nd:results//places/{}";
+    let script = sh("echo 1 > {}.o; echo 2 > p");
+
+    let line = format!("submit --wait {outputs} {script} ::: ./a u[1] s*");
+    fixture.run(line, LONG).ended_with(0);
+
+    for name in ["a", "u[1]", "s*"] {
+        assert_eq!(fixture.read(&format!("results/names/{name}.o")), "1\n");
+        assert_eq!(fixture.read(&format!("results/places/{name}")), "2\n");
+    }
 }
 
 #[test]
@@ -99,6 +117,7 @@ fn x12_a_write_that_would_lose_a_file_is_refused() {
         )
         .ended_with(0);
     refused(line("nd:results/mine", "x"), "Muster did not write");
+    refused(line("nd:results/mine", "x"), "gets o with --input site:");
     refused(line("nd:result/x", "x"), "no writable data");
     refused(line("dn:results/x", "x"), "no foreman");
     refused(line("nd:results/../x", "x"), "write it as");

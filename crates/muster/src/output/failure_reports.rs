@@ -140,7 +140,18 @@ impl FailureReports {
             String::new()
         };
         let (task, end) = (outcome.task, describe_outcome(outcome));
-        format!(" {task}{site} {end}{}\n", describe_command(words))
+        let mut text = format!(" {task}{site} {end}{}\n", describe_command(words));
+        if let OutcomeKind::Ran { ran, .. } = &outcome.kind
+            && let Err(Failure::NotStored(..)) = ran.result
+            && let Some(output) = ran.outputs.iter().find(|it| it.location.is_at_site())
+        {
+            let (name, file) = (&output.name, output.file.reference());
+            let _ = writeln!(
+                text,
+                "   its outputs are kept for a day; a task gets {name} with --input {file}=NAME"
+            );
+        }
+        text
     }
 }
 

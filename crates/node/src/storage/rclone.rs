@@ -183,6 +183,7 @@ impl Backend for Remote {
         let mut command = rclone();
         command
             .args(["copyto", "--error-on-no-transfer", "--metadata"])
+            .envs(NO_NEW_BUCKETS.map(|name| (name, "true")))
             .arg(format!("--metadata-set={MARK_KEY}={mark}"))
             .arg(format!(
                 "--metadata-set=mode={}",
@@ -284,6 +285,13 @@ fn read_all(child: &mut Child, abort: &AtomicBool, sink: Sink<'_>) -> io::Result
     }
 }
 
+/// Without these, rclone creates a bucket whose name is mistyped, and fails with keys that may create
+/// none. They are variables because an older rclone refuses options that it does not know.
+const NO_NEW_BUCKETS: [&str; 3] = [
+    "RCLONE_S3_NO_CHECK_BUCKET",
+    "RCLONE_GCS_NO_CHECK_BUCKET",
+    "RCLONE_AZUREBLOB_NO_CHECK_CONTAINER",
+];
 /// The key of an object's metadata. Azure allows no hyphen there.
 const MARK_KEY: &str = "muster";
 const DIRECTORY_NOT_FOUND: i32 = 3;

@@ -2,7 +2,7 @@
 
 use muster_proto::task::SiteDestination;
 
-use super::{Ensemble, EnsembleError, Placeholders};
+use super::{Ensemble, EnsembleError, Placeholders, escape_pattern};
 use crate::describe::arguments::Row;
 use crate::describe::task_options::{InvalidOption, parse_destinations};
 
@@ -35,6 +35,6 @@ impl Ensemble {
     pub(super) fn destination_texts(&self, row: &Row) -> impl Iterator<Item = (String, String)> {
         self.destinations
             .iter()
-            .map(|[name, place]| (name.fill(row), place.fill(row)))
+            .map(|[name, place]| (name.fill_with(row, escape_pattern), place.fill(row)))
     }
 }

@@ -1,5 +1,6 @@
 //! The values of `--output-to`.
 
+use muster_proto::os_text;
 use muster_proto::task::{DataPlace, OutputFile, OutputLocation, ReturnWhen, SiteDestination};
 
 use super::InvalidOption;
@@ -45,9 +46,11 @@ pub(crate) fn parse_destinations(
         };
         let name = parse_name(&name).map_err(|error| invalid(&error.to_string()))?;
         if place.ends_with('/') {
-            place += name.parts().last().unwrap_or_default();
+            let last = os_text::decode(name.parts().last().unwrap_or_default());
+            place += &*os_text::encode_except(&last, char::is_control);
         }
-        let place = DataPlace::parse(&place).ok_or_else(|| invalid(FORM))?;
+        let parts = Vec::from_iter(place.split('/').filter(|it| !matches!(*it, "" | ".")));
+        let place = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(FORM))?;
         let is_returned = |it: &&OutputFile| {
             it.location == OutputLocation::Master
                 && matches!(it.when, ReturnWhen::Always | ReturnWhen::Success)
