@@ -160,6 +160,29 @@ fn intermediate_files_of_a_workflow_stay_at_the_site_and_a_later_run_takes_them_
 }
 
 #[test]
+fn two_collected_files_that_vary_do_not_void_each_other_without_end() {
+    let fixture = Fixture::new();
+    let _federation = start(&fixture);
+    let rules = "MAKEFLOW_OUTPUTS=left right both\n\
+         x:\n\thead -c 100 /dev/urandom > x\n\
+         y:\n\thead -c 100 /dev/urandom > y\n\
+         left: x\n\tcksum x > left\n\
+         right: y\n\tcksum y > right\n\
+         both: x y\n\tcksum x y > both\n";
+    fixture.write("Makeflow", rules);
+    let line = "makeflow --on p --gc ref_cnt";
+    fixture.run(line, LONG).ended_with(0);
+    fs::remove_file(fixture.work().join("left")).unwrap();
+
+    fixture.run(line, LONG).ended_with(0);
+
+    assert_eq!(
+        fixture.read("both"),
+        fixture.read("left") + &fixture.read("right")
+    );
+}
+
+#[test]
 fn finished_readers_run_again_if_a_lost_file_is_made_again_with_other_bytes() {
     let fixture = Fixture::new();
     let mut federation = start(&fixture);

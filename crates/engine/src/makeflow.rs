@@ -157,11 +157,8 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     if nesting_check::is_too_deep(&makeflow, nesting.depth()) {
         return Err(nesting.refusal().into());
     }
-    let (mut too_many, mut lost) = (BTreeSet::new(), BTreeSet::new());
+    let mut site_files = SiteFiles::default();
     loop {
-        let mut site_files = SiteFiles::default();
-        (site_files.too_many, site_files.lost) = (too_many, lost);
-
         if let Some(exit) = run_pass(
             options,
             &makeflow,
@@ -172,7 +169,7 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
         )? {
             return Ok(exit);
         }
-        (too_many, lost) = (site_files.too_many, site_files.lost);
+        site_files = site_files.for_next_pass();
     }
 }
 

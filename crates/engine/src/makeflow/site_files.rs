@@ -38,6 +38,11 @@ pub struct SiteFiles {
     pub too_many: BTreeSet<u32>,
     /// Rules that have run again because their files were lost for good. That happens once.
     pub lost: BTreeSet<u32>,
+    /// Rules whose collected files were made again with other bytes, in any pass.
+    varying: BTreeSet<u32>,
+    /// Whether that has happened to one of them a second time. They have common readers then, and
+    /// would void each other in turn unless they run in one pass.
+    has_varied_again: bool,
     /// Rules whose tasks an earlier run has submitted.
     pub adopted: BTreeSet<u32>,
     /// The results that the master keeps, each with the number of readers that are not complete.
@@ -46,6 +51,18 @@ pub struct SiteFiles {
     changed: BTreeMap<u32, &'static str>,
     /// Whether rules are left for another pass.
     pub needs_pass: bool,
+}
+
+impl SiteFiles {
+    /// Returns what the next pass has to know.
+    pub fn for_next_pass(self) -> SiteFiles {
+        SiteFiles {
+            too_many: self.too_many,
+            lost: self.lost,
+            varying: self.varying,
+            ..SiteFiles::default()
+        }
+    }
 }
 
 impl Engine<'_> {
@@ -85,6 +102,7 @@ impl Engine<'_> {
             && earlier.is_some_and(|it| it.task.key != end.site_checksum)
             && self.graph.followers[number as usize].iter().any(has_read);
         if is_changed {
+            self.site_files.has_varied_again |= !self.site_files.varying.insert(number);
             self.site_files.changed.insert(number, OTHER_BYTES);
         }
         let task = self.site_files.identities.remove(&number);
@@ -166,6 +184,13 @@ impl Engine<'_> {
             let is_reader_new = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
             if has_kept || *how == ChangedOutputs::Read && !is_reader_new {
                 self.site_files.changed.insert(*number, OTHER_BYTES);
+            }
+        }
+        let files = &mut self.site_files;
+        for number in files.varying.iter().filter(|_| files.has_varied_again) {
+            let key = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
+            if files.tasks.contains_key(&key) {
+                files.changed.insert(*number, OTHER_BYTES);
             }
         }
         self.void_rules()?;
