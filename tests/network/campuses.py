@@ -58,6 +58,8 @@ def make(prefix: str, number: int) -> list[subprocess.Popen[str]]:
         else:
             proxy = f"{HERE}/proxy.py 10.{number + 1}.{campus}.1 8888"
             started.append(start(f"{within} {sys.executable} {proxy}"))
+            printed = started[-1].stdout
+            assert printed and printed.readline(), "the proxy has not started"
     return started
 
 

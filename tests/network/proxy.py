@@ -37,6 +37,7 @@ async def serve(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> N
 async def main() -> None:
     """Serves until the process is killed."""
     server = await asyncio.start_server(serve, sys.argv[1], int(sys.argv[2]))
+    print("listening", flush=True)
     async with server:
         await server.serve_forever()
 

@@ -233,25 +233,21 @@ fn a_killed_receiver_resumes_its_transfer() {
     let relay = relay(&mut master, 13);
     let mut worker = Daemon::worker(&fixture, "w1", &relay.address().to_string(), 1);
     fixture.write("input", Rng::new(50).bytes(LARGE));
-    let at = |bytes_per_s| {
-        relay.set(NetworkConditions {
-            bytes_per_s: Some(bytes_per_s),
-            ..NetworkConditions::GOOD
-        });
-    };
-    at(8 << 20);
+    relay.set(NetworkConditions {
+        bytes_per_s: Some(2 << 20),
+        ..NetworkConditions::GOOD
+    });
     let running = Running::start(fixture.muster(reading(&master.address(), "input")));
-    wait_for_partial(&worker, LARGE - LARGE / 20);
-    at(256 << 10);
-    wait_for_partial(&worker, LARGE - LARGE / 100);
+    // The segments behind a lost packet are written at once, so a later point may never be seen.
+    let partial = wait_for_partial(&worker, LARGE / 2);
     worker.kill();
+    let missing = LARGE - fs::metadata(partial).expect("it stays").blocks() * 512;
     let before = relay.passed().down;
-    relay.set(NetworkConditions::GOOD);
     worker.start();
     let ran = running.finish(LONG).ended_with(0);
     assert_eq!(ran.stdout, fixture.sum_of("input"));
     let again = relay.passed().down - before;
-    assert!(again < (1 << 20) + LARGE / 100, "{again} bytes");
+    assert!(again < missing + (1 << 20) + LARGE / 100, "{again} bytes");
 }
 
 /// Returns the command line of a task that reads an input.
