@@ -36,18 +36,7 @@ impl Foreman {
             return;
         };
         if !self.journal.spool().masters.contains_key(&frame.master) {
-            // The inventory before these reports may have listed the attempts as running.
-            for report in &frame.reports {
-                let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
-                if self.leases.is_leased(attempt, child) {
-                    self.leases.lose(
-                        &mut self.cache,
-                        &mut self.links,
-                        attempt.key,
-                        Loss::Forgotten,
-                    );
-                }
-            }
+            self.end_unknown_leases(child, &frame);
             return refuse_reports(&mut self.links.outbox, link, &frame);
         }
         // A frame that fills a batch by itself gains nothing from waiting for more results.
@@ -107,6 +96,21 @@ impl Foreman {
             }
         }
         self.spool_results(results, out);
+    }
+
+    /// Ends the leases of an unknown master, which the inventory before these reports has listed as running.
+    fn end_unknown_leases(&mut self, child: ChildId, frame: &Reports) {
+        for report in &frame.reports {
+            let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
+            if self.leases.is_leased(attempt, child) {
+                self.leases.lose(
+                    &mut self.cache,
+                    &mut self.links,
+                    attempt.key,
+                    Loss::Forgotten,
+                );
+            }
+        }
     }
 
     /// Ends the other run of an attempt that has a result. Returns whether the result is dropped,
