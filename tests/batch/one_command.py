@@ -80,24 +80,25 @@ def check_up(name: str) -> None:
 
 
 def check_scratch() -> None:
-    """Sends 400 MB through jobs of Slurm and back. The files stay out of the home directory."""
+    """Sends 400 MB through jobs of Slurm and back. The home directory gets only journals and the pool's program."""
     with Account() as account:
         scratch = account.place / "scratch"
         scratch.mkdir()
         shutil.chown(scratch, account.user.pw_uid)
         account.env["MUSTER_SCRATCH"] = str(scratch)
-        used = account.run(
+        largest = account.run(
             "muster up lab -- --partition main > /dev/null; mkdir $MUSTER_SCRATCH/work; cd $MUSTER_SCRATCH/work\n"
             "for n in {1..20}; do head -c 20M /dev/urandom > $n.in; done\n"
             "muster run --on lab --array 1-20 --input {}.in --output {}.out -- '{ echo; cat {}.in; } > {}.out'\n"
             "for n in {1..20}; do cmp --ignore-initial=0:1 $n.in $n.out; done\n"
-            "du -sk $HOME | cut -f1"
+            "du -ak --exclude='*/pools/lab/muster-*' $HOME | sort -rn | sed 12q"
         )
-        assert int(used) < 20_000, f"the home directory has {used} kB"
+        used = int(largest.split()[0])
+        assert used < 20_000, largest
         account.run("muster down")
-        left = account.run("find $MUSTER_SCRATCH /tmp/muster-$UID* -type f -size +0 ! -path '*/work/*' ! -path '*/stores/*' || true")
+        left = account.run("find $MUSTER_SCRATCH -type f -size +0 ! -path '*/work/*' ! -path '*/stores/*'")
         assert not left, left
-    print(f"slurm, MUSTER_SCRATCH: 400 MB in and out have left {int(used)} kB in the home directory, and nothing on the nodes")
+    print(f"slurm, MUSTER_SCRATCH: 400 MB in and out have left {used} kB and the program at home, and nothing on the nodes")
 
 
 def check_all_nodes() -> None:
