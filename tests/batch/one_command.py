@@ -87,7 +87,7 @@ def check_scratch() -> None:
         shutil.chown(scratch, account.user.pw_uid)
         account.env["MUSTER_SCRATCH"] = str(scratch)
         largest = account.run(
-            "muster up lab -- --partition main > /dev/null; mkdir $MUSTER_SCRATCH/work; cd $MUSTER_SCRATCH/work\n"
+            "muster up lab -- --partition main > /dev/null; mkdir $MUSTER_SCRATCH/study; cd $MUSTER_SCRATCH/study\n"
             "for n in {1..20}; do head -c 20M /dev/urandom > $n.in; done\n"
             "muster run --on lab --array 1-20 --input {}.in --output {}.out -- '{ echo; cat {}.in; } > {}.out'\n"
             "for n in {1..20}; do cmp --ignore-initial=0:1 $n.in $n.out; done\n"
@@ -96,7 +96,7 @@ def check_scratch() -> None:
         used = int(largest.split()[0])
         assert used < 20_000, largest
         account.run("muster down")
-        left = account.run("find $MUSTER_SCRATCH -type f -size +0 ! -path '*/work/*' ! -path '*/stores/*'")
+        left = account.run("find $MUSTER_SCRATCH -type f -size +0 ! -path '*/study/*' ! -path '*/stores/*'")
         assert not left, left
     print(f"slurm, MUSTER_SCRATCH: 400 MB in and out have left {used} kB and the program at home, and nothing on the nodes")
 
