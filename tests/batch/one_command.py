@@ -80,7 +80,7 @@ def check_up(name: str) -> None:
 
 
 def check_scratch() -> None:
-    """Sends 400 MB through jobs of Slurm and back. The home directory gets only journals and the pool's program."""
+    """Sends 400 MB through jobs of Slurm and back. The home directory gets only journals."""
     with Account() as account:
         scratch = account.place / "scratch"
         scratch.mkdir()
@@ -91,14 +91,14 @@ def check_scratch() -> None:
             "for n in {1..20}; do head -c 20M /dev/urandom > $n.in; done\n"
             "muster run --on lab --array 1-20 --input {}.in --output {}.out -- '{ echo; cat {}.in; } > {}.out'\n"
             "for n in {1..20}; do cmp --ignore-initial=0:1 $n.in $n.out; done\n"
-            "du -ak --exclude='*/pools/lab/muster-*' $HOME | sort -rn | sed 12q"
+            "du -ak $HOME | sort -rn | sed 12q"
         )
         used = int(largest.split()[0])
         assert used < 20_000, largest
         account.run("muster down")
         left = account.run("find $MUSTER_SCRATCH -type f -size +0 ! -path '*/study/*' ! -path '*/stores/*'")
         assert not left, left
-    print(f"slurm, MUSTER_SCRATCH: 400 MB in and out have left {used} kB and the program at home, and nothing on the nodes")
+    print(f"slurm, MUSTER_SCRATCH: 400 MB in and out have left {used} kB at home, and nothing on the nodes")
 
 
 def check_all_nodes() -> None:

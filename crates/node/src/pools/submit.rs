@@ -102,6 +102,9 @@ impl Submitter<'_> {
         let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
         let program = if is_instance {
             PathBuf::new()
+        } else if number == TRIAL && definition.system != BatchSystem::HtCondor {
+            // A trial runs nothing, and may come before the foreman has its scratch directory.
+            self.dir.place(definition).join("muster-trial")
         } else {
             self.program()?
         };
