@@ -53,6 +53,7 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
         for input in [
             format!("--input-from {}:d", made["task"]),
             format!("--input nd:results/{name}/e/big=d/e/big"),
+            format!("--input nd:results/{name}=d"),
         ] {
             let read = run(format!("--json {input} {}", sh("cksum < d/e/big"))).last_json();
             assert!(has_sum(read["stdout"].as_str().unwrap()), "{read}");
@@ -60,6 +61,64 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
         worker.leave();
     }
     assert!(!fixture.work().join("d").exists());
+}
+
+#[test]
+fn u2_a_resume_compares_the_inputs_at_a_site() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut nd = writable_site(&fixture, &master.address());
+    let _worker = worker(&fixture, "nd", &nd.address());
+    for name in ["a", "b", "all/x"] {
+        fixture.write(&format!("results/{name}"), "1");
+    }
+    let run = |option: &str| {
+        let inputs = "--input nd:results/{}=in --input nd:results/all/";
+        let line = format!(
+            "run --on p -k {option} {inputs} {} ::: a b",
+            sh("echo {}$(cat in all/*)")
+        );
+        fixture.run(line, LONG).ended_with(0)
+    };
+
+    assert_eq!(run("").stdout, "a11\nb11\n");
+    assert_eq!(run("--resume-changed").stdout, "");
+    fixture.write("results/b", "2");
+    assert!(
+        run("--resume")
+            .stderr
+            .contains("1 task that succeeded before used an input")
+    );
+    assert_eq!(run("--resume-changed").stdout, "b21\n");
+    fixture.write("results/all/y", "3");
+    assert_eq!(run("--resume-changed").stdout, "a113\nb213\n");
+}
+
+#[test]
+fn a_directory_of_objects_is_an_input_unless_a_task_will_write_there() {
+    if !require_program("object store", "rclone") {
+        return;
+    }
+    let mut fixture = Fixture::new();
+    let _server = serve_bucket(&mut fixture);
+    fixture.write("s3/bucket/in/x", "1");
+    fixture.write("s3/bucket/in/d/y", "2");
+    let mut master = Daemon::master(&fixture, "p");
+    let mut a = site(
+        &fixture,
+        "a",
+        &master.address(),
+        "--remote-data results=test:bucket --writable-data results",
+    );
+    let _worker = worker(&fixture, "a", &a.address());
+    wait_for_site(&fixture, "a", "no such file");
+    let read = || fixture.run("submit --wait --input a:results/in cat in/x in/d/y", LONG);
+
+    assert_eq!(read().ended_with(0).stdout, "12");
+    fixture
+        .run("submit --output-to o=a:results/in/d/z sleep 100", LONG)
+        .ended_with(0);
+    assert!(read().stderr.contains("will write this file"));
 }
 
 #[test]

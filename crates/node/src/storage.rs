@@ -4,6 +4,7 @@
 //! it in an extended attribute, and an object store in metadata. Where these do not exist, the
 //! foreman's `ledger` keeps it. A file without a valid mark is never replaced.
 
+mod archive;
 mod directory;
 mod ledger;
 mod rclone;
@@ -19,7 +20,7 @@ use std::sync::atomic::AtomicBool;
 use std::{fmt, io};
 
 use muster_foreman::WriteRequest;
-use muster_proto::task::FileRef;
+use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::wire::{DataUnavailable, FileVersion, FileWrite, StorageKind, WriteFailure};
 use muster_proto::{Digest, RelPath};
 use muster_store::ContentStore;
@@ -78,7 +79,17 @@ trait Backend: fmt::Debug + Send + Sync {
     /// Returns what a write would replace.
     fn find(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<ExistingFile>>;
 
-    fn hash(&self, path: &Path, abort: &AtomicBool) -> io::Result<Digest>;
+    /// Copies the contents of a file to `out`.
+    fn read(&self, path: &Path, out: &mut dyn io::Write, abort: &AtomicBool) -> io::Result<()>;
+
+    /// Returns the files below a directory by their paths there, each with whether it may be executed.
+    fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, bool>>;
+
+    fn hash(&self, path: &Path, abort: &AtomicBool) -> io::Result<Digest> {
+        let mut hasher = blake3::Hasher::new();
+        self.read(path, &mut hasher, abort)?;
+        Ok(Digest(*hasher.finalize().as_bytes()))
+    }
 
     /// Writes a file, which gets its name when it is whole and durable.
     ///
@@ -176,12 +187,14 @@ impl SiteStorage {
         abort: &AtomicBool,
     ) -> Result<FileRef, DataUnavailable> {
         let (offer, below) = self.locate(path).ok_or(DataUnavailable::NotOffered)?;
-        offer.backend.import(
-            &below.ok_or(DataUnavailable::NoFile)?,
-            &self.store,
-            expected,
-            abort,
-        )
+        let below = below.ok_or(DataUnavailable::NoFile)?;
+        match below
+            .parent()
+            .filter(|_| below.ends_with(DataPlace::ALL_BELOW))
+        {
+            Some(dir) => archive::import(&*offer.backend, dir, &self.store, expected, abort),
+            None => offer.backend.import(&below, &self.store, expected, abort),
+        }
     }
 
     /// Carries out a request. The caller lets no other request write the same path meanwhile.
@@ -316,6 +329,20 @@ fn failure_of(path: &RelPath, error: &io::Error) -> WriteFailure {
     } else {
         WriteFailure::Storage
     }
+}
+
+/// Copies an open file of this length into the store, unless it differs from the `expected` one.
+fn store_file(
+    mut file: impl io::Read,
+    bytes: u64,
+    store: &ContentStore,
+    expected: Option<FileRef>,
+) -> Result<(Digest, u64), muster_store::ContentError> {
+    let (mut writer, mut chunk) = (store.writer(bytes)?, vec![0; muster_transfer::CHUNK_BYTES]);
+    while let count @ 1.. = file.read(&mut chunk)? {
+        writer.write_all(&chunk[..count])?;
+    }
+    writer.finish(expected.map(|it| it.digest))
 }
 
 /// Fails once a request has been given up.

@@ -168,6 +168,9 @@ pub const LINGER: Span = Span::millis(5);
 pub const LINGER_BATCH_MIN: usize = 4;
 /// The longer delay: a quarter of the commits and packets that [`LINGER`] would cost each hop; decision 0004 has the figures.
 pub const LINGER_MAX: Span = Span::millis(20);
+/// The longest time for which a site with waiting leases holds a result, so that several share a
+/// frame and the master's sync.
+pub const SITE_LINGER_MAX: Span = Span::millis(250);
 /// The time after which a master deletes a file that nothing refers to: the next submit often has
 /// the same inputs.
 pub const UNNEEDED_GRACE: Span = Span::secs(60);

@@ -42,3 +42,5 @@ def test_a_later_task_reads_what_an_earlier_one_has_stored(results):
 
         reader = queue.submit(muster.Task("cat b.txt", input=["nd:results/a/b.txt"]))
         assert queue.wait_for(reader, 60).stdout == "stored\n"
+        reader = queue.submit(muster.Task("cat a/b.txt", input=["nd:results/a"]))
+        assert queue.wait_for(reader, 60).stdout == "stored\n"

@@ -56,6 +56,7 @@ mod task_states;
 pub(crate) mod write_files;
 
 pub use data_finder::DataFinder;
+pub(crate) use data_finder::find_site_input;
 pub use error::ClientError;
 pub(crate) use local_store::buffer_name;
 pub use master_address::Relocation;

@@ -23,6 +23,7 @@ mod planned_files;
 mod row_requests;
 mod sandbox_files;
 mod saved_files;
+mod site_inputs;
 mod spec;
 mod task_identities;
 mod task_versions;
@@ -90,6 +91,8 @@ pub struct Ensemble {
     warnings: Mutex<Vec<String>>,
     /// The inputs of the template, once they are known.
     shared_inputs: Mutex<Vec<InputFile>>,
+    /// The digests of the inputs at sites, once they are known.
+    site_inputs: Mutex<std::collections::BTreeMap<String, muster_proto::Digest>>,
     /// The inputs that bypass the stores, if the workers belong to this command.
     direct_inputs: Option<Mutex<DirectInputs>>,
     inputs: Vec<InputOption>,
@@ -172,6 +175,7 @@ impl Ensemble {
             declared_outputs: OnceLock::new(),
             warnings: Mutex::new(warnings),
             shared_inputs: Mutex::default(),
+            site_inputs: Mutex::default(),
             direct_inputs: None,
             inputs: input_options(spec, &sources),
             outputs: output_options(spec, &sources),
@@ -408,6 +412,7 @@ impl Ensemble {
         {
             sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
         }
+        self.note_site_inputs(input_files);
         let outputs = self.output_files(&row, Placeholders::Without)?;
         self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
         // Tasks with arguments have their own command lines. This one is shown when the journal is inspected.
@@ -490,6 +495,7 @@ impl Ensemble {
             sandbox_files
                 .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
         }
+        self.note_site_inputs(input_files);
         let outputs = self.output_files(&sandbox_row, Placeholders::With)?;
         self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
         let argv = if self.sources.is_empty() {

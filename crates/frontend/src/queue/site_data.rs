@@ -8,12 +8,13 @@ use super::call_error::CallError;
 use super::handle::QueueHandle;
 use super::new_task::{InputSource, NewTask};
 use super::state::{PendingTask, QueueRequest};
+use crate::connect::client::find_site_input;
 use crate::connect::client::task_limits::check_limits;
 use crate::describe::task_options::{TaskOptions, parse_destinations};
 
 /// Returns the place that a path names, unless this host has such a file.
 pub(super) fn place_of(path: &str) -> Option<DataPlace> {
-    DataPlace::parse(path).filter(|_| !Path::new(path).exists())
+    DataPlace::parse_input(path).filter(|_| !Path::new(path).exists())
 }
 
 /// Replaces each input `SITE:NAME/PATH` by the reference to its present contents.
@@ -22,8 +23,11 @@ pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(),
         if let InputSource::Path(path) = &mut input.source
             && let Some(place) = path.to_str().and_then(place_of)
         {
-            let found = queue.request(|reply| QueueRequest::FindData(place.clone(), reply))?;
-            let file = found.map_err(|why| CallError::invalid(format!("{place}: {why}")))?;
+            let found = find_site_input(&place, |it| {
+                queue.request(|reply| QueueRequest::FindData(it, reply))
+            })?;
+            let (file, kind) =
+                found.map_err(|why| CallError::invalid(format!("{place}: {why}")))?;
             if Path::new(&input.name) == path {
                 place
                     .path
@@ -33,6 +37,7 @@ pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(),
                     .clone_into(&mut input.name);
             }
             *path = file.reference().into();
+            input.kind = input.kind.or(Some(kind));
         }
     }
     Ok(())

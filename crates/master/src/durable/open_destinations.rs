@@ -29,9 +29,22 @@ impl OpenDestinations {
         self.0.is_empty()
     }
 
-    /// Whether a task will write to a place, or to a directory above it.
+    /// Whether a task will write to a place, to a directory above it, or below it.
     pub fn covers(&self, place: &DataPlace) -> bool {
         let text = place.path.as_str();
+        if let Ok(path) = RelPath::new(&format!("{text}/ ")) {
+            // No name is less than a space.
+            let first = DataPlace {
+                site: place.site.clone(),
+                path,
+            };
+            let next = self.0.range(first..).next();
+            if next.is_some_and(|(it, _)| {
+                it.site == place.site && it.path.below(&place.path).is_some()
+            }) {
+                return true;
+            }
+        }
         let ends = text
             .match_indices('/')
             .map(|(at, _)| at)

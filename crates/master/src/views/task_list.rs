@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use muster_proto::logs::load_history::LoadSample;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::task_work::TaskWork;
 use muster_proto::machine::Output;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Argv, InputFile, Template};
@@ -122,6 +123,8 @@ pub struct TaskWithOutcome {
     pub inputs: Box<[InputFile]>,
     /// The bytes of the inputs of its own.
     pub input_bytes: u64,
+    /// Its files, predecessors and settings.
+    pub work: TaskWork,
 }
 
 impl TaskWithOutcome {
@@ -132,10 +135,17 @@ impl TaskWithOutcome {
         } else {
             open.body.submitted_files().cloned().collect()
         };
+        let template = &state.templates.get(&open.template)?.template;
+        let ran = if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
+            Some(&**ran)
+        } else {
+            None
+        };
         Some(TaskWithOutcome {
+            work: TaskWork::of(template, &open.body, ran),
             outcome: outcome.clone(),
             argv: state.argv(open),
-            template: Arc::clone(&state.templates.get(&open.template)?.template),
+            template: Arc::clone(template),
             inputs,
             input_bytes: bytes_of(open.body.files()),
         })

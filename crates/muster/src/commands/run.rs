@@ -430,6 +430,9 @@ impl RunArgs {
             return Ok(plan);
         }
         let earlier = EarlierRuns::read(&dirs::state()?, &start.directory)?;
+        if !self.is_embedded() && earlier.task_count() > 0 && ensemble.has_site_inputs(0) {
+            plan::find_site_inputs(&self.running_master(), ensemble)?;
+        }
         plan.leave_out_kept(ensemble, output_dir, &earlier, job_log, self.resumed())?;
         // Results that embedded workers have left are recognised by their commands alone.
         let options = |start: &RunStart| {

@@ -1,5 +1,6 @@
 //! A directory as a site's storage. Reads follow links that stay inside it; writes follow none.
 
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::io::{self, Read as _};
@@ -7,7 +8,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
-use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, StorageKind};
 use muster_store::publish::{self, Draft, Durability};
@@ -15,7 +15,7 @@ use muster_store::{ContentError, ContentStore};
 use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags, XattrFlags};
 use rustix::io::Errno;
 
-use super::{Backend, ExistingFile, NewFile, StampedMark, check_abort};
+use super::{Backend, ExistingFile, NewFile, StampedMark, check_abort, store_file};
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -36,14 +36,19 @@ impl Backend for Directory {
         expected: Option<FileRef>,
         _: &AtomicBool,
     ) -> Result<FileRef, DataUnavailable> {
-        let file = self.resolve(path).ok_or(DataUnavailable::NoFile)?;
+        let file = self
+            .resolve(path)
+            .filter(|it| !it.is_dir())
+            .ok_or(DataUnavailable::NoFile)?;
         let imported = match expected {
             Some(expected)
                 if file
                     .metadata()
                     .is_ok_and(|it| it.is_file() && it.len() == expected.bytes) =>
             {
-                copy_expected(&file, store, expected)
+                File::open(&file)
+                    .map_err(ContentError::from)
+                    .and_then(|it| store_file(it, expected.bytes, store, Some(expected)))
             }
             Some(_) => return Err(DataUnavailable::NoFile),
             None => store.import(&file),
@@ -68,15 +73,33 @@ impl Backend for Directory {
         Ok(found)
     }
 
-    fn hash(&self, path: &Path, _: &AtomicBool) -> io::Result<Digest> {
-        let (dir, name) = self.open_parent(path)?;
-        let file = open_in(&dir, name, OFlags::NONBLOCK)?;
-        Ok(Digest(
-            *blake3::Hasher::new()
-                .update_reader(file)?
-                .finalize()
-                .as_bytes(),
-        ))
+    fn read(&self, path: &Path, out: &mut dyn io::Write, _: &AtomicBool) -> io::Result<()> {
+        let file = self.resolve(path).filter(|it| it.is_file());
+        let file = file.ok_or_else(|| {
+            io::Error::other(format!("{path:?} is no file of the offered directory"))
+        })?;
+        io::copy(&mut File::open(file)?, out).map(drop)
+    }
+
+    fn list(&self, dir: &Path, _: &AtomicBool) -> io::Result<BTreeMap<PathBuf, bool>> {
+        let top = self.resolve(dir).ok_or(io::ErrorKind::NotFound)?;
+        let mut files = BTreeMap::new();
+        for entry in walkdir::WalkDir::new(&top).min_depth(1).follow_links(true) {
+            let entry = entry.map_err(io::Error::other)?;
+            if entry.path_is_symlink() && self.resolve(entry.path()).is_none() {
+                return Err(io::Error::other(format!(
+                    "{:?} leads out of the offered directory",
+                    entry.path()
+                )));
+            }
+            let name = entry.file_name().as_encoded_bytes();
+            let is_draft = name.starts_with(b".muster-") && name.ends_with(b".part");
+            if entry.file_type().is_file() && !is_draft {
+                let path = entry.path().strip_prefix(&top).map_err(io::Error::other)?;
+                files.insert(path.to_owned(), entry.metadata()?.mode() & 0o100 != 0);
+            }
+        }
+        Ok(files)
     }
 
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()> {
@@ -222,19 +245,6 @@ fn stamp_of(found: &Metadata) -> String {
         found.mtime(),
         found.mtime_nsec()
     )
-}
-
-fn copy_expected(
-    path: &Path,
-    store: &ContentStore,
-    expected: FileRef,
-) -> Result<(Digest, u64), ContentError> {
-    let (mut file, mut writer) = (File::open(path)?, store.writer(expected.bytes)?);
-    let mut chunk = vec![0; muster_transfer::CHUNK_BYTES];
-    while let count @ 1.. = file.read(&mut chunk)? {
-        writer.write_all(&chunk[..count])?;
-    }
-    writer.finish(Some(expected.digest))
 }
 
 const MARK_ATTRIBUTE: &str = "user.muster.written";

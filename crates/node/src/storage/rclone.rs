@@ -89,6 +89,7 @@ pub fn rclone_configuration<'a>(
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Listed {
+    path: PathBuf,
     size: u64,
     mod_time: String,
     #[serde(default)]
@@ -168,14 +169,23 @@ impl Backend for Remote {
         )
     }
 
-    fn hash(&self, path: &Path, abort: &AtomicBool) -> io::Result<Digest> {
-        let mut hasher = blake3::Hasher::new();
+    fn read(&self, path: &Path, out: &mut dyn io::Write, abort: &AtomicBool) -> io::Result<()> {
         run(
             rclone().arg("cat").arg(self.object(path)),
             abort,
-            &mut |chunk| io::Write::write_all(&mut hasher, chunk),
-        )?;
-        Ok(Digest(*hasher.finalize().as_bytes()))
+            &mut |chunk| out.write_all(chunk),
+        )
+    }
+
+    fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, bool>> {
+        let words = ["lsjson", "--recursive", "--files-only", "--metadata"];
+        let printed = output_of(rclone().args(words).arg(self.object(dir)), abort)?;
+        let files = serde_json::from_slice::<Vec<Listed>>(&printed)?.into_iter();
+        let is_executable =
+            |mode: &String| u32::from_str_radix(mode, 8).is_ok_and(|it| it & 0o100 != 0);
+        Ok(files
+            .map(|it| (it.path, it.metadata.get("mode").is_some_and(is_executable)))
+            .collect())
     }
 
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()> {

@@ -25,7 +25,9 @@ fn only_files_of_an_offered_directory_are_found() {
 
     assert_eq!([find("data/x"), find("data/latest")], [Ok(8), Ok(8)]);
     assert_eq!(find("others/x"), Err(DataUnavailable::NotOffered));
-    for path in ["data", "data/y", "data/out", "data/x/y"] {
+    for path in [
+        "data", "data/*", "data/x/*", "data/y/*", "data/y", "data/out", "data/x/y",
+    ] {
         assert_eq!(find(path), Err(DataUnavailable::NoFile), "{path}");
     }
 }

@@ -19,6 +19,18 @@ pub struct DataPlace {
 }
 
 impl DataPlace {
+    /// The last part of a path that stands for all files of its directory.
+    pub const ALL_BELOW: &str = "*";
+
+    /// Reads the place of an input. That of a directory may end in `/` or `/*`.
+    pub fn parse_input(text: &str) -> Option<DataPlace> {
+        DataPlace::parse(
+            text.strip_suffix("/*")
+                .unwrap_or(text)
+                .trim_end_matches('/'),
+        )
+    }
+
     /// Reads `SITE:NAME/PATH`; none if the text has another form.
     pub fn parse(text: &str) -> Option<DataPlace> {
         let (site, path) = text.split_once(':')?;
@@ -36,6 +48,15 @@ impl DataPlace {
             && path
                 .split(|byte| *byte == b'/')
                 .all(|part| !matches!(part, b"" | b"." | b".."))
+    }
+
+    /// Returns the place that stands for an archive of all files below this one.
+    pub fn all_below(&self) -> Option<DataPlace> {
+        let path = RelPath::new(&format!("{}/{}", self.path.as_str(), Self::ALL_BELOW)).ok()?;
+        Some(DataPlace {
+            site: self.site.clone(),
+            path,
+        })
     }
 
     /// Returns the name of the offered directory or bucket.

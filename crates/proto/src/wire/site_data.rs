@@ -15,7 +15,7 @@ pub struct FindData {
     pub master: Option<MasterId>,
     /// The site.
     pub site: String,
-    /// The name of the offered directory, and the path below it.
+    /// The name of the offered directory, and the path below it. `DIR/*` asks for a tar archive.
     pub path: RelPath,
 }
 

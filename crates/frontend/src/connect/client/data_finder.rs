@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 
 use muster_proto::MasterId;
-use muster_proto::task::{DataPlace, FileRef, SiteDestination};
+use muster_proto::task::{DataPlace, FileRef, InputKind, SiteDestination};
 use muster_proto::wire::{DataUnavailable, FindData, Frame, VERSIONS, WriteData};
 use muster_proto::{Peer, RelPath};
 use tokio::sync::{mpsc, oneshot};
@@ -20,11 +20,20 @@ pub struct DataFinder {
 }
 
 impl DataFinder {
+    /// Returns a file of a site, or the archive of a directory there.
+    pub(crate) fn find_input(&self, place: &DataPlace) -> io::Result<(FileRef, InputKind)> {
+        find_site_input(place, |it| self.ask(&it.site, it.path.as_str()))?.map_err(io::Error::other)
+    }
+
     /// Returns the contents of a file in a directory that the foreman of a site offers. Blocks until the site has read it.
     ///
     /// # Errors
     /// The site does not have it, or the master cannot be reached.
     pub fn find(&self, site: &str, path: &str) -> io::Result<FileRef> {
+        self.ask(site, path)?.map_err(io::Error::other)
+    }
+
+    fn ask(&self, site: &str, path: &str) -> io::Result<Result<FileRef, DataUnavailable>> {
         if !self.user.role.may_submit() {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
@@ -40,9 +49,19 @@ impl DataFinder {
         let lost = || io::Error::other("the connection to the master is lost");
         let request = SessionRequest::Frame(frame, ReplySender::Data(ask, sender));
         self.requests.blocking_send(request).map_err(|_| lost())?;
-        let found = receiver.blocking_recv().map_err(|_| lost())?;
-        found.map_err(io::Error::other)
+        receiver.blocking_recv().map_err(|_| lost())
     }
+}
+
+/// Asks for a file, and for the archive of a directory if there is no such file.
+pub(crate) fn find_site_input<E>(
+    place: &DataPlace,
+    ask: impl Fn(DataPlace) -> Result<Result<FileRef, DataUnavailable>, E>,
+) -> Result<Result<(FileRef, InputKind), DataUnavailable>, E> {
+    Ok(match (ask(place.clone())?, place.all_below()) {
+        (Err(DataUnavailable::NoFile), Some(all)) => ask(all)?.map(|it| (it, InputKind::Archive)),
+        (found, _) => found.map(|it| (it, InputKind::Data)),
+    })
 }
 
 impl super::Client {

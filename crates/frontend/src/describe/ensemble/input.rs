@@ -296,19 +296,16 @@ impl SplitInput {
                 let path = &local_path(&text);
                 let stored = FileRef::of_reference(&text).filter(|_| self.name.is_some());
                 let at_site = || input_files.site_data(&text).transpose();
-                if let Some(file) = stored
-                    .map_or_else(at_site, |file| Ok(Some(file)))
+                if let Some((file, kind)) = stored
+                    .map_or_else(at_site, |file| Ok(Some((file, InputKind::Data))))
                     .map_err(file_error)?
                 {
-                    let own_name = text.rsplit('/').next().unwrap_or(&text);
+                    let own_name = text
+                        .rsplit('/')
+                        .find(|it| !matches!(*it, "" | "*"))
+                        .unwrap_or(&text);
                     let name = name_or(own_name)?;
-                    return sandbox_files.insert(
-                        input_files,
-                        name,
-                        path,
-                        vec![file],
-                        InputKind::Data,
-                    );
+                    return sandbox_files.insert(input_files, name, path, vec![file], kind);
                 }
                 self.add_local_paths(sandbox_files, input_files, row, sandbox_row)
             }

@@ -6,8 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_proto::peer::is_name;
-use muster_proto::task::{FileAttributes, FileRef};
+use muster_proto::task::{FileAttributes, FileRef, InputKind};
 use muster_proto::{Digest, SourceUrl};
 use muster_store::{DiskHashCache, Stamp};
 
@@ -37,7 +36,9 @@ pub struct InputFiles {
     /// Finds files at sites.
     finder: Option<DataFinder>,
     /// Those that were found.
-    at_sites: BTreeMap<String, FileRef>,
+    at_sites: BTreeMap<String, (FileRef, InputKind)>,
+    /// Those of them that the ensemble has not noted.
+    pub(super) new_at_sites: Vec<(String, Digest)>,
     /// Archives, pieces and copies, kept until they are sent.
     generated: GeneratedFiles,
 }
@@ -76,18 +77,15 @@ impl InputFiles {
     }
 
     /// Returns the contents that `SITE:NAME/PATH` names; none if the text has another form, or if there is such a file here.
-    pub(super) fn site_data(&mut self, text: &str) -> Option<io::Result<FileRef>> {
-        let (site, path) = text.split_once(':')?;
-        let is_named = is_name(site) && path.contains('/') && !path.starts_with('/');
-        if !is_named || Path::new(text).exists() {
-            return None;
-        }
+    pub(super) fn site_data(&mut self, text: &str) -> Option<io::Result<(FileRef, InputKind)>> {
+        let place = super::site_inputs::place_of(text)?;
         if let Some(known) = self.at_sites.get(text) {
             return Some(Ok(*known));
         }
-        let found = self.finder.as_ref()?.find(site, path);
-        if let Ok(file) = &found {
-            self.at_sites.insert(text.to_owned(), *file);
+        let found = self.finder.as_ref()?.find_input(&place);
+        if let Ok(input) = &found {
+            self.at_sites.insert(text.to_owned(), *input);
+            self.new_at_sites.push((text.to_owned(), input.0.digest));
         }
         Some(found)
     }

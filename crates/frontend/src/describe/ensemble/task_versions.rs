@@ -349,15 +349,16 @@ fn combine(states: &[(String, FileState)]) -> FileState {
     }
 }
 
-/// Returns the state of a file, or of the files in a directory except outputs. What is not here,
-/// such as a URL, counts by its text.
+/// Returns the state of a file, or of the files in a directory except outputs. What is not here
+/// counts by its digest at a site, or else by its text.
 fn read_state(ensemble: &Ensemble, source: &str) -> FileState {
     match fs::metadata(local_path(source)) {
         Ok(found) if found.is_dir() => {}
         Ok(found) => return file_state(source, &found),
         Err(_) => {
             return FileState {
-                digest: short_digest(&source),
+                digest: (ensemble.site_digests().get(source))
+                    .map_or_else(|| short_digest(&source), |it| short_digest(&it.0)),
                 ..FileState::default()
             };
         }

@@ -10,12 +10,13 @@ use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::receive::result_places::FileTime;
 use muster_frontend::records::earlier_runs::EarlierRuns;
 use muster_frontend::records::run_record::TaskEntry;
-use muster_proto::diagnostic::ExitCode;
+use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
 use super::job_log::{JobLogPath, LoggedEnds};
+use crate::args::MasterAddressArgs;
 use crate::output::print_warnings;
 use crate::recorder::recorded_command;
 
@@ -75,6 +76,14 @@ impl RunPlan {
                     KnownEnd::Success(entry) if earlier.has_lost_output(entry) => {
                         EarlierTask::LostOutput
                     }
+                    // A later command has recorded it, which does not know what it has read at a site.
+                    KnownEnd::Success(entry)
+                        if resumed == Resumed::Unchanged
+                            && entry.inputs_at.is_some()
+                            && ensemble.has_site_inputs(at) =>
+                    {
+                        EarlierTask::OlderInput
+                    }
                     KnownEnd::Success(entry)
                         if self.versions.is_current(ensemble, at, entry, earlier) =>
                     {
@@ -104,6 +113,9 @@ impl RunPlan {
                         escape_control(name)
                     )
                 }),
+        );
+        print_warnings(
+            (ensemble.has_destinations() && !kept.is_empty()).then(|| STORED_UNCHECKED.to_owned()),
         );
         ensemble.skip(kept);
         Ok(())
@@ -141,6 +153,30 @@ impl RunPlan {
         Ok(found)
     }
 }
+
+/// Asks the sites of a master for the present contents of the ensemble's inputs.
+///
+/// # Errors
+/// The master cannot be reached.
+pub fn find_site_inputs(
+    master: &MasterAddressArgs,
+    ensemble: &Ensemble,
+) -> Result<(), CommandError> {
+    std::thread::scope(|scope| {
+        master.with_client(async |client| {
+            let (finder, (done, is_done)) = (client.data_finder(), tokio::sync::oneshot::channel());
+            scope.spawn(move || {
+                ensemble.find_site_inputs(finder);
+                done.send(()).ok();
+            });
+            is_done.await.ok();
+            Ok(())
+        })
+    })
+}
+
+const STORED_UNCHECKED: &str = "the files that earlier tasks have written by --output-to are not checked; \
+    if you have deleted some, run their tasks without a resume option";
 
 /// The recorded end of tasks, by their places. An open task has none.
 type RecordedEnds<'a> = BTreeMap<u64, Option<&'a TaskEntry>>;

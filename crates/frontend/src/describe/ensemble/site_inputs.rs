@@ -1,0 +1,60 @@
+//! The digests of an ensemble's inputs that lie at sites. They are a part of its tasks' versions.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::{MutexGuard, PoisonError};
+
+use muster_proto::Digest;
+use muster_proto::task::DataPlace;
+
+use super::{Ensemble, InputFiles};
+use crate::connect::client::DataFinder;
+use crate::describe::arguments::Row;
+
+/// Returns the place that a text names, unless this host has such a file.
+pub(super) fn place_of(text: &str) -> Option<DataPlace> {
+    DataPlace::parse_input(text).filter(|_| !Path::new(text).exists())
+}
+
+impl Ensemble {
+    /// Whether the task at `at` reads data of a site.
+    pub fn has_site_inputs(&self, at: u64) -> bool {
+        !self.site_inputs_of(at).is_empty()
+    }
+
+    /// Whether its tasks write to the storage of a site.
+    pub fn has_destinations(&self) -> bool {
+        !self.destinations.is_empty()
+    }
+
+    /// Asks sites for the present contents of all inputs, and blocks meanwhile. An input that is not
+    /// found counts as changed.
+    pub fn find_site_inputs(&self, finder: DataFinder) {
+        let mut files = InputFiles::default().with_site_data(finder);
+        for text in (0..self.task_count()).flat_map(|at| self.site_inputs_of(at)) {
+            files.site_data(&text);
+        }
+        self.note_site_inputs(&mut files);
+    }
+
+    /// Notes the inputs that `files` has found.
+    pub(super) fn note_site_inputs(&self, files: &mut InputFiles) {
+        self.site_digests().extend(files.new_at_sites.drain(..));
+    }
+
+    /// Returns the digests by the texts that name them.
+    pub(super) fn site_digests(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
+        self.site_inputs
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn site_inputs_of(&self, at: u64) -> Vec<String> {
+        let row = self.sources.row(at).unwrap_or_else(Row::empty);
+        let inputs = self.inputs.iter().flat_map(|it| it.plan(&row, &row));
+        inputs
+            .map(|it| it.source)
+            .filter(|it| place_of(it).is_some())
+            .collect()
+    }
+}
