@@ -163,6 +163,14 @@ impl Foreman {
         self
     }
 
+    /// Makes `policy` choose the child of each task.
+    pub fn set_placement_policy(
+        &mut self,
+        policy: std::sync::Arc<dyn muster_sched::PlacementPolicy>,
+    ) {
+        self.leases.sched.set_placement_policy(policy);
+    }
+
     /// Sets the name of its site, by which it tells its own data and workers from those of sites below.
     #[must_use]
     pub fn with_site(mut self, site: String) -> Self {

@@ -1,8 +1,8 @@
 //! Delays messages for a short time, so that several leave in one frame.
 
-use muster_proto::Time;
 use muster_proto::limits::{LINGER, LINGER_BATCH_MIN, LINGER_MAX};
 use muster_proto::machine::Deadline;
+use muster_proto::{Span, Time};
 
 /// The delay of a batch: [`LINGER`], or [`LINGER_MAX`] if at least [`LINGER_BATCH_MIN`] messages have gathered by then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,13 +20,17 @@ struct Delay {
 impl Linger {
     /// Whether a batch of `gathered` messages has waited long enough. Begins the delay with the first call.
     pub fn is_over(&mut self, now: Time, gathered: usize) -> bool {
+        self.is_over_after(now, gathered, Span::ZERO)
+    }
+
+    /// The same for a batch that waits at least for `least`, which may change between calls.
+    pub fn is_over_after(&mut self, now: Time, gathered: usize, least: Span) -> bool {
         let delay = self.delay.get_or_insert(Delay {
             since: now,
             until: now + LINGER,
         });
-        if now >= delay.until && gathered >= LINGER_BATCH_MIN {
-            delay.until = delay.since + LINGER_MAX;
-        }
+        let is_fast = now >= delay.since + LINGER && gathered >= LINGER_BATCH_MIN;
+        delay.until = delay.since + least.max(if is_fast { LINGER_MAX } else { LINGER });
         now >= delay.until
     }
 

@@ -43,6 +43,8 @@ impl Tasks {
         task: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
         while self.running.try_join_next().is_some() {}
+        // An async block would hold the future twice: as it is captured, and as it is awaited.
+        let task = Box::pin(task);
         let logged = async move {
             let _logger = PanicLogger { name };
             task.await;

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::limits::SITE_LINGER_MAX;
 use muster_proto::machine::{Deadline, FetchResult, Urgency};
 use muster_proto::task::FileRef;
-use muster_proto::{AttemptId, AttemptNo, Digest, Epoch, LinkId, TaskKey, Time};
+use muster_proto::{AttemptId, AttemptNo, Digest, Epoch, LinkId, Span, TaskKey, Time};
 use muster_sched::{
-    ArrivingResult, Cache, ChildId, ChildRegistry, Linger, ResultFetchEnd, ResultFetches,
+    ArrivingResult, Cache, ChildId, ChildRegistry, Counts, Linger, ResultFetchEnd, ResultFetches,
 };
 
 use crate::Effect;
@@ -90,8 +91,17 @@ impl SiteArrivals {
     }
 
     /// Returns whether the complete results fill a batch or have waited long enough. Starts the delay.
-    pub fn is_batch_due(&mut self, now: Time) -> bool {
-        self.linger.is_over(now, self.complete.len()) || self.complete.len() >= SPOOL_BATCH
+    ///
+    /// While leases wait for slots, a delay leaves no slot idle. A result then waits for an eighth of
+    /// its run time, if another is expected meanwhile.
+    pub fn is_batch_due(&mut self, now: Time, counts: Counts) -> bool {
+        let first = self.complete.first().and_then(|it| self.results.get(it));
+        let wall = first.map_or(0, |it| it.ran.measured.wall.0);
+        let delay = (wall / 8).min(SITE_LINGER_MAX.0);
+        let gains = counts.ready > 0 && counts.leased.saturating_mul(delay) > wall;
+        let least = Span(if gains { delay } else { 0 });
+        self.linger.is_over_after(now, self.complete.len(), least)
+            || self.complete.len() >= SPOOL_BATCH
     }
 
     /// Ends the delay of complete results.

@@ -269,7 +269,7 @@ impl Foreman {
         let is_busy = counts.leased + counts.ready > 0 && !self.policy.is_draining;
         let is_awaited =
             { leases.arrivals.complete() }.any(|it| leases.successors.is_awaited(it.key));
-        if !leases.arrivals.is_batch_due(now) && is_busy && !is_awaited {
+        if !leases.arrivals.is_batch_due(now, counts) && is_busy && !is_awaited {
             return;
         }
         leases.arrivals.end_delay();

@@ -20,7 +20,7 @@ use super::link::{Carrier, CloseReason, Link, OTHER_FEDERATION};
 use super::proxy::Proxy;
 use super::transfer_threads::next_runtime;
 use super::tuning::{self, HANDSHAKE_TIMEOUT, Route};
-use super::unanswered_tries::{Reached, TCP_DELAY, UNANSWERED_TRIES};
+use super::unanswered_tries::{Reached, TCP_DELAY, tries_of};
 use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
@@ -169,7 +169,9 @@ pub(super) async fn dial_once(
         expected,
         thread: None,
     };
-    let before_tcp = UNANSWERED_TRIES.tcp_delay(address).or(patience.before_tcp);
+    let before_tcp = tries_of(credentials.peer())
+        .tcp_delay(address)
+        .or(patience.before_tcp);
     let udp = target.dial_udp(patience.answer);
     let tcp = async {
         match before_tcp {
@@ -193,7 +195,7 @@ pub(super) async fn dial_once(
         // A refusal is an answer as well.
         Ok(_) | Err(_) => Reached::ByUdp,
     };
-    UNANSWERED_TRIES.note(address, reached);
+    tries_of(credentials.peer()).note(address, reached);
     dialled
 }
 
@@ -209,7 +211,7 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
     let dialled = target.dial_udp(HANDSHAKE_TIMEOUT).await;
     if let Ok(link) = &dialled {
         link.close(CloseCode::Done);
-        UNANSWERED_TRIES.note(address, Reached::ByUdp);
+        tries_of(credentials.peer()).note(address, Reached::ByUdp);
     }
     dialled.is_ok()
 }

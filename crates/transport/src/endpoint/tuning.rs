@@ -130,7 +130,7 @@ pub(super) fn streams_from_dialer(kind: LinkKind) -> Streams {
     match kind {
         LinkKind::Control | LinkKind::Certificates => streams(1, 0),
         LinkKind::Copies => streams(2, 0),
-        LinkKind::Bulk => streams(BULK_STREAMS, BULK_STREAMS),
+        LinkKind::Bulk => streams(BULK_STREAMS, 0),
     }
 }
 
@@ -138,7 +138,7 @@ pub(super) fn streams_from_dialer(kind: LinkKind) -> Streams {
 pub(super) fn streams_from_listener(kind: LinkKind) -> Streams {
     match kind {
         LinkKind::Control | LinkKind::Certificates | LinkKind::Copies => streams(0, 0),
-        LinkKind::Bulk => streams(BULK_STREAMS, BULK_STREAMS),
+        LinkKind::Bulk => streams(BULK_STREAMS, 0),
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+
+use muster_proto::{Peer, Role};
 
 /// Tries by UDP after which TCP is tried as well. Before, a parent is more likely to restart than to be behind a firewall.
 const UDP_TRIES: u32 = 3;
@@ -14,11 +16,20 @@ const KNOWN_TCP_DELAY: Duration = Duration::from_millis(200);
 /// Addresses to remember. Beyond it all are forgotten: the next tries take longer.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// What this process has found out.
-pub(super) static UNANSWERED_TRIES: UnansweredTries = UnansweredTries(Mutex::new(BTreeMap::new()));
+/// Returns what this process has found out. Workers that share a process, as in a benchmark, each count their own tries.
+pub(super) fn tries_of(peer: &Peer) -> Arc<UnansweredTries> {
+    static ALL: Mutex<BTreeMap<Option<String>, Arc<UnansweredTries>>> = Mutex::new(BTreeMap::new());
+    let worker = (peer.role == Role::Worker).then(|| peer.name.clone());
+    Arc::clone(
+        ALL.lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .entry(worker)
+            .or_default(),
+    )
+}
 
 /// For each address, how often it was tried without an answer by UDP. A link by TCP counts as [`u32::MAX`] tries.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct UnansweredTries(Mutex<BTreeMap<SocketAddr, u32>>);
 
 /// What came of a try.
