@@ -148,6 +148,14 @@ impl Master {
         self
     }
 
+    /// Makes `policy` choose the child of each task.
+    pub fn set_placement_policy(
+        &mut self,
+        policy: std::sync::Arc<dyn muster_sched::PlacementPolicy>,
+    ) {
+        self.attempts.leases.sched.set_placement_policy(policy);
+    }
+
     /// The fold of the journal.
     pub fn state(&self) -> &DurableState {
         self.journal.state()

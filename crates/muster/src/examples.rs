@@ -360,6 +360,10 @@ bench transfer
     muster bench transfer
     muster bench transfer --delay 40 --loss 0.1
     muster bench transfer --bytes 1G --files 4 --json
+bench scale
+    muster bench scale
+    muster bench scale --workers 48 --seconds 2 --foremen 0,1
+    muster bench scale --workers 1000 --foremen 0 --json
 bench wide-area
     muster bench wide-area
     muster bench wide-area --shape chains --delay 100
@@ -388,6 +392,10 @@ sim validate
     muster sim validate
     muster sim validate --workload churn
     muster sim validate --keep measured --json
+sim from
+    muster sim from first > first.toml
+    muster sim from last > last.toml
+    muster sim from /backup/first > first.toml
 sim replay
     muster sim replay ~/.local/state/muster/masters/first
     muster sim replay ~/.local/state/muster/masters/first --algorithm files

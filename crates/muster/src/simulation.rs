@@ -2,7 +2,12 @@
 
 pub mod calibrate;
 mod error;
+pub mod makeflow_work;
+pub mod many_workers;
+pub mod own_commands;
+pub mod processor_time;
 pub mod real_run;
+pub mod role_costs;
 mod scenario_source;
 mod simulate;
 pub mod workload_files;
@@ -12,7 +17,7 @@ use muster_sim::run::RunReport;
 
 pub use error::SimError;
 pub use scenario_source::{ScenarioSource, shipped_scenario};
-pub use simulate::{measured, simulate_scenario};
+pub use simulate::{Simulation, simulate_all, simulate_scenario};
 
 /// Simulates a scenario, given by its name or path, with the seed 0.
 ///

@@ -48,6 +48,7 @@ mod shutdown_signals;
 mod status;
 mod store_tasks;
 mod submit_guard;
+pub mod waiting_workers;
 
 pub use address_book::{AddressBook, ExpectedSites};
 pub use journal_writer::{JournalBackend, JournalLost};
@@ -304,5 +305,8 @@ where
     E: Record,
     H: LocalEffects<C>,
 {
-    event_loop::Driver::start(machine, setup)?.run().await
+    event_loop::Driver::start(machine, setup)?
+        .with_upkeep()
+        .run()
+        .await
 }

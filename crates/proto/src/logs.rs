@@ -7,3 +7,4 @@ pub mod event;
 pub mod load_history;
 pub mod site_task;
 pub mod task_record;
+pub mod task_work;

@@ -9,6 +9,7 @@ mod scale;
 mod style;
 
 pub mod error_bars;
+pub mod line_plot;
 pub mod panels;
 pub mod percentiles;
 pub mod rank_plot;

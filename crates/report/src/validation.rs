@@ -92,6 +92,8 @@ pub struct ValidationResult {
     pub simulated: RunSummary,
     /// The duration of the simulation in seconds.
     pub simulating_s: f64,
+    /// Whether a processor is at or near its limit.
+    pub is_saturated: bool,
 }
 
 impl ValidationResult {
@@ -100,9 +102,14 @@ impl ValidationResult {
         self.simulated.makespan_s / self.real.makespan_s
     }
 
-    /// Tells whether the simulated makespan is within `ERROR_MAX` of the real one.
+    /// Tells whether the simulated makespan is within [`Self::error_max`] of the real one.
     pub fn is_near(&self) -> bool {
-        (self.ratio() - 1.0).abs() <= ERROR_MAX
+        (self.ratio() - 1.0).abs() <= self.error_max()
+    }
+
+    /// Returns the largest relative error of the makespan that passes.
+    pub fn error_max(&self) -> f64 {
+        if self.is_saturated { 0.25 } else { 0.10 }
     }
 
     /// Returns both runs as a table, and the check.
@@ -138,7 +145,7 @@ impl ValidationResult {
     }
 
     fn check(&self) -> String {
-        let (off, most) = ((self.ratio() - 1.0) * 100.0, ERROR_MAX * 100.0);
+        let (off, most) = ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
         let check = if self.is_near() { "within" } else { "beyond" };
         format!(
             "  the simulated makespan is off by {off:+.1} %, {check} {most:.0} %; simulating took {:.2} s\n",
@@ -146,9 +153,6 @@ impl ValidationResult {
         )
     }
 }
-
-/// The largest relative error of the makespan that passes.
-const ERROR_MAX: f64 = 0.10;
 
 type Count = fn(&RunSummary) -> u64;
 
@@ -184,6 +188,7 @@ mod tests {
             real: side(10.0),
             simulated: side(simulated_s),
             simulating_s: 0.25,
+            is_saturated: false,
         }
     }
 

@@ -73,9 +73,9 @@ pub use pool_tracker::PoolTracker;
 pub use recall_timer::RecallTimer;
 pub use run_clock::RunClock;
 pub use scheduler::{
-    ChildId, ChildKind, ClassId, ClassSpec, Counts, HostRun, HostVerdict, LimitGroup, MoveScope,
-    Placement, PlacementProgress, Quarantine, QueueEnd, QueuedTasks, Scheduler, Stragglers,
-    TaskInputs, WaitReason,
+    Candidate, ChildId, ChildKind, ClassId, ClassSpec, Counts, HostRun, HostVerdict, LimitGroup,
+    MoveScope, Placement, PlacementPolicy, PlacementProgress, Quarantine, QueueEnd, QueuedTasks,
+    Scheduler, Stragglers, TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;

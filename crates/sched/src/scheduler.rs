@@ -39,6 +39,7 @@ mod host_faults;
 mod interruptions;
 mod leases_ahead;
 mod limits;
+mod own_policy;
 mod parking;
 mod placement;
 mod project_resources;
@@ -58,6 +59,7 @@ pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
 pub use explain::{QueuedTasks, WaitReason};
 pub use host_faults::{HostRun, HostVerdict, MoveScope};
+pub use own_policy::{Candidate, PlacementPolicy};
 pub use placement::{Placement, PlacementProgress, TaskInputs};
 pub use quarantine::Quarantine;
 pub use stragglers::Stragglers;
@@ -139,6 +141,7 @@ pub struct Scheduler {
     held_from: Option<Time>,
     held_until: Option<Time>,
     rng: Rng,
+    own_policy: Option<std::sync::Arc<dyn PlacementPolicy>>,
     /// Classes that the current call of `place` found without a slot.
     blocked_classes: Vec<u32>,
     /// Children with a slot for the task at hand; kept to reuse its memory.
@@ -200,6 +203,7 @@ impl Scheduler {
             held_from: None,
             held_until: None,
             rng: Rng::new(seed),
+            own_policy: None,
             blocked_classes: Vec::new(),
             candidates: Vec::new(),
         }

@@ -34,6 +34,9 @@ pub trait RoleStateMachine:
         Vec::new()
     }
 
+    /// Makes a scheduler place tasks by `policy`.
+    fn set_placement_policy(&mut self, _policy: Arc<dyn muster_sched::PlacementPolicy>) {}
+
     /// Changes the name in the configuration of a worker.
     fn rename(_part: &mut Self::Config, _name: &str) {}
 }
@@ -316,7 +319,7 @@ pub struct ActorSpec<P> {
     pub config: P,
     /// The actors that it dials: its parents, or a user's master.
     pub parents: Vec<ActorId>,
-    /// One-way latency to its parents, in microseconds.
+    /// One-way latency to its parents, in microseconds. For a master: the least to its children.
     pub latency_us: u64,
     /// Packet loss to its parents in parts per million, in addition to the network's.
     pub loss_ppm: u64,

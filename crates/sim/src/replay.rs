@@ -1,10 +1,12 @@
-//! Simulates the tasks of a real run again, under other policies.
+//! Makes the scenario of a real run, so that it can be simulated under other conditions.
 //!
-//! A [`JournaledRun`] is folded from the journal of a master; [`simulate`] runs its tasks on [`AssumedWorkers`]. Reading
-//! the journal is the caller's part.
+//! A [`LoggedRun`] is folded from a master's event log, and takes what that lacks from the journal's
+//! [`JournaledRun`]. Reading the files is the caller's part.
 
+mod logged_run;
+mod platform;
 mod recorded_run;
-mod simulate;
 
+pub use logged_run::{LoggedRun, RunScenario};
+pub use platform::WorkerChoice;
 pub use recorded_run::{JournaledRun, JournaledSubmit, NotReplayable};
-pub use simulate::{AssumedWorkers, simulate};

@@ -313,6 +313,14 @@ impl RoleStateMachine for RoleMachine {
         }
     }
 
+    fn set_placement_policy(&mut self, policy: std::sync::Arc<dyn muster_sched::PlacementPolicy>) {
+        match self {
+            RoleMachine::Master(master) => master.set_placement_policy(policy),
+            RoleMachine::Foreman(foreman) => foreman.set_placement_policy(policy),
+            RoleMachine::Worker(_) | RoleMachine::User(_) | RoleMachine::DemandReader(_) => {}
+        }
+    }
+
     fn rename(part: &mut RoleConfig, wanted: &str) {
         if let RoleConfig::Worker { name, .. } = part {
             *name = wanted.to_owned();

@@ -10,15 +10,18 @@ mod pools;
 mod quantiles;
 mod recorded_work;
 mod report;
+mod submits;
 #[cfg(test)]
 mod tests;
 
 use muster_proto::{Span, Time};
 
+pub use muster_sched::{Candidate, PlacementPolicy};
 pub use recorded_work::RecordedWork;
 pub use report::{
     Bar, CacheReport, CoreDays, DoneTimes, FileReport, GroupReport, Latency, LinkReport, Mark,
-    MastersLoad, MeanAndDeviation, PoolHours, PublishedFigure, RunReport, TimelinePoint,
+    MastersLoad, MeanAndDeviation, PoolHours, PublishedFigure, ResourceLoad, RunReport, Scaling,
+    TimelinePoint,
 };
 
 use crate::role_machine::RoleMachine;
@@ -43,6 +46,8 @@ pub struct RunOptions {
     pub stopwatch: Option<fn() -> u64>,
     /// Whether the report lists each task.
     pub lists_tasks: bool,
+    /// A policy by which all masters and foremen place tasks, instead of the work's algorithm.
+    pub placement: Option<std::sync::Arc<dyn PlacementPolicy>>,
 }
 
 /// Runs `scenario` to the end of its span, or until all its work is done.
@@ -50,8 +55,7 @@ pub fn run(scenario: &Scenario, options: &RunOptions) -> RunReport {
     run_to_end(scenario, options, build_world(scenario, &[], options))
 }
 
-/// Runs `scenario`, which has one master, with recorded work in place of its own, in order of submission. The
-/// report's cache figures then count only files that were fetched.
+/// Runs `scenario`, which has one master, with recorded work in place of its own, in order of submission.
 pub fn run_recorded(scenario: &Scenario, work: &[RecordedWork], options: &RunOptions) -> RunReport {
     run_to_end(scenario, options, build_world(scenario, work, options))
 }
@@ -68,7 +72,12 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
     for (n, event) in scenario.events.iter().enumerate() {
         pools.schedule(Time(0) + event.at.0, PoolEvent::ScenarioEvent(n));
     }
+    let mut has_begun = false;
     loop {
+        if !has_begun && world.observer.has_submit() {
+            has_begun = true;
+            world.reset_processor_times();
+        }
         let next = [world.next_at(), pools.next_at()].into_iter().flatten();
         let Some(at) = next.min().filter(|at| end.is_none_or(|end| *at <= end)) else {
             break;

@@ -7,6 +7,7 @@
 //!
 //! Scenarios are simulated by `run`. This module reads no files: its caller passes the texts.
 
+mod costs;
 mod daily_hours;
 mod dist;
 mod host_times;
@@ -18,7 +19,9 @@ mod quantity;
 mod shipped;
 mod suggestions;
 mod table_reader;
+mod totals;
 mod validate;
+mod work_keys;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,10 +29,14 @@ use std::sync::Arc;
 use muster_proto::Span;
 use muster_proto::task::Algorithm;
 
+pub use costs::Costs;
 pub use daily_hours::DailyHours;
 pub use dist::{Dist, SHAPE_MAX, SHAPE_MIN, SPREAD_MAX};
 pub use host_times::HostTimes;
-pub use job_list::{InvalidJobs, JobKind, JobList, ListedTask, is_no_table};
+pub use job_list::{
+    FoundJob, InvalidJobs, JobKind, JobList, LinkedFile, ListedTask, NamedFile, TaskLinks,
+    TaskNames, category_name, is_no_table, write_table,
+};
 pub use measured_times::{InvalidTimes, MeasuredTimes};
 pub use overrides::{Override, RUNS_MAX, Variant, sweep};
 pub use parse::InvalidScenario;
@@ -60,6 +67,12 @@ pub struct Scenario {
     pub events: Vec<EventSpec>,
     /// The properties of the hosts' disks.
     pub disk: DiskSpec,
+    /// The costs of masters and foremen. Without them only `task_cost` counts.
+    pub costs: Option<Costs>,
+    /// Whether workers of a site take large files from each other.
+    pub has_peer_transfers: bool,
+    /// What the reader of a report should know about keys that have no or another effect.
+    pub notes: Vec<String>,
 }
 
 impl Scenario {
@@ -121,6 +134,10 @@ pub struct MasterSpec {
     pub link: LinkSpec,
     /// Its part of the sites that it shares with others, which have one each.
     pub weight: Option<f64>,
+    /// The latency of its link, if the scenario names one. No child is nearer.
+    pub latency_min: Duration,
+    /// The speed of its processor, by which the scenario's costs are divided.
+    pub processor_speed: f64,
     /// The processor time that it takes for each task.
     pub task_cost: Duration,
 }
@@ -162,6 +179,31 @@ pub struct WorkSpec {
     pub own_input_bytes: Bytes,
     /// The size of each task's output; none if 0.
     pub output_bytes: Bytes,
+    /// The number of its `[[work]]`. A list gives an entry for each kind of jobs.
+    pub table: usize,
+    /// The tasks for each worker that the pools start at once; it decides `tasks`.
+    pub tasks_per_worker: Option<u32>,
+    /// The category of an earlier work, all of whose tasks must succeed before these.
+    pub after: Option<String>,
+    /// Whether a straggler runs a second time, instead of being aborted.
+    pub speculation: bool,
+    /// The sites or hosts to choose, best first.
+    pub preferred: Vec<String>,
+    /// The tasks that may run at once.
+    pub running_max: Option<u32>,
+    /// The size of a checkpoint, if the tasks make any.
+    pub checkpoint_bytes: Option<Bytes>,
+    /// The run time between two checkpoints.
+    pub checkpoint_interval: Option<Duration>,
+    /// Whether outputs that other tasks read stay at their sites.
+    pub keeps_intermediates: bool,
+}
+
+impl WorkSpec {
+    /// Whether the masters of this kind get it.
+    pub fn is_for(&self, master: &str) -> bool {
+        self.master.as_ref().is_none_or(|it| it == master)
+    }
 }
 
 /// Foremen of one kind, each with its own site.
@@ -180,6 +222,8 @@ pub struct SiteSpec {
     pub lan: LinkSpec,
     /// The size of the foreman's cache.
     pub cache: Bytes,
+    /// The speed of a foreman's processor, by which the scenario's costs are divided.
+    pub processor_speed: f64,
     /// The processor time that a foreman takes for each task.
     pub task_cost: Duration,
 }
@@ -221,6 +265,8 @@ pub struct PoolSpec {
     pub disk: Bytes,
     /// Workers requested when the pool opens.
     pub initial_workers: u32,
+    /// The same for all its sites together; it decides `initial_workers`.
+    pub total_workers: Option<u32>,
     /// The time between two further requests; none are made if there is none.
     pub request_interval: Option<Dist>,
     /// The time after which the pool opens.

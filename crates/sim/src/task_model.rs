@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
-use muster_proto::outcome::{Failure, ResourceUsage, ReturnedFile, RunResult};
-use muster_proto::task::{Argv, FileRef, InvalidArgv, OutputLocation};
+use muster_proto::outcome::{Failure, Interruption, ReturnedFile, RunResult};
+use muster_proto::task::{
+    Argv, Checkpoint, FileRef, InputFile, InputKind, InvalidArgv, OutputLocation,
+};
 use muster_proto::{AttemptId, Span, TaskId};
 
-use crate::chaos_task::{digest_from_seed, output_name};
-use crate::scenario::{Dist, ListedTask};
+use crate::actor::SimulatedRun;
+use crate::chaos_task::{digest_from_seed, output_name, path};
+use crate::scenario::{Dist, LinkedFile, ListedTask};
 use muster_proto::rng::{Rng, mix};
 
 /// The behaviour of one body of work.
@@ -32,6 +35,12 @@ pub struct RandomTasks {
     pub hang_probability: f64,
     /// The size of each task's output; none if 0.
     pub output_bytes: u64,
+    /// The size of a checkpoint.
+    pub checkpoint_bytes: u64,
+    /// Whether outputs that other tasks read stay at their sites.
+    pub keeps_intermediates: bool,
+    /// Distinguishes the files of different lists.
+    pub list: u64,
     /// Distinguishes the draws of different seeds.
     pub salt: u64,
 }
@@ -73,36 +82,76 @@ impl TaskModel {
         Argv::new(&[ARGV_TAG, &n.to_string(), &job.to_string()])
     }
 
-    /// Returns the run time of an attempt on a machine of this speed, at least a microsecond; none if it never ends.
-    pub fn run_time(&self, attempt: AttemptId, argv: &Argv, speed: f64) -> Option<Span> {
-        if let TaskModel::Random(alike) | TaskModel::Listed(alike, _) = self
-            && alike.hangs(attempt)
-        {
-            return None;
-        }
-        let alone = match self {
-            TaskModel::Random(alike) => alike.draw_run_time(attempt),
-            TaskModel::Recorded(known) => known.run_result(attempt).measured.wall,
-            TaskModel::Listed(_, jobs) => listed(jobs, argv).map_or(Span::ZERO, |job| job.run_time),
-        };
-        Some(Span(((alone.0 as f64 / speed) as u64).max(1)))
+    /// Returns the time after which a run ends or is stopped on a machine of this speed; none if it never does.
+    pub fn run_time(&self, run: &SimulatedRun, speed: f64) -> Option<Span> {
+        self.time_left(run, speed)
+            .into_iter()
+            .chain(run.stop_after)
+            .min()
     }
 
-    /// Returns the result of an attempt that took `wall`; the worker adds its name.
-    pub fn run_result(&self, attempt: AttemptId, argv: &Argv, wall: Span) -> RunResult {
-        match self {
-            TaskModel::Random(alike) => alike.run_result(attempt, alike.output_bytes, wall),
+    /// Returns the time that a run needs beyond its checkpoint, at least a microsecond; none if it hangs.
+    fn time_left(&self, run: &SimulatedRun, speed: f64) -> Option<Span> {
+        let whole = match self {
+            TaskModel::Random(alike) | TaskModel::Listed(alike, _) if alike.hangs(run) => {
+                return None;
+            }
+            TaskModel::Random(alike) => alike.draw_run_time(run.attempt),
+            TaskModel::Recorded(known) => known.run_result(run.attempt).measured.wall,
             TaskModel::Listed(alike, jobs) => {
-                let output_bytes = listed(jobs, argv).map_or(0, |job| job.output_bytes);
-                alike.run_result(attempt, output_bytes, wall)
+                let job = listed(jobs, &run.argv).filter(|it| !it.is_untimed);
+                job.map_or_else(|| alike.draw_run_time(run.attempt), |it| it.run_time)
             }
-            TaskModel::Recorded(known) => {
-                let mut ran = known.run_result(attempt).clone();
-                ran.measured.wall = wall;
-                ran
-            }
-        }
+        };
+        Some(Span(
+            ((whole.0.saturating_sub(saved_work_us(run)) as f64 / speed) as u64).max(1),
+        ))
     }
+
+    /// Returns the result of a run at the end of its time; the worker adds its name.
+    pub fn run_result(&self, run: &SimulatedRun, speed: f64) -> RunResult {
+        let (attempt, left) = (run.attempt, self.time_left(run, speed));
+        let wall = left
+            .into_iter()
+            .chain(run.stop_after)
+            .min()
+            .unwrap_or_default();
+        let mut ran = match self {
+            TaskModel::Random(alike) | TaskModel::Listed(alike, _) if left != Some(wall) => alike
+                .stopped_result(
+                    run,
+                    wall,
+                    left.map_or(0, |_| (wall.0 as f64 * speed) as u64),
+                ),
+            TaskModel::Random(alike) => alike.run_result(attempt, alike.output_bytes),
+            TaskModel::Listed(alike, jobs) => alike.listed_result(
+                attempt,
+                listed(jobs, &run.argv).unwrap_or(&ListedTask::default()),
+            ),
+            TaskModel::Recorded(known) => known.run_result(attempt).clone(),
+        };
+        (ran.measured.wall, ran.measured.cpu) = (wall, wall);
+        ran
+    }
+}
+
+/// Returns where an output of a graph goes.
+pub(crate) fn location_of(file: &LinkedFile, keeps_intermediates: bool) -> OutputLocation {
+    if file.stays || keeps_intermediates && file.readers > 0 {
+        OutputLocation::Site
+    } else {
+        OutputLocation::Master
+    }
+}
+
+/// Returns the work that a run's checkpoint holds, in microseconds at speed 1. Simulated files have
+/// no contents, so the end of the digest stands for them.
+fn saved_work_us(run: &SimulatedRun) -> u64 {
+    let state = run
+        .checkpoint
+        .as_ref()
+        .and_then(|it| it.files.first()?.file.digest.0.last_chunk());
+    state.map_or(0, |it| u64::from_le_bytes(*it))
 }
 
 /// Returns the job that a command line names.
@@ -126,7 +175,7 @@ impl RandomTasks {
         self.run_time.draw(&mut Rng::new(mix(task)))
     }
 
-    fn run_result(&self, attempt: AttemptId, output_bytes: u64, wall: Span) -> RunResult {
+    fn run_result(&self, attempt: AttemptId, output_bytes: u64) -> RunResult {
         let chance = self.attempt_seed(attempt);
         let result = if unit(chance) < self.failure_probability {
             Err(Failure::Exit(1))
@@ -145,19 +194,74 @@ impl RandomTasks {
             )
         };
         RunResult {
-            measured: ResourceUsage {
-                wall,
-                cpu: wall,
-                rss_bytes_max: 0,
-                ..ResourceUsage::default()
-            },
             outputs: writes.then(output).into_iter().collect(),
             ..RunResult::without_run(String::new(), result)
         }
     }
 
-    fn hangs(&self, attempt: AttemptId) -> bool {
-        let chance = mix(self.attempt_seed(attempt));
+    fn listed_result(&self, attempt: AttemptId, job: &ListedTask) -> RunResult {
+        if job.fails {
+            return RunResult::without_run(String::new(), Err(Failure::Exit(1)));
+        }
+        let named = job.links.as_ref().map_or(&[][..], |it| &it.outputs);
+        let has_own = job.output_bytes > 0 || !named.is_empty();
+        let mut ran = self.run_result(
+            attempt,
+            if has_own {
+                job.output_bytes
+            } else {
+                self.output_bytes
+            },
+        );
+        // Each attempt writes the same bytes, also one that makes a lost output again.
+        let task =
+            mix(attempt.key.master.0 << 40 | job.links.as_ref().map_or(0, |it| it.number as u64));
+        for output in named.iter().filter(|_| ran.result.is_ok()) {
+            let digest = digest_from_seed(mix(task ^ mix(self.list << 32 | output.number)));
+            let file = FileRef {
+                digest,
+                bytes: output.bytes.unwrap_or(self.output_bytes),
+            };
+            ran.outputs.push(ReturnedFile::new(
+                output.name.clone(),
+                file,
+                location_of(output, self.keeps_intermediates),
+            ));
+        }
+        ran
+    }
+
+    /// Returns the result of a run that is stopped after `wall`, in which it has done this work.
+    fn stopped_result(&self, run: &SimulatedRun, wall: Span, work_us: u64) -> RunResult {
+        let mut digest = digest_from_seed(self.attempt_seed(run.attempt));
+        digest.0[24..].copy_from_slice(&(saved_work_us(run) + work_us).to_le_bytes());
+        let state = InputFile {
+            name: path("checkpoint"),
+            file: FileRef {
+                digest,
+                bytes: self.checkpoint_bytes,
+            },
+            kind: InputKind::Data,
+        };
+        let checkpoint = (work_us > 0).then(|| Checkpoint {
+            files: vec![state],
+            run_time: run.saved_time() + wall,
+            ..Checkpoint::default()
+        });
+        RunResult {
+            interruption: Some(Box::new(Interruption { checkpoint })),
+            ..RunResult::without_run(String::new(), Err(Failure::Cancelled))
+        }
+    }
+
+    fn hangs(&self, run: &SimulatedRun) -> bool {
+        // A speculative run has the number of its original.
+        let start = if run.template.speculation {
+            run.started.0
+        } else {
+            0
+        };
+        let chance = mix(self.attempt_seed(run.attempt) ^ start);
         self.hang_probability > 0.0 && unit(chance) < self.hang_probability
     }
 

@@ -73,7 +73,7 @@ pub struct GeneratedTasks {
 }
 
 impl GeneratedTasks {
-    fn task_bodies(&self) -> Vec<TaskBody> {
+    pub(crate) fn task_bodies(&self) -> Vec<TaskBody> {
         let body = |n: u64| {
             let input = |_| InputFile {
                 name: output_name(n),
@@ -128,6 +128,8 @@ pub struct User {
     unanswered: Option<Frame>,
     /// The tasks of each submit, in order.
     submits: Vec<(TaskId, TaskId)>,
+    /// The number of tasks up to the end of each submit.
+    task_counts: Vec<u64>,
     /// The answered submits by their first task, while a retry may follow.
     retriable: BTreeMap<TaskId, Submit>,
     /// The numbers of its retries.
@@ -168,6 +170,7 @@ impl User {
             sequence: 0,
             unanswered: None,
             submits: Vec::new(),
+            task_counts: Vec::new(),
             retriable: BTreeMap::new(),
             failed: BTreeSet::new(),
             retries: BTreeSet::new(),

@@ -4,6 +4,7 @@
 //! same tasks with parameters measured on the host ([`HostParameters`]). Running them for real, and measuring, is the
 //! caller's part.
 
+pub mod limit_cases;
 mod model;
 mod tasks;
 pub mod wide_area;

@@ -17,6 +17,7 @@ mod links;
 mod mutants;
 mod peer_transfer;
 mod process;
+mod processor;
 mod runs;
 mod scheduled_event;
 mod site_data;
@@ -49,9 +50,10 @@ use crate::world::link_table::LinkTable;
 use crate::world::stale_frames::StaleFrames;
 use muster_proto::rng::Rng;
 
-pub use bandwidth::LinkChannels;
+pub use bandwidth::{ChannelId, LinkChannels};
 pub use clock::HostClock;
 pub use mutants::Mutant;
+pub use processor::HostChannels;
 
 /// A simulated world of state machines `B`, observed by `O`.
 #[derive(Debug)]
@@ -124,6 +126,10 @@ pub struct WorldConfig {
     pub jitter_percent: u64,
     /// A state machine checks its invariants once in this many inputs.
     pub check_interval: u64,
+    /// The costs of hosts with a processor. With them, full links also have queues.
+    pub costs: Option<crate::scenario::Costs>,
+    /// The policy by which masters and foremen place tasks, instead of the tasks' algorithms.
+    pub placement: Option<std::sync::Arc<dyn muster_sched::PlacementPolicy>>,
     /// A deliberate defect.
     pub mutant: Option<Mutant>,
 }
@@ -167,6 +173,8 @@ impl Default for WorldConfig {
             duplicate_permille: 0,
             jitter_percent: 10,
             check_interval: 1,
+            costs: None,
+            placement: None,
             mutant: None,
         }
     }
@@ -187,6 +195,7 @@ struct Host<B: RoleStateMachine> {
     /// Inputs handled by its state machine.
     inputs: u64,
     journal: SimulatedJournal,
+    processor: Option<Box<processor::Processor>>,
     details: Box<HostDetails<B>>,
 }
 
@@ -198,8 +207,6 @@ struct HostDetails<B: RoleStateMachine> {
     store: stores::StoreState,
     /// Its channels to other workers of its site, once used.
     peer_channel: Option<LinkChannels>,
-    /// The time until which it handles tasks that have arrived.
-    busy_until: Time,
     /// Events that arrived while it was paused.
     backlog: Vec<ScheduledEvent>,
     /// Why it cannot run tasks, and until when.
@@ -325,12 +332,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             machine_ns: 0,
             inputs: 0,
             journal: SimulatedJournal::default(),
+            processor: None,
             details: Box::new(HostDetails {
                 spec: actor_spec,
                 contents: BTreeMap::new(),
                 store: stores::StoreState::default(),
                 peer_channel: None,
-                busy_until: Time(0),
                 backlog: Vec::new(),
                 fault: None,
             }),
@@ -569,13 +576,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     fn schedule_wake(&mut self, actor: ActorId) {
         let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
         let clock = self.actors[actor.0].clock;
+        let turn_end = self.actors[actor.0]
+            .processor
+            .as_ref()
+            .map_or(Time(0), |it| it.turn_end(now));
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
         let Some(deadline) = process.state_machine.deadline() else {
             return;
         };
-        let at = clock.time_of_reading(deadline.at);
+        let at = clock.time_of_reading(deadline.at).max(turn_end);
         if at <= now {
             if !std::mem::replace(&mut process.is_due_now, true) {
                 self.due_now.push_back((actor, incarnation));

@@ -3,13 +3,14 @@
 mod catalog;
 mod dispatch;
 mod files;
-mod own_commands;
-mod processor_time;
+mod scale;
 mod transfer;
 mod wide_area;
 
 use clap::Subcommand;
 use muster_proto::diagnostic::CommandError;
+
+use crate::simulation::many_workers;
 
 /// Measure the performance of Muster on this host
 #[derive(Subcommand, Debug)]
@@ -24,6 +25,11 @@ pub enum Bench {
     Transfer(transfer::TransferArgs),
     /// Measure tasks, files, chains and pipelines at a distant site, beside the simulator's prediction
     WideArea(wide_area::WideAreaArgs),
+    /// Measure a master and foremen with thousands of workers
+    Scale(scale::ScaleArgs),
+    /// Run workers for `bench scale`
+    #[command(hide = true)]
+    Workers(many_workers::WorkersArgs),
 }
 
 /// Runs a benchmark and prints the results.
@@ -33,6 +39,8 @@ pub fn run(bench: &Bench) -> Result<(), CommandError> {
         Bench::Files(args) => files::run(args),
         Bench::Catalog(args) => catalog::run(args),
         Bench::Transfer(args) => transfer::run(args),
+        Bench::Scale(args) => scale::run(args),
+        Bench::Workers(args) => many_workers::run_workers(args),
         Bench::WideArea(args) => wide_area::run(args),
     }
 }

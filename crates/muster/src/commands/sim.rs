@@ -7,6 +7,7 @@ mod compare;
 #[cfg(test)]
 mod fixture;
 
+mod from;
 mod huge_pages;
 mod keys;
 mod list;
@@ -29,6 +30,7 @@ pub enum Sim {
     Show(show::ShowArgs),
     Keys(keys::KeysArgs),
     Validate(validate::ValidateArgs),
+    From(from::FromArgs),
     Replay(replay::ReplayArgs),
     Makeflow(makeflow::MakeflowArgs),
     #[command(alias = "storm")]
@@ -50,7 +52,8 @@ pub fn run(command: &Sim) -> Result<ExitCode, CommandError> {
         Sim::Show(args) => show::show(args),
         Sim::Keys(args) => keys::keys(args),
         Sim::Validate(args) => validate::run(args),
-        Sim::Replay(args) => replay::run_time(args),
+        Sim::From(args) => from::run(args),
+        Sim::Replay(args) => replay::run(args),
         Sim::Makeflow(args) => makeflow::forecast(args),
         Sim::Chaos(args) => chaos::run(args),
     }

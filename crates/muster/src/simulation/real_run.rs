@@ -1,19 +1,25 @@
 //! Runs a workload on a federation of real processes.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
+use muster_frontend::local::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
 use muster_frontend::{Client, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
+use muster_proto::outcome::Outcome;
+use muster_proto::task::TaskBody;
+use muster_proto::task_set::TaskRange;
 use muster_proto::wire::StatusReply;
-use muster_proto::{Role, Span, TaskId};
+use muster_proto::{Digest, Role, Span, TaskId};
 use muster_report::validation::{LinkTraffic, RunSummary};
-use muster_sim::validation::{SITES, WORKERS, Workload, WorkloadTasks};
+use muster_sim::validation::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
+use muster_sim::validation::{SITES, WORKERS, Workload, WorkloadTasks, template};
+use muster_transfer::netbench::{NetworkConditions, UdpProxy};
 use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
 use super::workload_files::StagedWorkload;
+use crate::error::SystemError;
 
 /// Runs a workload below `dir`.
 ///
@@ -52,6 +58,99 @@ pub async fn run(
     let status = client.status().await?;
     federation.stop().await;
     Ok(side(&status, &before, makespan, results))
+}
+
+/// The event log of [`at_site`], below its directory.
+pub const SITE_EVENT_LOG: &str = "home/master/events.jsonl";
+
+/// Runs layers of tasks at a new site below `dir`, with `inputs` at its master. The site is behind
+/// `link`; without one, the master keeps an event log.
+///
+/// # Errors
+/// The federation does not start, or a task fails.
+pub async fn at_site(
+    dir: &Path,
+    link: Option<WideAreaLink>,
+    category: &str,
+    layers: &[Vec<TaskBody>],
+    inputs: &[(Digest, PathBuf)],
+) -> Result<RunSummary, CommandError> {
+    let plan = |name, sites, workers| FederationPlan {
+        sites,
+        workers,
+        cores_per_worker: SITE_WORKER_CORES,
+        memory_per_worker: None,
+        has_event_log: link.is_none(),
+        dir: dir.join(name),
+    };
+    let home = plan("home", 0, 0);
+    let (keys, federation) = (home.keys(), EmbeddedFederation::start(home).await?);
+    let client = federation.client();
+    let proxy = UdpProxy::start(client.address(), 0).map_err(SystemError)?;
+    let address = link.map_or(client.address(), |link| {
+        proxy.set(NetworkConditions {
+            delay: Span(link.round_trip.0 / 2),
+            bytes_per_s: Some(link.bytes_per_s),
+            ..NetworkConditions::GOOD
+        });
+        proxy.address()
+    });
+    let site =
+        ChildProcesses::start_below(address, &keys, &plan("far", 1, SITE_WORKERS), false).await?;
+    client.put_files(inputs).await?;
+    ready(client, SITE_WORKERS * SITE_WORKER_CORES).await?;
+    let summary = run_layers(client, category, layers).await;
+    site.kill().await;
+    federation.stop().await;
+    summary
+}
+
+/// Submits layers of tasks to a new master, and waits for all.
+///
+/// # Errors
+/// The master is gone for good, or a task fails.
+pub async fn run_layers(
+    client: &Client,
+    category: &str,
+    layers: &[Vec<TaskBody>],
+) -> Result<RunSummary, CommandError> {
+    let before = traffic(&client.status().await?);
+    let (clock, mut submitted) = (Clock::start(), Vec::new());
+    for bodies in layers {
+        submitted.extend(
+            client
+                .submit(&template(category.to_owned()), bodies.clone())
+                .await?,
+        );
+    }
+    let results = await_successes(client, submitted).await?.len() as u64;
+    let makespan = Span(clock.now().0);
+    Ok(side(&client.status().await?, &before, makespan, results))
+}
+
+/// Takes the outcomes of tasks.
+///
+/// # Errors
+/// The master is gone for good, or a task fails.
+pub async fn await_successes(
+    client: &Client,
+    tasks: Vec<TaskRange>,
+) -> Result<Vec<Outcome>, CommandError> {
+    let (mut watch, mut all) = (OutcomeWatch::of(client, tasks), Vec::new());
+    while let Some(outcomes) = watch.next_outcomes().await? {
+        if let Some(failed) = outcomes.iter().find(|outcome| !outcome.is_done()) {
+            let text = format!(
+                "{} has failed; the tasks need sh, sleep, cat, head and cksum",
+                failed.task
+            );
+            return Err(SystemError(std::io::Error::other(text)).into());
+        }
+        client
+            .mark_delivered(&Vec::from_iter(outcomes.iter().map(|it| it.task)))
+            .await?;
+        all.extend(outcomes);
+    }
+    Ok(all)
 }
 
 /// Waits until the workers that are on their way have come, with all their slots.

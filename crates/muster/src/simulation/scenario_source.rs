@@ -11,6 +11,7 @@ use muster_proto::os_text;
 use muster_sim::scenario::{self, Override, Scenario};
 
 use super::error::SimError;
+use super::makeflow_work::{is_makeflow, read_as_table};
 
 /// The text of a scenario, and where it comes from.
 #[derive(Clone, Debug)]
@@ -26,18 +27,23 @@ pub struct ScenarioSource {
 }
 
 impl ScenarioSource {
+    /// Returns a scenario that is in no file.
+    pub fn of_text(name: &str, text: String) -> ScenarioSource {
+        ScenarioSource {
+            name: name.to_owned(),
+            text,
+            shown: name.to_owned(),
+            dir: PathBuf::from("."),
+        }
+    }
+
     /// Finds a scenario by name or path.
     ///
     /// # Errors
     /// There is no such scenario, or its file cannot be read.
     pub fn find(wanted: &str) -> Result<ScenarioSource, SimError> {
         if let Some(text) = scenario::shipped(wanted) {
-            return Ok(ScenarioSource {
-                name: wanted.to_owned(),
-                text: text.to_owned(),
-                shown: wanted.to_owned(),
-                dir: PathBuf::from("."),
-            });
+            return Ok(ScenarioSource::of_text(wanted, text.to_owned()));
         }
         let path = Path::new(wanted);
         let is_path = wanted.contains('/') || path.extension().is_some() || path.exists();
@@ -65,12 +71,17 @@ impl ScenarioSource {
         let mut read = |trace: &str| {
             let path = self.dir.join(trace);
             let bytes = fs::read(&path).map_err(|error| error.to_string())?;
+            if is_makeflow(&path, &bytes) {
+                return read_as_table(&path).map_err(|error| error.to_string());
+            }
             trace_text(trace, bytes)
         };
-        Scenario::load(&self.text, set, &mut read).map_err(|bad| SimError::Scenario {
-            path: self.shown.clone(),
-            bad,
-        })
+        Scenario::load(&self.text, set, &mut read)
+            .inspect(|it| warn_once(it.notes.clone()))
+            .map_err(|bad| SimError::Scenario {
+                path: self.shown.clone(),
+                bad,
+            })
     }
 
     /// Returns the scenario's variants, each with its overrides.
@@ -92,11 +103,15 @@ fn trace_text(name: &str, bytes: Vec<u8>) -> Result<String, String> {
         return Ok(text.into_owned());
     }
     let (plain, warnings) = read_measurements(name, &text).map_err(|error| error.to_string())?;
-    // A sweep reads its tables once for each variant.
+    warn_once(warnings);
+    Ok(plain)
+}
+
+/// Prints the warnings that are new. A sweep reads its scenario once for each setting.
+pub(super) fn warn_once(warnings: impl IntoIterator<Item = String>) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
     print_warnings(warnings.into_iter().filter(|it| printed.insert(it.clone())));
-    Ok(plain)
 }
 
 /// Returns the text of a scenario that ships with Muster.

@@ -1,12 +1,84 @@
-//! Runs a simulation, prints its start and end, and measures its time.
+//! Runs simulations on all cores, prints their starts and ends, and measures their times.
 
-use std::convert::Infallible;
-use std::sync::OnceLock;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{OnceLock, mpsc};
 
+use muster_node::host;
+use muster_proto::diagnostic::CommandError;
 use muster_report::simulation;
 use muster_sim::run::{RunOptions, RunReport, run};
 use muster_sim::scenario::{Override, Scenario};
 use muster_transport::clock::Clock;
+
+/// A scenario with the overrides that it was read with.
+#[derive(Debug)]
+pub struct Simulation {
+    /// Its name in reports.
+    pub name: String,
+    /// The scenario.
+    pub scenario: Scenario,
+    /// The overrides.
+    pub set: Vec<Override>,
+}
+
+/// Returns the reports of each simulation under `seeds` seeds. `ended` gets each report in that order, as soon as possible.
+///
+/// # Errors
+/// Those of `ended`.
+pub fn simulate_all(
+    all: &[Simulation],
+    first_seed: u64,
+    seeds: u64,
+    mut ended: impl FnMut(&RunReport) -> Result<(), CommandError>,
+) -> Result<Vec<Vec<RunReport>>, CommandError> {
+    let (seeds, next) = (seeds as usize, &AtomicUsize::new(0));
+    let bytes_max = all
+        .iter()
+        .map(|it| expected_bytes(&it.scenario))
+        .max()
+        .unwrap_or(0);
+    let threads =
+        (host::memory_bytes() / 2 / bytes_max.max(1)).clamp(1, host::cores().max(1).into());
+    std::thread::scope(|scope| {
+        let (sender, receiver) = mpsc::channel();
+        for sender in vec![sender; threads as usize] {
+            scope.spawn(move || {
+                loop {
+                    let number = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(it) = all.get(number / seeds) else {
+                        return;
+                    };
+                    let seed = first_seed.wrapping_add((number % seeds) as u64);
+                    if sender
+                        .send((
+                            number,
+                            simulate_scenario(&it.name, &it.scenario, seed, &it.set, false),
+                        ))
+                        .is_err()
+                    {
+                        return;
+                    }
+                }
+            });
+        }
+        let (mut reports, mut early, mut count) = (vec![Vec::new(); all.len()], BTreeMap::new(), 0);
+        for (number, report) in receiver {
+            early.insert(number, report);
+            while let Some(report) = early.remove(&count) {
+                ended(&report)?;
+                reports[count / seeds].push(report);
+                count += 1;
+            }
+        }
+        Ok(reports)
+    })
+}
+
+/// Estimates the memory of a simulation, by that of `million`.
+fn expected_bytes(scenario: &Scenario) -> u64 {
+    8_000 * scenario.initial_workers() + 300 * scenario.work.iter().map(|it| it.tasks).sum::<u64>()
+}
 
 /// Simulates a scenario. The report lists each task if `lists_tasks`.
 pub fn simulate_scenario(
@@ -25,19 +97,8 @@ pub fn simulate_scenario(
             .collect(),
         stopwatch: Some(stopwatch_ns),
         lists_tasks,
+        placement: None,
     };
-    let Ok(report) = measured(&asked, || Ok::<_, Infallible>(run(scenario, &asked)));
-    report
-}
-
-/// Calls `simulate`, prints its start and end, and adds its time to the report.
-///
-/// # Errors
-/// Those of `simulate`.
-pub fn measured<E>(
-    asked: &RunOptions,
-    simulate: impl FnOnce() -> Result<RunReport, E>,
-) -> Result<RunReport, E> {
     let with: String = asked.set.iter().map(|set| format!(" {set}")).collect();
     eprintln!(
         "muster: simulating {}, seed {}{with}",
@@ -45,11 +106,11 @@ pub fn measured<E>(
     );
     let clock = Clock::start();
     let started = clock.now();
-    let mut report = simulate()?;
+    let mut report = run(scenario, &asked);
     report.wall_s = clock.now().since(started).as_secs_f64();
     report.event_us = report.wall_s * 1e6 / report.events.max(1) as f64;
     eprintln!("muster: {}", simulation::completion(&report));
-    Ok(report)
+    report
 }
 
 /// Returns the clock's time in nanoseconds. The clock counts microseconds; the rounding errors of many inputs cancel out.

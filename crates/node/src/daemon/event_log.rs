@@ -16,6 +16,7 @@ use muster_master::{LISTED_MAX, LogEntry, LogEvent};
 use muster_proto::logs::event::Event;
 use muster_proto::logs::load_history::{LoadHistory, LoadSample};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::task_work::TaskWork;
 use muster_proto::wire::{PoolSize, PoolSummary};
 use muster_proto::{Lsn, TaskId};
 use muster_transport::clock::wall_ms;
@@ -35,6 +36,8 @@ use summary::Summary;
 struct Line<'a> {
     #[serde(flatten)]
     event: &'a Event,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    work: Option<&'a TaskWork>,
     lsn: u64,
 }
 
@@ -197,14 +200,7 @@ impl EventLog {
             LogEvent::Sampled(sample) => self.append_sample(lsn, sample),
             LogEvent::Ended(tasks) => {
                 for ended in tasks {
-                    let task = ended.outcome.task;
-                    if !self.logged_tasks.insert(task) {
-                        continue;
-                    }
-                    let record = self.index.without_early_run(ended.record(now_ms));
-                    self.summary.add_ended(&record);
-                    let line = self.append(lsn, &Event::TaskEnded(Box::new(record)));
-                    self.index.add_ended(task, &line);
+                    self.append_ended(lsn, ended, now_ms);
                 }
             }
             LogEvent::Retried(tasks) => {
@@ -238,6 +234,23 @@ impl EventLog {
             }
         }
         self.write()
+    }
+
+    /// Adds the end of a task, unless the log has it.
+    fn append_ended(
+        &mut self,
+        lsn: u64,
+        ended: &muster_master::TaskWithOutcome,
+        now_ms: Option<u64>,
+    ) {
+        if self.logged_tasks.insert(ended.outcome.task) {
+            let record = self.index.without_early_run(ended.record(now_ms));
+            self.summary.add_ended(&record);
+            let event = &Event::TaskEnded(Box::new(record));
+            let work = Some(&ended.work).filter(|it| !it.is_empty());
+            let line = self.append_line(&Line { event, work, lsn });
+            self.index.add_ended(ended.outcome.task, &line);
+        }
     }
 
     /// Adds a sample, by the same clock as the other lines.
@@ -276,7 +289,15 @@ impl EventLog {
 
     /// Adds a line to those that are written next. Returns the place that it will have.
     fn append(&mut self, lsn: u64, event: &Event) -> Range<u64> {
-        let line = to_line(&Line { event, lsn });
+        self.append_line(&Line {
+            event,
+            work: None,
+            lsn,
+        })
+    }
+
+    fn append_line(&mut self, line: &Line<'_>) -> Range<u64> {
+        let line = to_line(line);
         let start = self.bytes + self.unwritten.len() as u64;
         self.unwritten.extend_from_slice(line.as_bytes());
         start..start + line.len() as u64
@@ -319,7 +340,14 @@ impl EventLog {
             if is_last || !is_old(offset, at_ms) {
                 for sample in std::mem::take(&mut dropped).samples() {
                     let event = &Event::LoadSampled(sample.clone());
-                    new.write_all(to_line(&Line { event, lsn: 0 }).as_bytes())?;
+                    new.write_all(
+                        to_line(&Line {
+                            event,
+                            work: None,
+                            lsn: 0,
+                        })
+                        .as_bytes(),
+                    )?;
                 }
                 new.write_all(&line)?;
             } else if found.is_some_and(|found| found.event == LOAD_SAMPLED)
@@ -439,6 +467,7 @@ mod tests {
                 template: Arc::new(template),
                 inputs: Box::default(),
                 input_bytes: 0,
+                work: TaskWork::default(),
             }
         });
         LogEntry {

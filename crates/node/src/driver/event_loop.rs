@@ -142,7 +142,6 @@ where
         let connections = Arc::clone(&context.connections);
         let (credentials, addresses) =
             (Arc::clone(&context.credentials), context.addresses.clone());
-        let transfers = start_upkeep(&credentials, &setup.store);
         let mut link_tasks = Tasks::new();
         let parents = reconnect::maintain_parents(context.clone(), setup.parents);
         link_tasks.spawn("parents", parents);
@@ -182,10 +181,16 @@ where
             },
             observer: setup.observer,
             next_observation: Time(0),
-            transfers,
+            transfers: Tasks::new(),
             link_tasks,
             is_name_taken: false,
         })
+    }
+
+    /// Makes it look after the certificates and the disk.
+    pub(super) fn with_upkeep(mut self) -> Self {
+        self.transfers = start_upkeep(&self.credentials, &self.store);
+        self
     }
 
     /// Runs until the process has to stop, and shuts down.

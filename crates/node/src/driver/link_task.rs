@@ -306,12 +306,12 @@ impl LinkContext {
         };
         let mut backoff = Backoff::default();
         loop {
-            match backoff
-                .dial(address, &self.credentials, LinkKind::Bulk, &parent.roles)
+            // Boxed, so that the links of a parent's children do not carry the state of either.
+            match Box::pin(backoff.dial(address, &self.credentials, LinkKind::Bulk, &parent.roles))
                 .await
             {
                 Ok(link) if link.peer() == control.peer() => {
-                    self.clone().run_bulk_link(link, LinkSide::Dialer).await;
+                    Box::pin(self.clone().run_bulk_link(link, LinkSide::Dialer)).await;
                     backoff = Backoff::default();
                 }
                 Ok(link) => link.close(CloseCode::Done),
@@ -324,7 +324,7 @@ impl LinkContext {
     /// Runs one bulk connection to its end.
     async fn run_bulk_link(self, link: Link, side: LinkSide) {
         if link.is_parallel() {
-            return parallel::accept(link, &self.connections, self.store).await;
+            return Box::pin(parallel::accept(link, &self.connections, self.store)).await;
         }
         let link = match self.bulk_rate.filter(|_| self.is_rate_limited(&link)) {
             Some(bulk_rate) => link.with_rate_limit(bulk_rate),

@@ -15,6 +15,8 @@ pub struct Ticks {
     /// The numbers, in ascending order.
     pub at: Vec<f64>,
     decimals: usize,
+    /// Whether the numbers are logarithms of what the labels show.
+    is_logarithmic: bool,
 }
 
 impl Scale {
@@ -57,6 +59,7 @@ impl Scale {
         let steps = (last - first).max(0.0) as u32;
         Ticks {
             at: (0..=steps).map(|n| (first + f64::from(n)) * step).collect(),
+            is_logarithmic: false,
             decimals: (-step.log10()).ceil().max(0.0) as usize,
         }
     }
@@ -71,6 +74,15 @@ impl Scale {
         Ticks {
             at: whole.map(|number| number as f64).collect(),
             decimals: 0,
+            is_logarithmic: false,
+        }
+    }
+
+    /// Returns ticks at the powers of ten, for a scale of decimal logarithms.
+    pub fn ticks_of_logarithms(&self) -> Ticks {
+        Ticks {
+            is_logarithmic: true,
+            ..self.ticks_whole(8)
         }
     }
 
@@ -87,6 +99,13 @@ impl Scale {
 impl Ticks {
     /// Formats a tick's number with the decimals in which neighbouring ticks differ.
     pub fn label(&self, number: f64) -> String {
+        if self.is_logarithmic {
+            return if number.abs() > 5.0 {
+                format!("1e{number}")
+            } else {
+                format!("{:.*}", (-number).max(0.0) as usize, 10_f64.powf(number))
+            };
+        }
         let decimals = self.decimals;
         // Adding zero makes of a negative zero a plain one.
         let written = format!("{:.decimals$}", number + 0.0);

@@ -49,7 +49,7 @@ impl Comparison {
 
     /// Returns the table for a terminal.
     pub fn text(&self) -> String {
-        escape_lines(&self.table().plain())
+        escape_lines(&(self.table().plain() + &self.bottlenecks().plain()))
     }
 
     /// Returns one line of JSON with the schema `muster.sim.compare/1`: each figure's value for each side and its ratio
@@ -125,7 +125,7 @@ impl Comparison {
         let makespan = self.bars(&metrics::makespan(), unit_s, unit);
         let messages = self.bars(&metrics::top_messages(), 1e3, "thousands of messages");
         let bytes = self.bars(&metrics::top_bytes(), 1e6, "MB");
-        let processor_time = self.bars(&metrics::top_processor_time(), 1.0, "processor seconds");
+        let processor_time = self.bars(&metrics::master_load(), 0.01, "% of a processor");
         page(
             &title,
             if self.has_seeds() {
@@ -134,7 +134,7 @@ impl Comparison {
                 "Each column is a run; beside it is its ratio to the first."
             },
             [
-                section("Figures", [self.table().html()]),
+                section("Figures", [self.table().html(), self.bottlenecks().html()]),
                 section(
                     "Results over time",
                     [self.progress().draw("progress").html()],
@@ -202,6 +202,26 @@ impl Comparison {
                 }
             }
             table.push(row);
+        }
+        table
+    }
+
+    fn bottlenecks(&self) -> Table {
+        let mut table = Table::new(
+            "Bottlenecks",
+            ["side", "bottleneck", "costs of processors and disks"],
+        );
+        for side in &self.sides {
+            let costs = if side.report()["has_costs"] == true {
+                "counted"
+            } else {
+                "left out"
+            };
+            table.push([
+                side.name.clone(),
+                metrics::usual_bottleneck(&side.runs),
+                costs.to_owned(),
+            ]);
         }
         table
     }
@@ -316,6 +336,7 @@ mod tests {
         let side = |name: &str, factor: f64| {
             let mut report = fixture::report();
             report.makespan_s *= factor;
+            report.is_complete = true;
             Side {
                 name: name.to_owned(),
                 runs: vec![serde_json::to_value(report).expect("a report is JSON")],

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_sim::run::{
     Bar, CacheReport, CoreDays, DoneTimes, FileReport, GroupReport, Latency, LinkReport, Mark,
-    MastersLoad, MeanAndDeviation, PublishedFigure, RunReport, TimelinePoint,
+    MastersLoad, MeanAndDeviation, PublishedFigure, RunReport, Scaling, TimelinePoint,
 };
 
 /// Returns the report. Three attempts have no outcome.
@@ -46,6 +46,7 @@ pub fn report() -> RunReport {
             p95_s: 20.0 * 86_400.0,
             p99_s: 28.0 * 86_400.0,
         },
+        scaling: scaling(),
         groups: groups(),
         is_complete: false,
         ended_pools: BTreeMap::new(),
@@ -72,6 +73,16 @@ pub fn report() -> RunReport {
         wall_s: 12.5,
         event_us: 2.5,
         trace_hash: "00c0ffee00c0ffee".to_owned(),
+    }
+}
+
+fn scaling() -> Scaling {
+    Scaling {
+        throughput_per_s: 2.0,
+        speedup: 353.0,
+        efficiency: 0.675,
+        bottleneck: "slots of the workers".to_owned(),
+        ..Scaling::default()
     }
 }
 

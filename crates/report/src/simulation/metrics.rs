@@ -66,6 +66,16 @@ impl Metric {
 
     /// Formats the number in a report, or the mean of several with its confidence interval.
     pub fn format(&self, runs: &[Value]) -> String {
+        let sign = if self.is_lower_bound(runs) { "> " } else { "" };
+        format!("{sign}{}", self.format_mean(runs))
+    }
+
+    /// Whether it is the makespan, and a run has ended before its work was done.
+    pub fn is_lower_bound(&self, runs: &[Value]) -> bool {
+        self.pointer == "/makespan_s" && runs.iter().any(|it| it["is_complete"] == false)
+    }
+
+    fn format_mean(&self, runs: &[Value]) -> String {
         let Some(estimate) = self.estimate(runs) else {
             return amounts::UNKNOWN.to_owned();
         };
@@ -105,6 +115,7 @@ impl Metric {
     /// Returns the quotient of the means of `runs` and `base`, if it is defined.
     pub fn ratio(&self, runs: &[Value], base: &[Value]) -> Option<f64> {
         match self.unit {
+            _ if self.is_lower_bound(runs) || self.is_lower_bound(base) => None,
             Unit::Boolean => None,
             Unit::Count | Unit::Number | Unit::Seconds | Unit::Bytes | Unit::Share => {
                 let ratio = self.estimate(runs)?.mean / self.estimate(base)?.mean;
@@ -114,8 +125,26 @@ impl Metric {
     }
 
     /// Returns whether the means of `runs` and `base` differ by more than chance, if there are several of each.
+    ///
+    /// Runs of one seed share their random numbers, so they are compared in pairs.
     pub fn differs(&self, runs: &[Value], base: &[Value]) -> Option<bool> {
-        self.estimate(runs)?.differs_from(&self.estimate(base)?)
+        if self.is_lower_bound(runs) || self.is_lower_bound(base) {
+            return None;
+        }
+        let difference = |run: &Value| {
+            let twin = base
+                .iter()
+                .find(|it| it["seed"] == run["seed"] && it["seed"].is_u64())?;
+            Some(self.value(run)? - self.value(twin)?)
+        };
+        match Estimate::of(&Vec::from_iter(runs.iter().filter_map(difference))) {
+            Some(Estimate {
+                mean,
+                half_width: Some(half_width),
+                ..
+            }) => Some(mean.abs() > half_width),
+            Some(_) | None => self.estimate(runs)?.differs_from(&self.estimate(base)?),
+        }
     }
 }
 
@@ -141,7 +170,35 @@ pub fn top_bytes() -> Metric {
 
 /// The processor time of the masters' state machines.
 pub fn top_processor_time() -> Metric {
-    Metric::new("/top/brain_s", "Processor time at the top", Unit::Seconds)
+    Metric::new(
+        "/top/brain_s",
+        "Time to simulate the masters",
+        Unit::Seconds,
+    )
+}
+
+/// Returns throughput, speed-up, efficiency, and the loads of masters, foremen and workers.
+pub fn scaling_metrics() -> [Metric; 6] {
+    [
+        Metric::new("/throughput_per_s", "Results/s", Unit::Number),
+        Metric::new("/speedup", "Speed-up", Unit::Number),
+        Metric::new("/efficiency", "Efficiency", Unit::Share),
+        master_load(),
+        Metric::new("/foreman_load", "Foreman load", Unit::Share),
+        Metric::new("/worker_load", "Worker load", Unit::Share),
+    ]
+}
+
+/// The share of the time in which the busiest master has worked.
+pub fn master_load() -> Metric {
+    Metric::new("/master_load", "Master load", Unit::Share)
+}
+
+/// Returns the bottleneck that most of these runs have.
+pub fn usual_bottleneck(runs: &[Value]) -> String {
+    let names = || runs.iter().filter_map(|it| it["bottleneck"].as_str());
+    let usual = names().max_by_key(|name| names().filter(|it| it == name).count());
+    usual.unwrap_or(amounts::UNKNOWN).to_owned()
 }
 
 /// Returns the columns of a sweep's table, with all causes of loss last.
@@ -195,6 +252,7 @@ pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
         Metric::new("/top/inputs", "Inputs at the top", Unit::Count),
         top_processor_time(),
     ]);
+    metrics.extend(scaling_metrics());
     metrics.extend(hops(reports));
     metrics.extend([
         Metric::new("/events", "Events", Unit::Count),
@@ -294,6 +352,33 @@ mod tests {
         assert_eq!(
             [odd.value(&new), odd.value(&old), odd.value(&hops)],
             [Some(1.0), Some(0.0), None]
+        );
+    }
+
+    #[test]
+    fn runs_are_compared_in_pairs_by_seed_unless_they_are_incomplete() {
+        let runs = |first: u64, spans: [f64; 3]| {
+            Vec::from_iter(
+                (first..)
+                    .zip(spans)
+                    .map(|(seed, span)| json!({"seed": seed, "makespan_s": span})),
+            )
+        };
+        let (base, better) = (runs(0, [100.0, 200.0, 300.0]), [95.0, 194.0, 295.0]);
+        assert_eq!(makespan().differs(&runs(0, better), &base), Some(true));
+        assert_eq!(makespan().differs(&runs(3, better), &base), Some(false));
+        assert_eq!(
+            makespan().differs(&runs(0, [95.0, 204.0, 299.0]), &base),
+            Some(false)
+        );
+        let mut cut = runs(0, better);
+        cut[1]["is_complete"] = json!(false);
+        assert_eq!(
+            (
+                makespan().differs(&cut, &base),
+                makespan().ratio(&cut, &base)
+            ),
+            (None, None)
         );
     }
 

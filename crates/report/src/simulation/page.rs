@@ -28,6 +28,13 @@ pub fn page(report: &RunReport) -> String {
                 ledger.table(report.assigned).html(),
             ])],
         ),
+        section(
+            "Bottleneck",
+            text::scaling_lines(report)
+                .iter()
+                .map(|it| tag("p").text(it))
+                .chain([tables::loads(report).html()]),
+        ),
         groups(report),
         workers(report),
         section(

@@ -1,14 +1,15 @@
 //! Reports a sweep: one scenario under several settings.
 
+use std::collections::BTreeSet;
+
 use muster_sim::run::RunReport;
-use muster_sim::scenario::Override;
+use muster_sim::scenario::{Bytes, Duration, Override, Rate};
 use serde_json::Value;
 
-use super::estimate::Estimate;
 use super::metrics::{self, Metric};
 use super::text;
 use crate::charts::Figure;
-use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
+use crate::charts::line_plot::{IntervalPoint, LinePlot};
 use crate::charts::stacked_bars::{StackedBar, StackedBarChart};
 use crate::escape::escape_lines;
 use crate::markup::tag;
@@ -26,6 +27,15 @@ pub struct Sweep {
     values: Vec<Vec<Value>>,
     /// The keys that differ between settings.
     keys: Vec<String>,
+}
+
+/// The bottom axis of plots.
+struct SweepAxis {
+    /// The position of its key.
+    key: usize,
+    title: String,
+    /// The number of each setting.
+    places: Vec<f64>,
 }
 
 impl Sweep {
@@ -59,7 +69,8 @@ impl Sweep {
         if let count @ 1.. = incomplete.count() {
             text += &format!("{count} of {} are not complete\n", runs().count());
         }
-        text
+        let notes = String::from_iter(self.notes().iter().map(|it| format!("note: {it}\n")));
+        text + &escape_lines(&(self.scaling_table().plain() + &notes))
     }
 
     /// Returns the table as CSV, with plain numbers.
@@ -67,25 +78,40 @@ impl Sweep {
         let metrics = metrics::sweep_metrics(&self.values.concat());
         let mut head = self.keys.clone();
         head.extend(metrics.iter().map(Metric::name));
-        head.extend(["seed", "trace_hash"].map(str::to_owned));
+        head.extend(["seed", "trace_hash", "bottleneck"].map(str::to_owned));
+        let scaling = metrics::scaling_metrics();
+        head.extend(scaling.iter().map(Metric::name));
         let runs = self.rows().flat_map(|(setting, values, reports)| {
             let runs = values.iter().zip(reports);
             runs.map(move |(value, report)| (setting, value, report))
         });
         let rows = runs.map(|(setting, value, report)| {
-            let figures = metrics.iter().map(|metric| {
-                let figure = metric.value(value);
-                figure.map_or(String::new(), |figure| figure.to_string())
-            });
-            let made = [report.seed.to_string(), report.trace_hash.clone()];
-            self.cells(setting).chain(figures).chain(made).collect()
+            let figure = |metric: &Metric| {
+                metric
+                    .value(value)
+                    .map_or(String::new(), |it| it.to_string())
+            };
+            let made = [
+                report.seed.to_string(),
+                report.trace_hash.clone(),
+                report.scaling.bottleneck.clone(),
+            ];
+            self.cells(setting)
+                .chain(metrics.iter().map(figure))
+                .chain(made)
+                .chain(scaling.iter().map(figure))
+                .collect()
         });
         csv::file([head].into_iter().chain(rows))
     }
 
     /// Returns the sweep as a page.
     pub fn page(&self) -> String {
-        let figure = self.chart().html();
+        let figures = self.figures().into_iter().map(|it| it.1.html());
+        let notes = self
+            .notes()
+            .into_iter()
+            .map(|it| tag("p").text(format!("Note: {it}.")));
         let mut reports = self.reports.iter().flatten();
         let about = reports.next().map_or("", |report| &report.about);
         let runs = self.reports.iter().flatten().map(|report| {
@@ -101,19 +127,49 @@ impl Sweep {
             &self.title(),
             &text::first_sentence(about),
             [
-                section("Makespan and goodput", [figure]),
+                section("Bottlenecks", notes.chain([self.scaling_table().html()])),
+                section("Figures", figures),
                 section("Runs", [self.table().html()]),
                 section("Parameters", [tag("ul").holding(runs)]),
             ],
         )
     }
 
-    /// Charts makespan and goodput over the swept number, or as a bar for each setting if it is no single number.
-    pub fn chart(&self) -> Figure {
-        match self.axis() {
-            Some((title, places)) => self.plot(title, &places).draw("sweep"),
-            None => self.bars().draw("sweep"),
-        }
+    /// Returns the figures with their names: lines over a swept number, or else a bar for each setting.
+    pub fn figures(&self) -> Vec<(&'static str, Figure)> {
+        let Some(axis) = self.axis() else {
+            return vec![("sweep", self.bars().draw("sweep"))];
+        };
+        let (unit_s, unit) = self.makespan_unit();
+        let [throughput, speedup, efficiency, master, foreman, worker] = metrics::scaling_metrics();
+        let plots = [
+            (
+                "sweep",
+                metrics::makespan(),
+                &*format!("Makespan ({unit})"),
+                unit_s,
+            ),
+            ("throughput", throughput, "Results in a second", 1.0),
+            ("speedup", speedup, "Speed-up", 1.0),
+            ("efficiency", efficiency, "Efficiency (%)", 0.01),
+            (
+                "master-load",
+                master,
+                "Load of the busiest master (%)",
+                0.01,
+            ),
+            (
+                "foreman-load",
+                foreman,
+                "Load of the busiest foreman (%)",
+                0.01,
+            ),
+            ("worker-load", worker, "Occupied slots of workers (%)", 0.01),
+            ("goodput", metrics::goodput(), "Goodput (%)", 0.01),
+        ];
+        plots
+            .map(|(id, metric, title, size)| (id, self.plot(&axis, &metric, title, size).draw(id)))
+            .into()
     }
 
     fn rows(&self) -> impl Iterator<Item = (&[Override], &[Value], &[RunReport])> {
@@ -164,88 +220,87 @@ impl Sweep {
         format!("{name}{by}, {seeds}{}", fixed.concat())
     }
 
-    /// Returns the title of the bottom axis and the position of each run, if a single key has numbers in one unit.
-    fn axis(&self) -> Option<(String, Vec<f64>)> {
-        let [key] = self.keys.as_slice() else {
-            return None;
-        };
-        let values = self.settings.iter().map(|setting| {
-            let (_, value) = setting.iter().rfind(|(known, _)| known == key)?;
-            parse_quantity(value)
+    /// Returns the key with the most numbers, the first of equals, as the bottom axis.
+    fn axis(&self) -> Option<SweepAxis> {
+        let axes = (0..self.keys.len()).rev().filter_map(|key| {
+            let values: Vec<String> = self
+                .settings
+                .iter()
+                .filter_map(|it| self.cells(it).nth(key))
+                .collect();
+            let (unit, places) = parse_axis(&values)?;
+            let title = if unit.is_empty() {
+                self.keys[key].clone()
+            } else {
+                format!("{} ({unit})", self.keys[key])
+            };
+            Some((
+                BTreeSet::from_iter(values).len(),
+                SweepAxis { key, title, places },
+            ))
         });
-        let values: Vec<(f64, String)> = values.collect::<Option<_>>()?;
-        let (_, unit) = values.first()?;
-        if values.iter().any(|(_, other)| other != unit) {
-            return None;
-        }
-        let title = match unit.as_str() {
-            "" => key.clone(),
-            unit => format!("{key} ({unit})"),
-        };
-        Some((
-            title,
-            values.into_iter().map(|(number, _)| number).collect(),
-        ))
+        axes.max_by_key(|it| it.0).map(|it| it.1)
     }
 
-    fn plot(&self, x_title: String, places: &[f64]) -> Panels {
-        let (unit_s, unit) = self.makespan_unit();
-        let panel = |y_title: String, name: &str, metric: &Metric, size: f64| {
-            let estimates = self.values.iter().map(|runs| metric.estimate(runs));
-            let mut points: Vec<(f64, Estimate)> = places
+    /// Plots a metric in units of `size`, with a line for each combination of the other keys.
+    fn plot(&self, axis: &SweepAxis, metric: &Metric, y_title: &str, size: f64) -> LinePlot {
+        let mut lines: Vec<(String, Vec<IntervalPoint>)> = Vec::new();
+        for ((setting, runs, _), &x) in self.rows().zip(&axis.places) {
+            let others = self
+                .keys
                 .iter()
-                .copied()
-                .zip(estimates)
-                .filter_map(|(x, estimate)| Some((x, estimate?)))
-                .collect();
-            points.sort_by(|a, b| a.0.total_cmp(&b.0));
-            let line = points.iter().map(|(x, figure)| (*x, figure.mean / size));
-            let mut series = vec![Series {
-                name: name.to_owned(),
-                points: line.collect(),
-            }];
-            if points.iter().all(|(_, figure)| figure.half_width.is_some()) {
-                for (side, sign) in [("least", -1.0), ("most", 1.0)] {
-                    let ends = points.iter().map(|(x, figure)| {
-                        let half_width = figure.half_width.unwrap_or_default();
-                        (*x, (figure.mean + sign * half_width) / size)
-                    });
-                    series.push(Series {
-                        name: format!("{side} by its 95 % interval"),
-                        points: ends.collect(),
-                    });
-                }
+                .zip(self.cells(setting))
+                .filter(|it| *it.0 != self.keys[axis.key]);
+            let name =
+                Vec::from_iter(others.map(|(key, value)| format!("{key}={value}"))).join(", ");
+            let estimate = metric
+                .estimate(runs)
+                .filter(|_| !metric.is_lower_bound(runs));
+            let point = estimate.map(|it| IntervalPoint {
+                x,
+                mean: it.mean / size,
+                half_width: it.half_width.unwrap_or(0.0) / size,
+            });
+            match lines.iter_mut().find(|it| it.0 == name) {
+                Some((_, points)) => points.extend(point),
+                None => lines.push((name, Vec::from_iter(point))),
             }
-            Panel {
-                y_title,
-                style: PanelStyle::LinesAndMarkers,
-                series,
-            }
-        };
-        Panels {
-            title: "Makespan and goodput.".to_owned(),
-            description: format!(
-                "Above: the makespan in {unit}. Below: the share of the core time of runs whose results count. One \
-                 mark for each of {} settings.",
-                self.reports.len()
-            ),
-            x_title,
-            panels: vec![
-                panel(
-                    format!("makespan ({unit})"),
-                    "makespan",
-                    &metrics::makespan(),
-                    unit_s,
-                ),
-                panel(
-                    "goodput (%)".to_owned(),
-                    "goodput",
-                    &metrics::goodput(),
-                    0.01,
-                ),
-            ],
-            events: Vec::new(),
         }
+        for (_, points) in &mut lines {
+            points.sort_by(|a, b| a.x.total_cmp(&b.x));
+        }
+        LinePlot {
+            x_title: axis.title.clone(),
+            y_title: y_title.to_owned(),
+            lines,
+        }
+    }
+
+    fn scaling_table(&self) -> Table {
+        let metrics = metrics::scaling_metrics();
+        let labels = metrics
+            .iter()
+            .map(|it| it.label.to_lowercase())
+            .chain(["bottleneck".to_owned()]);
+        let mut table = Table::new("Scaling", self.keys.iter().cloned().chain(labels));
+        for (setting, values, _) in self.rows() {
+            let figures = metrics.iter().map(|it| it.format(values));
+            table.push(
+                self.cells(setting)
+                    .chain(figures)
+                    .chain([metrics::usual_bottleneck(values)]),
+            );
+        }
+        table
+    }
+
+    /// Returns the notes of all runs, each once.
+    fn notes(&self) -> BTreeSet<&str> {
+        self.reports
+            .iter()
+            .flatten()
+            .flat_map(text::notes)
+            .collect()
     }
 
     /// Returns the unit in which makespans are charted, and its length in seconds.
@@ -295,9 +350,36 @@ fn varying_keys(settings: &[Vec<Override>]) -> Vec<String> {
     keys
 }
 
+/// Returns a common unit of these values, and their numbers in it.
+fn parse_axis(values: &[String]) -> Option<(String, Vec<f64>)> {
+    let in_unit = |unit: &str, parse: &dyn Fn(&str) -> Option<f64>| {
+        let numbers = values.iter().map(|it| parse(it.trim_matches(['"', '\''])));
+        Some((unit.to_owned(), numbers.collect::<Option<_>>()?))
+    };
+    let (_, own) = parse_quantity(values.first()?)?;
+    in_unit(&own, &|text| {
+        parse_quantity(text).filter(|it| it.1 == own).map(|it| it.0)
+    })
+    .or_else(|| {
+        in_unit("s", &|text| {
+            Some(text.parse::<Duration>().ok()?.0.as_secs_f64())
+        })
+    })
+    .or_else(|| {
+        in_unit("MB", &|text| {
+            Some(text.parse::<Bytes>().ok()?.0 as f64 / 1e6)
+        })
+    })
+    .or_else(|| {
+        in_unit("Mbit/s", &|text| {
+            Some(text.parse::<Rate>().ok()?.0 as f64 / 125_000.0)
+        })
+    })
+}
+
 /// Parses a number with an optional unit: `1.5`, `"64MiB"`, `20 ms`.
 fn parse_quantity(value: &str) -> Option<(f64, String)> {
-    let value = value.trim().trim_matches(['"', '\'']);
+    let value = value.trim().trim_matches(['"', '\'']).replace('_', "");
     let is_number = |c: char| c.is_ascii_digit() || c == '.' || c == '-';
     let end = value.find(|c| !is_number(c)).unwrap_or(value.len());
     let (number, unit) = value.split_at(end);
@@ -332,11 +414,11 @@ mod tests {
         let wanted = "\
 sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
   fast_abort  makespan  complete  received  goodput  lost core days  top messages  top bytes  evicted  failed  fast abort  open at the end
-  1.5           30.0 d        no   122 141   83.5 %            2100       900 000    40.0 GB  161 000      86         600                3
+  1.5         > 30.0 d        no   122 141   83.5 %            2100       900 000    40.0 GB  161 000      86         600                3
   2             60.0 d       yes   122 141   83.5 %            2100       900 000    40.0 GB  161 000      86         600                3
 1 of 2 are not complete
 ";
-        assert_eq!(sweep.text(), wanted);
+        assert_eq!(sweep.text().split("Scaling").next(), Some(wanted));
         let csv = sweep.csv();
         assert!(
             csv.starts_with("fast_abort,makespan_s,is_complete,received,goodput,core_days.lost,"),
@@ -346,27 +428,35 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
     }
 
     #[test]
-    fn one_number_is_plotted_and_other_settings_are_bars() {
-        let numbers = sweep(&[("1.5", "20ms"), ("3", "20ms"), ("2", "20ms")]);
-        let (title, places) = numbers.axis().expect("one number");
+    fn the_key_with_most_numbers_is_the_axis_and_the_others_name_lines() {
+        let numbers = sweep(&[("1", "20ms"), ("1", "4s"), ("1", "1s"), ("2", "20ms")]);
+        let axis = numbers.axis().expect("numbers");
         assert_eq!(
-            (title.as_str(), places),
-            ("fast_abort", vec![1.5, 3.0, 2.0])
+            (&*axis.title, &*axis.places),
+            ("latency (s)", &[0.02, 4.0, 1.0, 0.02][..])
         );
-        let units = sweep(&[("1", "\"20ms\""), ("1", "\"40ms\"")]);
+        let plot = numbers.plot(&axis, &metrics::goodput(), "goodput", 1.0);
+        let lines = plot
+            .lines
+            .iter()
+            .map(|it| (&*it.0, Vec::from_iter(it.1.iter().map(|it| it.x))));
         assert_eq!(
-            units.axis().map(|axis| axis.0),
-            Some("latency (ms)".to_owned())
+            Vec::from_iter(lines),
+            [
+                ("fast_abort=1", vec![0.02, 1.0, 4.0]),
+                ("fast_abort=2", vec![0.02])
+            ]
         );
-        for bars in [
-            sweep(&[("1", "20ms"), ("1", "1s")]),
-            sweep(&[("1", "files"), ("1", "time")]),
-            sweep(&[("1", "1s"), ("2", "2s")]),
-        ] {
-            assert_eq!(bars.axis(), None);
-            let figure = bars.chart().svg_file();
-            assert!(figure.contains("goodput 83.5 %"), "{figure}");
-        }
+        let svg = plot.draw("x").svg_file();
+        assert!(
+            [">0.01<", ">0.1<", ">10<"]
+                .iter()
+                .all(|it| svg.contains(it)),
+            "{svg}"
+        );
+
+        let bars = sweep(&[("1", "files"), ("1", "time")]).figures();
+        assert!(bars[0].1.svg_file().contains("goodput 83.5 %"));
     }
 
     #[test]

@@ -298,9 +298,21 @@ pub fn top(report: &RunReport) -> Table {
     table.push(["bytes".to_owned(), amounts::bytes(top.bytes as f64)]);
     table.push(["inputs handled".to_owned(), amounts::count(top.inputs)]);
     table.push([
-        "processor time".to_owned(),
+        "simulated in".to_owned(),
         amounts::seconds(top.processing_s),
     ]);
+    table
+}
+
+/// Returns the table of the greatest loads.
+pub fn loads(report: &RunReport) -> Table {
+    let mut table = Table::new(
+        "Share of the run's time that each would need alone",
+        ["what", "load"],
+    );
+    for it in &report.scaling.loads {
+        table.push([it.name.clone(), amounts::percent(it.load)]);
+    }
     table
 }
 

@@ -16,6 +16,8 @@ pub fn text(report: &RunReport) -> String {
         ledger.table(report.assigned).plain(),
         tables::core_days(report).plain(),
         ending(report),
+        scaling_lines(report).join("\n") + "\n",
+        unless_empty(tables::loads(report)),
         unless_empty(tables::groups(report)),
         unless_empty(tables::pool_times(report)),
         unless_empty(tables::links(report)),
@@ -76,6 +78,28 @@ pub fn first_sentence(about: &str) -> String {
         Some(end) => about[..=end].to_owned(),
         None => about,
     }
+}
+
+/// Returns what the reader should know about the model of a run.
+pub(super) fn notes(report: &RunReport) -> impl Iterator<Item = &str> {
+    let free = "without `costs = \"measured\"`, masters and foremen take no time but their `task_cost`, and links have no queues";
+    let own = report.scaling.notes.iter().map(String::as_str);
+    own.chain((!report.scaling.has_costs).then_some(free))
+}
+
+/// Names the speed and the bottleneck of a run, and its notes.
+pub(super) fn scaling_lines(report: &RunReport) -> Vec<String> {
+    let it = &report.scaling;
+    let [rate, speedup] = [it.throughput_per_s, it.speedup].map(amounts::number);
+    let mut lines = vec![
+        format!(
+            "{rate} results/s, speed-up {speedup}, efficiency {}",
+            amounts::percent(it.efficiency)
+        ),
+        format!("bottleneck: {}", it.bottleneck),
+    ];
+    lines.extend(notes(report).map(|it| format!("note: {it}")));
+    lines
 }
 
 fn heading(report: &RunReport) -> String {

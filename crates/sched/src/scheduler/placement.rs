@@ -341,7 +341,8 @@ impl Scheduler {
         let is_choosy = self.too_small.contains_key(&key)
             || self.has_moved_tasks() && self.moves_of(key) > 0
             || avoid.is_some() && self.foremen > 1;
-        let takes_first = algorithm == Algorithm::FirstCome && !is_choosy;
+        let takes_first =
+            algorithm == Algorithm::FirstCome && !is_choosy && self.own_policy.is_none();
         let wanted = if takes_first { 1 } else { usize::MAX };
         let mut kind = SlotKind::Running;
         self.collect_candidates(class, kind, avoid, wanted);
@@ -355,13 +356,21 @@ impl Scheduler {
                 self.drop_unsuitable_candidates(task);
             }
         }
-        let first = self.candidates.first()?.number;
+        self.candidates.first()?;
         inputs.clear();
-        if algorithm == Algorithm::CachedFiles {
+        if algorithm == Algorithm::CachedFiles || self.own_policy.is_some() {
             task_inputs.for_each_input(key, &mut |file| inputs.push(file));
         }
-        let child = match algorithm {
-            Algorithm::FirstCome => Some(first),
+        Some((self.best_candidate(class, inputs)?, kind))
+    }
+
+    /// Chooses among the candidates, of which there is at least one.
+    fn best_candidate(&mut self, class: u32, inputs: &[FileRef]) -> Option<u32> {
+        if let Some(policy) = &self.own_policy {
+            return self.cheapest_candidate(&**policy, class, inputs);
+        }
+        match self.classes.get(class).spec.policy.algorithm {
+            Algorithm::FirstCome => self.candidates.first().map(|it| it.number),
             Algorithm::Random => {
                 let drawn = self.rng.below(self.candidates.len() as u64) as usize;
                 Some(self.candidates[drawn].number)
@@ -385,8 +394,7 @@ impl Scheduler {
             Algorithm::WorstFit => self.candidate_with_least(|sched, child| {
                 Reverse(sched.children.get(child).free_cores_milli())
             }),
-        };
-        Some((child?, kind))
+        }
     }
 
     /// Returns the child that a queued task avoids, by the time since which that offers something.

@@ -187,7 +187,11 @@ impl Scheduler {
             let queue = &self.classes.get(rank.class).queue;
             self.tasks.iter(queue).take(each).for_each(&mut add);
         }
-        for child in self.children.iter().filter(|_| self.may_have_unstarted()) {
+        for child in self
+            .children
+            .iter()
+            .take_while(|_| self.may_have_unstarted())
+        {
             if child.backlog.is_some() {
                 self.candidates_for_recall(child.number)
                     .into_iter()

@@ -1,24 +1,17 @@
 //! Builds the world of a scenario: masters, foremen and users, and the pools that start workers.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use muster_proto::limits::BATCH_MAX;
-use muster_proto::task::{
-    Algorithm, Command, FileRef, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed,
-    Policy, ReturnWhen, TaskBody, Template,
-};
-use muster_proto::{MasterId, Peer, RelPath, Resources, Role, Span, TaskId, Time};
+use muster_proto::{MasterId, Peer, Resources, Role, Span, TaskId, Time};
 
 use crate::actor::{ActorId, ActorSpec};
-use crate::chaos_task::{digest_from_seed, output_name};
 use crate::role_machine::{RoleConfig, RoleMachine};
 use crate::run::metrics::{ActorLevel, RunMetrics};
 use crate::run::pools::{ParentRoute, PoolSite, Pools};
-use crate::run::{RecordedWork, RunOptions};
-use crate::scenario::{EventAction, LinkSpec, ListedTask, PoolSpec, Scenario, SiteSpec, WorkSpec};
+use crate::run::{RecordedWork, RunOptions, submits};
+use crate::scenario::{Costs, EventAction, LinkSpec, PoolSpec, Scenario, SiteSpec, WorkSpec};
 use crate::task_model::{RandomTasks, TaskModel};
-use crate::user::{self, GeneratedTasks, Script};
+use crate::user::{self, Script};
 use crate::world::{Codec, JournalDetail, LinkChannels, World, WorldConfig};
 use muster_proto::rng::{Rng, mix};
 
@@ -81,6 +74,7 @@ pub(super) fn build_world(
     builder.add_sites();
     let submitted = builder.add_users();
     let mut pools = Pools::default();
+    pools.waits_for_checkpoints = scenario.work.iter().any(|it| it.checkpoint_bytes.is_some());
     builder.open_pools(&mut pools);
     BuiltScenario {
         world: builder.world,
@@ -99,6 +93,9 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
             failure_probability: work.failure_probability,
             hang_probability: work.hang_probability,
             output_bytes: work.output_bytes.0,
+            checkpoint_bytes: work.checkpoint_bytes.unwrap_or_default().0,
+            keeps_intermediates: work.keeps_intermediates,
+            list: work.table as u64,
             salt: mix(options.seed),
         };
         match &work.jobs {
@@ -116,6 +113,13 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
         },
         task_models: scenario.work.iter().map(program).collect(),
         stopwatch: options.stopwatch,
+        costs: scenario.costs,
+        placement: options.placement.clone(),
+        peer_transfer_bytes_min: if scenario.has_peer_transfers {
+            muster_proto::limits::ELSEWHERE_BYTES_MIN
+        } else {
+            u64::MAX
+        },
         check_interval: u64::MAX,
         ..WorldConfig::default()
     }
@@ -141,7 +145,7 @@ impl ScenarioBuilder<'_> {
                 let weight = spec.weight.map(|weight| (weight * 1_000.0).round() as u32);
                 self.weights
                     .extend(weight.map(|weight| (name.clone(), weight)));
-                let channel = self.world.add_channels(spec.link.carried_bytes_per_s());
+                let channel = self.add_link(&spec.link, &format!("link of master {}", spec.name));
                 let queue = MasterId(1_001 + self.actors_by_name.len() as u64);
                 let part = RoleConfig::Master {
                     seed: self.rng.next(),
@@ -150,7 +154,13 @@ impl ScenarioBuilder<'_> {
                 };
                 let mut actor_spec = actor_spec(Role::Master, &name, &name, part, Vec::new());
                 actor_spec.task_cost = spec.task_cost.0;
+                actor_spec.latency_us = spec.latency_min.0.0;
                 let master = self.add_actor(&spec.name, name, actor_spec, class, channel);
+                self.add_processor(
+                    master,
+                    spec.processor_speed,
+                    &format!("master {}", spec.name),
+                );
                 self.world.observer.set_queue(master, queue);
             }
         }
@@ -193,7 +203,7 @@ impl ScenarioBuilder<'_> {
                 Some(_) => vec![above[n as usize % above.len()]],
                 None => above.clone(),
             };
-            let own_link = self.world.add_channels(spec.link.carried_bytes_per_s());
+            let own_link = self.add_link(&spec.link, &format!("link of site {}", spec.name));
             let part = RoleConfig::Foreman {
                 site: None,
                 rules: muster_foreman::SiteRules {
@@ -212,8 +222,42 @@ impl ScenarioBuilder<'_> {
             actor_spec.task_cost = spec.task_cost.0;
             actor_spec.parent_links = parents.iter().map(|(_, link)| *link).collect();
             actor_spec.own_link = Some(own_link);
-            let lan = self.world.add_channels(spec.lan.carried_bytes_per_s());
-            self.add_actor(&spec.name, name, actor_spec, class, lan);
+            let lan = self.add_link(&spec.lan, &format!("lan of foreman {}", spec.name));
+            let foreman = self.add_actor(&spec.name, name, actor_spec, class, lan);
+            self.add_processor(
+                foreman,
+                spec.processor_speed,
+                &format!("foreman {}", spec.name),
+            );
+        }
+    }
+
+    /// Adds a link whose load is reported under `name`.
+    fn add_link(&mut self, link: &LinkSpec, name: &str) -> LinkChannels {
+        let share = self.scenario.costs.map_or(1.0, |_| Costs::PAYLOAD_SHARE);
+        let channels = self
+            .world
+            .add_channels((link.carried_bytes_per_s() as f64 * share) as u64);
+        let watched = &mut self.world.observer.watched.channels;
+        watched.push((format!("{name}, towards the workers"), channels.down));
+        watched.push((format!("{name}, from the workers"), channels.up));
+        channels
+    }
+
+    /// Gives a master or foreman its processor and disk, whose loads are reported under `name`.
+    fn add_processor(&mut self, actor: ActorId, speed: f64, name: &str) {
+        let channels = self.world.add_processor(actor, speed);
+        let watched = &mut self.world.observer.watched;
+        watched
+            .processors
+            .push((format!("processor of {name}"), actor));
+        if let Some(channels) = channels {
+            watched
+                .channels
+                .push((format!("transfer rate of {name}"), channels.transfers));
+            watched
+                .channels
+                .push((format!("disk of {name}"), channels.disk));
         }
     }
 
@@ -261,17 +305,10 @@ impl ScenarioBuilder<'_> {
                     .iter()
                     .map(|work| work.tasks.len() as u64)
                     .sum::<u64>();
-                for (n, work) in self.scenario.work.iter().enumerate() {
-                    let wanted = work.master.as_ref();
-                    if wanted.is_none_or(|wanted| *wanted == spec.name)
-                        && self.recorded_work.is_empty()
-                    {
-                        submitted += work.tasks;
-                        match &work.jobs {
-                            Some(jobs) => actions.extend(submit_jobs(n, work, jobs, session)),
-                            None => actions.extend(submit_actions(n, work, session)),
-                        }
-                    }
+                if self.recorded_work.is_empty() {
+                    let own = self.scenario.work.iter().filter(|it| it.is_for(&spec.name));
+                    submitted += own.map(|it| it.tasks).sum::<u64>();
+                    actions = submits::plan(&self.scenario.work, &spec.name, session);
                 }
                 actions.sort_by_key(|(at, _)| *at);
                 for (_, act) in &actions {
@@ -330,6 +367,7 @@ impl ScenarioBuilder<'_> {
                     link: None,
                     peer_bytes_per_s: site.lan.bandwidth.0,
                 };
+                let spec = &spec.at_site(at as u32, site.count);
                 let reader = self.add_demand_reader(spec, &place);
                 pools.open_pool(spec, place, class, reader, self.rng.fork(n as u64));
             }
@@ -347,7 +385,7 @@ impl ScenarioBuilder<'_> {
         let masters = self.scenario.masters.iter().map(|kind| &kind.link);
         let widest = masters.max_by_key(|link| link.carried_bytes_per_s());
         let link = spec.link.as_ref().or(widest);
-        let link = link.map(|link| self.world.add_channels(link.carried_bytes_per_s()));
+        let link = link.map(|link| self.add_link(link, &format!("link of pool {}", spec.name)));
         PoolSite {
             site_name: spec.name.clone(),
             routes,
@@ -413,113 +451,5 @@ fn numbered_name(kind: &str, count: u32, n: u32) -> String {
     match count {
         1 => kind.to_owned(),
         _ => format!("{kind}{}", n + 1),
-    }
-}
-
-/// Splits one body of work into submits.
-fn submit_actions(
-    n: usize,
-    work: &WorkSpec,
-    session: u64,
-) -> impl Iterator<Item = (Time, user::UserAction)> {
-    let template = Arc::new(work_template(n, work));
-    let (own, at) = (work.own_input_bytes.0, Time(0) + work.at.0);
-    let each = BATCH_MAX as u64 / if own > 0 { 2 } else { 1 };
-    let tasks = work.tasks;
-    (0..tasks.div_ceil(each)).map(move |part| {
-        let many = GeneratedTasks {
-            count: each.min(tasks - part * each) as u32,
-            input_bytes: own,
-            salt: mix(session << 40 | (n as u64) << 32 | part),
-        };
-        (
-            at,
-            user::UserAction::SubmitGenerated(template.clone(), many),
-        )
-    })
-}
-
-/// Submits each job at its time, those of one time together.
-fn submit_jobs(
-    n: usize,
-    work: &WorkSpec,
-    jobs: &[ListedTask],
-    session: u64,
-) -> Vec<(Time, user::UserAction)> {
-    let template = Arc::new(work_template(n, work));
-    let input = |job: usize, bytes: u64| InputFile {
-        name: RelPath::new("input").expect("a word is a path"),
-        file: FileRef {
-            digest: digest_from_seed(mix(session << 40 | (n as u64) << 32) ^ job as u64),
-            bytes,
-        },
-        kind: InputKind::Data,
-    };
-    let mut actions: Vec<(Time, Vec<TaskBody>)> = Vec::new();
-    for (number, job) in jobs.iter().enumerate() {
-        let bytes = job.input_bytes.max(work.own_input_bytes.0);
-        let inputs = (bytes > 0).then(|| input(number, bytes));
-        let body = TaskBody {
-            argv: TaskModel::job_argv(n, number).unwrap_or_default(),
-            inputs: inputs.into_iter().collect(),
-            ..TaskBody::default()
-        };
-        let at = Time(0) + work.at.0 + job.at;
-        match actions.last_mut() {
-            Some((last, bodies)) if *last == at && bodies.len() < BATCH_MAX / 2 => {
-                bodies.push(body);
-            }
-            _ => actions.push((at, vec![body])),
-        }
-    }
-    let actions = actions.into_iter();
-    let submit = |(at, bodies)| (at, user::UserAction::Submit(template.clone(), bodies));
-    actions.map(submit).collect()
-}
-
-fn work_template(n: usize, work: &WorkSpec) -> Template {
-    let shared = work.shared_inputs.iter().zip(0_u64..);
-    let inputs = shared.map(|(bytes, at)| InputFile {
-        name: RelPath::new(&format!("shared{at}")).expect("a word and a number are a path"),
-        file: FileRef {
-            digest: digest_from_seed(mix(1 << 60 | (n as u64) << 32 | at)),
-            bytes: bytes.0,
-        },
-        kind: InputKind::Data,
-    });
-    let writes_output = match &work.jobs {
-        Some(jobs) => jobs.iter().any(|job| job.output_bytes > 0),
-        None => work.output_bytes.0 > 0,
-    };
-    let need = match work.jobs {
-        Some(_) => OutputNeed::Optional,
-        None => OutputNeed::Required,
-    };
-    let output = writes_output.then(|| OutputFile {
-        name: output_name(0),
-        need,
-        when: ReturnWhen::Always,
-        location: OutputLocation::Master,
-    });
-    Template {
-        command: Command::Exec(TaskModel::argv(n).unwrap_or_default()),
-        environment: Vec::new(),
-        inputs: inputs.collect(),
-        outputs: output.into_iter().collect(),
-        resources: Resources {
-            cores_milli: work.cores * 1_000,
-            gpus: 0,
-            memory_bytes: work.memory.0,
-            disk_bytes: 0,
-        },
-        policy: Policy {
-            priority: work.priority,
-            retries: work.retries,
-            fast_abort_percent: work.fast_abort.map(|times| (times * 100.0) as u32),
-            algorithm: work.algorithm.unwrap_or(Algorithm::FirstCome),
-            ..Policy::default()
-        },
-        category: work.category.clone(),
-        ..Template::default()
     }
 }

@@ -7,6 +7,7 @@
 mod attempts;
 mod file_traffic;
 mod groups;
+mod scaling;
 mod summary;
 mod traffic;
 
@@ -19,7 +20,7 @@ pub(super) use attempts::LossCause;
 pub(super) use summary::make_report;
 pub(super) use traffic::ActorLevel;
 
-use crate::actor::{ActorId, Observation, Observer};
+use crate::actor::{ActorId, Observation, Observer, SimulatedRun};
 use crate::event_hash::EventHash;
 use crate::run::quantiles::Quantiles;
 use crate::run::report::{Mark, TimelinePoint};
@@ -53,6 +54,11 @@ pub(super) struct RunMetrics {
     running: u64,
     /// Core time of workers while they were up, in core microseconds.
     present_core_us: u128,
+    /// The part of it before the first submit.
+    early_core_us: u128,
+    /// The memory of a worker, by pool.
+    pool_memory: Vec<u64>,
+    pub watched: scaling::WatchedResources,
     timeline: Timeline,
     marks: Vec<Mark>,
     inputs: InputCounts,
@@ -81,8 +87,6 @@ struct ActorMetrics {
 /// Files that attempts needed, and files that were fetched.
 #[derive(Clone, Debug, Default)]
 struct InputCounts {
-    /// Number and bytes of the inputs of one task, by task model.
-    needs_per_model: Vec<(u64, u64)>,
     /// Inputs of runs that started.
     needed: (u64, u64),
     /// Fetched by workers from their parents.
@@ -106,19 +110,6 @@ const TIMELINE_POINTS: usize = 360;
 
 impl RunMetrics {
     pub fn new(scenario: &Scenario) -> Self {
-        let needs = scenario.work.iter().map(|work| {
-            if let Some(jobs) = &work.jobs {
-                // Few lists have files, and none says which are shared.
-                let sum: u64 = jobs.iter().map(|job| job.input_bytes).sum();
-                return (u64::from(sum > 0), sum / jobs.len().max(1) as u64);
-            }
-            let own = u64::from(work.own_input_bytes.0 > 0);
-            let shared: u64 = work.shared_inputs.iter().map(|bytes| bytes.0).sum();
-            (
-                own + work.shared_inputs.len() as u64,
-                shared + work.own_input_bytes.0,
-            )
-        });
         Self {
             event_hash: EventHash::without_contents(),
             attempts: AttemptMetrics::new(scenario),
@@ -132,17 +123,17 @@ impl RunMetrics {
             workers_present: vec![0; scenario.pools.len()],
             running: 0,
             present_core_us: 0,
+            early_core_us: 0,
+            pool_memory: scenario.pools.iter().map(|it| it.memory.0).collect(),
+            watched: Default::default(),
             timeline: Timeline {
                 points: Vec::new(),
                 step: Span::secs(1),
                 next: Time(0),
             },
             marks: Vec::new(),
-            inputs: InputCounts {
-                needs_per_model: needs.collect(),
-                ..InputCounts::default()
-            },
-            file_traffic: FileTraffic::new(),
+            inputs: InputCounts::default(),
+            file_traffic: FileTraffic::new(scenario),
         }
     }
 
@@ -201,6 +192,11 @@ impl RunMetrics {
     /// Returns how many tasks have an outcome that reached their user.
     pub fn tasks_ended(&self) -> u64 {
         self.attempts.tasks_ended()
+    }
+
+    /// Whether a user has submitted tasks.
+    pub fn has_submit(&self) -> bool {
+        self.attempts.first_submit.is_some()
     }
 
     /// Returns when the latest outcome reached its user.
@@ -295,8 +291,11 @@ impl RunMetrics {
     }
 
     fn frame_sent(&mut self, now: Time, from: ActorId, frame: &Frame) {
-        if let Frame::Submit(_) = frame {
-            self.attempts.first_submit.get_or_insert(now);
+        if let Frame::Submit(_) = frame
+            && !self.has_submit()
+        {
+            self.attempts.first_submit = Some(now);
+            self.early_core_us = self.present_core_us(now);
         }
         if let Frame::Submitted(submitted) = frame
             && let Ok((task, _)) = submitted.result
@@ -382,9 +381,47 @@ impl RunMetrics {
         self.actors[actor.0].cores_milli = cores_milli;
     }
 
-    fn run_ended(&mut self, now: Time, attempt: AttemptId, end: attempts::RunEndKind) {
+    fn run_started(&mut self, now: Time, actor: ActorId, run: &SimulatedRun) {
+        self.running += 1;
+        self.inputs.needed.0 += run.inputs.len() as u64;
+        self.inputs.needed.1 += run.inputs.iter().map(|it| it.file.bytes).sum::<u64>();
+        let ActorLevel::Worker { pool } = self.level_of(actor) else {
+            return;
+        };
+        let model = crate::task_model::TaskModel::index_from_argv(&run.argv);
+        let category = model.and_then(|n| self.categories.get(n)).copied();
+        let master = self.masters.get(&run.attempt.key.master).copied();
+        let groups = self.attempts.groups.of_run(
+            master.unwrap_or_default(),
+            category.unwrap_or_default(),
+            pool,
+        );
+        let (cores_milli, of_worker) =
+            (run.resources.cores_milli, self.actors[actor.0].cores_milli);
+        let by_memory = self.pool_memory[pool].checked_div(run.resources.memory_bytes);
+        let slots = u64::from(of_worker / cores_milli.max(1)).min(by_memory.unwrap_or(u64::MAX));
+        let slot_milli = of_worker / slots.max(1) as u32;
+        self.attempts.run_started(
+            actor,
+            run.attempt,
+            attempts::RunUnderWay {
+                since: now,
+                cores_milli,
+                slot_milli,
+                groups,
+            },
+        );
+    }
+
+    fn run_ended(
+        &mut self,
+        now: Time,
+        actor: ActorId,
+        attempt: AttemptId,
+        end: attempts::RunEndKind,
+    ) {
         self.running -= 1;
-        self.attempts.run_ended(now, attempt, end);
+        self.attempts.run_ended(now, actor, attempt, end);
     }
 }
 
@@ -416,39 +453,21 @@ impl Observer for RunMetrics {
             Observation::RunStarted {
                 actor,
                 run: run_spec,
-            } => {
-                self.running += 1;
-                let program = crate::task_model::TaskModel::index_from_argv(&run_spec.argv);
-                if let Some((files, bytes)) =
-                    program.and_then(|n| self.inputs.needs_per_model.get(n))
-                {
-                    self.inputs.needed.0 += files;
-                    self.inputs.needed.1 += bytes;
-                }
-                let ActorLevel::Worker { pool } = self.level_of(*actor) else {
-                    return;
-                };
-                let category = program.and_then(|n| self.categories.get(n)).copied();
-                let master = self.masters.get(&run_spec.attempt.key.master).copied();
-                let groups = self.attempts.groups.of_run(
-                    master.unwrap_or_default(),
-                    category.unwrap_or_default(),
-                    pool,
-                );
-                let cores_milli = run_spec.resources.cores_milli;
-                self.attempts
-                    .run_started(now, run_spec.attempt, cores_milli, groups);
-            }
+            } => self.run_started(now, *actor, run_spec),
             Observation::RunEnded {
-                attempt, result, ..
+                actor,
+                attempt,
+                result,
             } => {
-                let end = attempts::RunEndKind::Ended {
-                    is_ok: result.result.is_ok(),
-                };
-                self.run_ended(now, *attempt, end);
+                let cause = result
+                    .interruption
+                    .as_ref()
+                    .map_or(LossCause::Application, |_| LossCause::Checkpoint);
+                let end = attempts::RunEndKind::Ended(result.result.is_err().then_some(cause));
+                self.run_ended(now, *actor, *attempt, end);
             }
-            Observation::RunKilled { attempt, .. } => {
-                self.run_ended(now, *attempt, attempts::RunEndKind::Killed)
+            Observation::RunKilled { actor, attempt, .. } => {
+                self.run_ended(now, *actor, *attempt, attempts::RunEndKind::Killed)
             }
             Observation::InvariantBroken {
                 checker,

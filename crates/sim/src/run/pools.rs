@@ -126,6 +126,8 @@ pub(super) struct Pools {
     event_queue: EventQueue<PoolEvent>,
     pools: Vec<Pool>,
     machine_count: u32,
+    /// Whether a worker needs all the time of its notice, to send checkpoints.
+    pub waits_for_checkpoints: bool,
     /// Pilots that are not gone.
     pilots_left: usize,
 }
@@ -538,14 +540,7 @@ impl Pools {
             Some(host) => host.machine.min(pool_state.machines.len() - 1),
             None => pool_state.rng.below(pool_state.machines.len() as u64) as usize,
         };
-        if pool_state.pilots[pilot].actor == NOT_STARTED {
-            let actor = world.add_host(pool_state.actor_spec(pilot, machine));
-            pool_state.pilots[pilot].actor = actor;
-            world.observer.set_kind(actor, pool_state.kind);
-            world
-                .observer
-                .set_cores(actor, pool_state.spec.cores * 1_000);
-        }
+        pool_state.ensure_host(pilot, machine, world);
         let (part, speed) = (
             pool_state.role_config(pilot, machine),
             pool_state.machines[machine],
@@ -582,8 +577,13 @@ impl Pools {
                 session,
             };
             self.event_queue.schedule(at, told);
+            let needed = if self.waits_for_checkpoints {
+                notice.0
+            } else {
+                SHUTDOWN_TIME
+            };
             self.event_queue
-                .schedule((at + SHUTDOWN_TIME).min(now + lasts).max(at), end);
+                .schedule((at + needed).min(now + lasts).max(at), end);
         } else {
             self.event_queue.schedule(now + lasts, end);
         }
@@ -657,6 +657,21 @@ impl Pool {
     /// Whether it asks for workers again and again.
     fn asks_for_more(&self) -> bool {
         self.kept.is_some() || self.spec.request_interval.is_some()
+    }
+
+    /// Adds the host of a pilot at its first start.
+    fn ensure_host(
+        &mut self,
+        pilot: usize,
+        machine: usize,
+        world: &mut World<RoleMachine, RunMetrics>,
+    ) {
+        if self.pilots[pilot].actor == NOT_STARTED {
+            let actor = world.add_host(self.actor_spec(pilot, machine));
+            self.pilots[pilot].actor = actor;
+            world.observer.set_kind(actor, self.kind);
+            world.observer.set_cores(actor, self.spec.cores * 1_000);
+        }
     }
 
     fn worker_name(&self, pilot: usize) -> String {

@@ -44,6 +44,9 @@ pub struct RunReport {
     pub goodput: f64,
     /// From the first submit to the last outcome, or to the end of the span.
     pub makespan_s: f64,
+    /// Throughput, loads and the bottleneck.
+    #[serde(flatten)]
+    pub scaling: Scaling,
     /// When parts of the tasks had their outcomes, in seconds since the first submit.
     pub done: DoneTimes,
     /// Results, losses and waiting times by master, category, pool and site.
@@ -90,6 +93,40 @@ pub struct RunReport {
     pub event_us: f64,
     /// The hash of all events, in hexadecimal.
     pub trace_hash: String,
+}
+
+/// How well a run has used its workers, and what has limited it. All is counted from the first submit.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct Scaling {
+    /// Whether the scenario has `costs`.
+    pub has_costs: bool,
+    /// Successful results in a second.
+    pub throughput_per_s: f64,
+    /// The core time of successful results, divided by the time of the run.
+    pub speedup: f64,
+    /// The core time of successful results, divided by that of the workers while they were up.
+    pub efficiency: f64,
+    /// The share of the time in which the processor of the busiest master has worked.
+    pub master_load: f64,
+    /// The same for foremen.
+    pub foreman_load: f64,
+    /// The share of the workers' slots that runs have occupied.
+    pub worker_load: f64,
+    /// The greatest loads, in descending order.
+    pub loads: Vec<ResourceLoad>,
+    /// What has limited the run.
+    pub bottleneck: String,
+    /// Keys that have had no or another effect, and what is assumed.
+    pub notes: Vec<String>,
+}
+
+/// The share of a run's time that one thing alone would need.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct ResourceLoad {
+    /// Its description. Of several hosts or links of a kind, the busiest counts.
+    pub name: String,
+    /// The share, from 0 to 1.
+    pub load: f64,
 }
 
 /// What the time of a pool's jobs was used for, in hours of a job.

@@ -1,9 +1,11 @@
-//! Lists of jobs, each with its own times and needs: tables, files of the Parallel Workloads Archive (SWF), and transactions
-//! logs of Work Queue.
+//! Lists of jobs, each with its own times and needs: tables, files of the Parallel Workloads Archive (SWF), transactions
+//! logs of Work Queue, and workflows in WfFormat.
 
+mod graph;
 mod swf;
 mod table;
 mod transactions;
+mod wfformat;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,8 +14,11 @@ use muster_proto::Span;
 
 use super::Duration;
 
+pub use graph::{LinkedFile, NamedFile, TaskLinks, TaskNames};
+pub use table::write_table;
+
 /// One task of a list.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListedTask {
     /// The time of its submit.
     pub at: Span,
@@ -23,10 +28,16 @@ pub struct ListedTask {
     pub input_bytes: u64,
     /// The size of its output; none if 0.
     pub output_bytes: u64,
+    /// Whether the list has no run time, so that the work's is drawn.
+    pub is_untimed: bool,
+    /// Whether each of its attempts fails.
+    pub fails: bool,
+    /// Its place in a graph, if its list has predecessors or named files.
+    pub links: Option<Box<TaskLinks>>,
 }
 
 /// What jobs of one template have in common.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobKind {
     /// Their category.
     pub category: String,
@@ -34,6 +45,8 @@ pub struct JobKind {
     pub cores: u32,
     /// Memory of each.
     pub memory_bytes: u64,
+    /// What they add to the priority of their work.
+    pub priority: i32,
 }
 
 /// Jobs by kind, each kind in the order of their submits; at least one.
@@ -66,13 +79,29 @@ pub enum InvalidJobs {
     /// There are more jobs than can be simulated.
     #[error("has more than {JOBS_MAX} jobs")]
     TooMany,
+    /// A predecessor's name is that of no task, or of several.
+    #[error("lets a task wait for {0:?}, which is not the `id` of exactly one task")]
+    Predecessor(String),
+    /// Several tasks write a file that another reads.
+    #[error("has several tasks that write the input {0:?}")]
+    SeveralWriters(String),
+    /// Tasks wait for each other.
+    #[error("has tasks that wait for each other, so that task {0} could never start")]
+    Cycle(String),
+    /// A JSON document is no workflow.
+    #[error("is no workflow in WfFormat 1.4 to 1.6: {0}")]
+    Workflow(String),
 }
 
 /// A job as it was found, before jobs are sorted by kind.
-#[derive(Clone, Debug)]
-struct FoundJob {
-    kind: JobKind,
-    job: ListedTask,
+#[derive(Clone, Debug, Default)]
+pub struct FoundJob {
+    /// What it shares with others.
+    pub kind: JobKind,
+    /// Its times.
+    pub job: ListedTask,
+    /// Its name, and those of its predecessors and files.
+    pub names: Option<Box<TaskNames>>,
 }
 
 /// Reads a list of jobs in any of the formats. `usual` has what the list does not say.
@@ -80,7 +109,9 @@ struct FoundJob {
 /// # Errors
 /// There are no jobs, or invalid ones.
 pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
-    let mut found = if transactions::is_log(text) {
+    let mut found = if wfformat::is_json(text) {
+        wfformat::read(text, usual)?
+    } else if transactions::is_log(text) {
         transactions::read(text, usual)
     } else if swf::is_swf(text) {
         swf::read(text, usual)?
@@ -92,9 +123,10 @@ pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
     }
     let first = found.iter().map(|found| found.job.at).min();
     let offset = offset_of(first.ok_or(InvalidJobs::Empty)?);
+    graph::link(&mut found)?;
     found.sort_by_key(|found| found.job.at);
     let mut kinds: BTreeMap<JobKind, Vec<ListedTask>> = BTreeMap::new();
-    for FoundJob { kind, mut job } in found {
+    for FoundJob { kind, mut job, .. } in found {
         job.at = job.at - offset;
         kinds.entry(kind).or_default().push(job);
     }
@@ -122,11 +154,11 @@ pub(super) fn parse_span(text: &str) -> Option<Span> {
 
 /// Whether a text is a list that is no table, so that semicolons and tabs separate nothing.
 pub fn is_no_table(text: &str) -> bool {
-    transactions::is_log(text) || swf::is_swf(text)
+    wfformat::is_json(text) || transactions::is_log(text) || swf::is_swf(text)
 }
 
 /// Returns a name for a category that may have any characters.
-fn category_name(text: &str) -> String {
+pub fn category_name(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let plain = text.chars().map(|c| if is_plain(c) { c } else { '_' });
     plain.take(CATEGORY_CHARS_MAX).collect()

@@ -58,7 +58,12 @@ impl<'d> OverrideSet<'d> {
         self.settable.extend(bare.map(str::to_owned));
         let mut last = None;
         for (change, used) in self.all.iter().zip(&mut self.used) {
-            if change.key == path || Some(change.key) == bare {
+            // Such as `link.latency`.
+            let is_end = change.key.contains('.')
+                && path
+                    .strip_suffix(change.key)
+                    .is_some_and(|it| it.ends_with('.'));
+            if change.key == path || is_end || Some(change.key) == bare {
                 *used = true;
                 last = Some((change.text.as_str(), &change.value));
             }

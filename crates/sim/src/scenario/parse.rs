@@ -132,15 +132,19 @@ pub(super) fn load(
     };
     let mut scenario = scenario(TableReader::root(&mut reader, document.get_ref()))?;
     reader.overrides.check_all_used()?;
+    totals::deal_out(&mut scenario)?;
     validate(&scenario, &reader.entry_locations, &reader.references)?;
     scenario.sites.retain(|site| site.count > 0);
+    scenario.notes.extend(work_keys::notes(&scenario.work));
     Ok(scenario)
 }
 
 fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> {
     keys.ignore("variants");
-    let about = keys.require("about", TableReader::text)?;
+    let about = keys.text("about")?.unwrap_or_default();
     let span = keys.nonzero_duration("span")?;
+    let costs = Costs::read(&mut keys)?;
+    let has_peer_transfers = keys.boolean("peer_transfers")?.unwrap_or(true);
     let mut claimed = keys.table("claims")?;
     let claims = claimed.numbers(&CLAIM_NAMES)?.into_iter().collect();
     claimed.finish()?;
@@ -150,9 +154,13 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
     let masters = keys.each("master", "name", master)?;
     let sites = keys.each("site", "name", site)?;
     let pools = keys.each("pool", "name", pool)?;
-    let work = keys.each("work", "category", work)?;
+    let work = keys.each("work", "category", work_keys::read)?;
     let kinds: Vec<usize> = work.iter().map(Vec::len).collect();
-    let work: Vec<WorkSpec> = work.into_iter().flatten().collect();
+    let work: Vec<WorkSpec> = work
+        .into_iter()
+        .enumerate()
+        .flat_map(|(table, all)| all.into_iter().map(move |it| WorkSpec { table, ..it }))
+        .collect();
     keys.repeat_locations("work", &kinds);
     let events = keys.each("event", "label", event)?;
     keys.refuse_unknown()?;
@@ -176,6 +184,9 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
         pools,
         events,
         disk: DiskSpec { fsync },
+        costs,
+        has_peer_transfers,
+        notes: Vec::new(),
     })
 }
 
@@ -184,6 +195,10 @@ fn master(mut keys: TableReader<'_, '_>) -> Result<MasterSpec, InvalidScenario> 
         name: keys.require("name", TableReader::name)?,
         count: keys.count("count", 1..=MASTERS_MAX)?.unwrap_or(1),
         link: link(keys.table("link")?, LinkSpec::default())?,
+        latency_min: keys.table("link")?.duration("latency")?.unwrap_or_default(),
+        processor_speed: keys
+            .number("processor_speed", SPEED_MIN..=SPEED_MAX)?
+            .unwrap_or(1.0),
         weight: keys.number("weight", 0.001..=WEIGHT_MAX)?,
         task_cost: keys.duration("task_cost")?.unwrap_or_default(),
     };
@@ -197,6 +212,9 @@ fn site(mut keys: TableReader<'_, '_>) -> Result<SiteSpec, InvalidScenario> {
         parent: keys.reference("under", ReferenceKind::Above)?,
         link: link(keys.table("link")?, LinkSpec::default())?,
         lan: link(keys.table("lan")?, LinkSpec::lan())?,
+        processor_speed: keys
+            .number("processor_speed", SPEED_MIN..=SPEED_MAX)?
+            .unwrap_or(1.0),
         cache: keys.bytes("cache")?.unwrap_or(SiteSpec::CACHE),
         task_cost: keys.duration("task_cost")?.unwrap_or_default(),
     };
@@ -214,7 +232,10 @@ fn link(mut keys: TableReader<'_, '_>, usual: LinkSpec) -> Result<LinkSpec, Inva
 
 fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
     let hosts = keys.host_times("hosts")?;
+    let total_workers = keys.count("total_workers", 1..=WORKERS_MAX)?;
     let machines = match &hosts {
+        // One for each worker, when these are dealt out.
+        None if total_workers.is_some() => keys.count("machines", 1..=WORKERS_MAX)?.unwrap_or(0),
         Some(hosts) => u32::try_from(hosts.hosts().len()).unwrap_or(WORKERS_MAX),
         None => keys.require("machines", |keys, key| keys.count(key, 1..=WORKERS_MAX))?,
     };
@@ -223,13 +244,17 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
         kind: keys
             .one_of("kind", &PoolKind::ALL)?
             .unwrap_or(PoolKind::Condor),
-        site: keys.reference("site", ReferenceKind::Sites)?,
+        site: keys.reference(
+            "site",
+            total_workers.map_or(ReferenceKind::Sites, |_| ReferenceKind::SitesOrNone),
+        )?,
         link: if keys.has("link") {
             Some(link(keys.table("link")?, LinkSpec::default())?)
         } else {
             None
         },
         machines,
+        total_workers,
         unused_share: keys.number("unused", 0.0..=UNUSED_MAX)?.unwrap_or(0.0),
         speed: if keys.has("speed") {
             Some(speed(keys.table("speed")?)?)
@@ -294,66 +319,6 @@ fn speed(mut keys: TableReader<'_, '_>) -> Result<SpeedDistribution, InvalidScen
         sd: keys.number("sd", 0.0..=SPEED_MAX)?.unwrap_or(0.0),
     };
     keys.finish().map(|()| spec)
-}
-
-/// Reads the work of one table: of a list of jobs, an entry for each kind.
-fn work(mut keys: TableReader<'_, '_>) -> Result<Vec<WorkSpec>, InvalidScenario> {
-    let priority = keys.integer("priority", i64::from(i32::MIN)..=i64::from(i32::MAX))?;
-    let cores = keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1);
-    let memory = keys.bytes("memory")?.unwrap_or_default();
-    let has_list = keys.has("from");
-    let category = if has_list {
-        keys.name("category")?.unwrap_or_else(|| "jobs".to_owned())
-    } else {
-        keys.require("category", TableReader::name)?
-    };
-    let usual = JobKind {
-        category: category.clone(),
-        cores,
-        memory_bytes: memory.0,
-    };
-    let list = keys.jobs("from", &usual)?.unwrap_or_default();
-    let (tasks, run_time) = if has_list {
-        (0, Dist::Fixed(Duration::default()))
-    } else {
-        (
-            keys.require("tasks", |keys, key| keys.count(key, 1..=TASKS_MAX))?,
-            keys.require("run", TableReader::dist)?,
-        )
-    };
-    let spec = WorkSpec {
-        master: keys.reference("master", ReferenceKind::Masters)?,
-        tasks: u64::from(tasks),
-        at: keys.duration("at")?.unwrap_or_default(),
-        category,
-        cores,
-        memory,
-        run_time,
-        jobs: None,
-        failure_probability: keys.number("fails", 0.0..=1.0)?.unwrap_or(0.0),
-        hang_probability: keys.number("hangs", 0.0..=1.0)?.unwrap_or(0.0),
-        // Both conversions are within their bounds.
-        retries: keys.count("retries", 0..=65_535)?.unwrap_or(0) as u16,
-        priority: priority.unwrap_or(0) as i32,
-        fast_abort: keys.number("fast_abort", 1.0..=FAST_ABORT_MAX)?,
-        algorithm: keys.one_of("algorithm", &Algorithm::ALL)?,
-        shared_inputs: keys.file_sizes("shared_inputs")?.unwrap_or_default(),
-        own_input_bytes: keys.bytes("own_input")?.unwrap_or_default(),
-        output_bytes: keys.bytes("output")?.unwrap_or_default(),
-    };
-    keys.finish()?;
-    if !has_list {
-        return Ok(vec![spec]);
-    }
-    let kinds = list.into_iter().map(|(kind, jobs)| WorkSpec {
-        tasks: jobs.len() as u64,
-        category: kind.category,
-        cores: kind.cores,
-        memory: Bytes(kind.memory_bytes),
-        jobs: Some(jobs),
-        ..spec.clone()
-    });
-    Ok(kinds.collect())
 }
 
 fn event(mut keys: TableReader<'_, '_>) -> Result<EventSpec, InvalidScenario> {
@@ -421,9 +386,9 @@ const SITES_MAX: u32 = 10_000;
 /// Ten times what `million.toml` has.
 const WORKERS_MAX: u32 = 10_000_000;
 /// Ten times what `million.toml` has.
-const TASKS_MAX: u32 = 100_000_000;
+pub(super) const TASKS_MAX: u32 = 100_000_000;
 /// More than any machine has, and far below the limit of 32 bits in thousandths.
-const CORES_MAX: u32 = 10_000;
+pub(super) const CORES_MAX: u32 = 10_000;
 /// Each packet is sent ten times on average; above this the link is useless.
 const LOSS_MAX: f64 = 0.9;
 /// Above this a pool learns next to nothing of its jobs.
@@ -436,5 +401,3 @@ const UNUSED_MAX: f64 = 0.99;
 const SPEED_MIN: f64 = 0.01;
 /// A hundred times the reference.
 const SPEED_MAX: f64 = 100.0;
-/// Far above any useful value, and fits into percent.
-const FAST_ABORT_MAX: f64 = 10_000.0;

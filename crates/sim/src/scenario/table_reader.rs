@@ -4,6 +4,8 @@
 //! requested: [`TableReader::finish`] refuses all others and suggests the nearest. Overrides (`--set`) take
 //! precedence wherever their key is requested.
 
+mod distributions;
+
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
@@ -16,8 +18,7 @@ use super::overrides::OverrideSet;
 use super::parse::{InvalidScenario, LoadContext, SourceLocation};
 use super::suggestions::{is_likely_typo, suggest};
 use super::validate::{Reference, ReferenceKind};
-use super::{Bytes, DailyHours, Dist, Duration, HostTimes, MeasuredTimes, Rate};
-use super::{SHAPE_MAX, SHAPE_MIN, SPREAD_MAX};
+use super::{Bytes, DailyHours, Dist, Duration, HostTimes, Rate};
 
 /// A table with the context for reading it.
 #[derive(Debug)]
@@ -258,135 +259,56 @@ impl<'r, 'd> TableReader<'r, 'd> {
         })
     }
 
-    /// Reads a distribution.
-    pub fn dist(&mut self, key: &'static str) -> Result<Option<Dist>, InvalidScenario> {
-        let Some(found) = self.find_value(key, self.reach) else {
-            return Ok(None);
-        };
-        let DeValue::Table(table) = found.value else {
-            let fixed = parse_quantity(
-                found.value,
-                "a length of time such as \"90s\" or a distribution",
-            );
-            return fixed
-                .map(|always| Some(Dist::Fixed(always)))
-                .map_err(|complaint| self.error(found.location, key, &complaint));
-        };
-        let mut entries = table.iter();
-        let (Some((kind, parameters)), None) = (entries.next(), entries.next()) else {
-            let complaint = format!(
-                "must name one distribution, of {}",
-                DISTRIBUTIONS.join(", ")
-            );
-            return Err(self.error(found.location, key, &complaint));
-        };
-        let location = self.reader.locate(found.location, kind.span());
-        let Some(kind) = DISTRIBUTIONS
-            .into_iter()
-            .find(|known| known == kind.get_ref())
-        else {
-            let advice = suggest(kind.get_ref(), DISTRIBUTIONS.into_iter());
-            let complaint = format!("knows no distribution `{}`; {advice}", kind.get_ref());
-            return Err(self.error(location, key, &complaint));
-        };
-        let inner = FoundValue {
-            value: parameters.get_ref(),
-            location,
-        };
-        if kind == "trace" && inner.value.is_str() {
-            let file = inner.value.as_str().unwrap_or_default();
-            return self.measured_dist(key, location, file, None).map(Some);
-        }
-        self.parameters(key, kind, inner)?
-            .parse_dist(kind)
-            .map(Some)
-    }
-
-    /// Returns a reader for a distribution's parameters.
-    fn parameters(
-        &mut self,
-        key: &'static str,
-        kind: &'static str,
-        found: FoundValue<'d>,
-    ) -> Result<TableReader<'_, 'd>, InvalidScenario> {
-        let DeValue::Table(table) = found.value else {
-            let complaint = format!(
-                "must have the parameters of `{kind}` in braces, not {}",
-                describe_value(found.value)
-            );
-            return Err(self.error(found.location, key, &complaint));
-        };
-        Ok(TableReader {
-            title: format!("the {kind} `{key}` of {}", self.title),
-            path: join_path(&join_path(&self.path, key), kind),
-            reader: self.reader,
-            table: Some(table),
-            location: found.location,
-            reach: OverrideReach::Dotted,
-            known_keys: Vec::new(),
+    /// Reads `true` or `false`.
+    pub fn boolean(&mut self, key: &'static str) -> Result<Option<bool>, InvalidScenario> {
+        self.get(key, |value| {
+            value
+                .as_bool()
+                .ok_or_else(|| format!("must be true or false, not {}", describe_value(value)))
         })
     }
 
-    /// Reads the parameters of this kind of distribution.
-    fn parse_dist(mut self, kind: &'static str) -> Result<Dist, InvalidScenario> {
-        let dist = match kind {
-            "uniform" => {
-                let low = self.require("low", Self::duration)?;
-                let high = self.require("high", Self::nonzero_duration)?;
-                if low > high {
-                    return Err(self.error(self.location, "low", "must not be above `high`"));
-                }
-                Dist::Uniform { low, high }
-            }
-            "exponential" => Dist::Exponential {
-                mean: self.require("mean", Self::nonzero_duration)?,
-            },
-            "weibull" => Dist::Weibull {
-                mean: self.require("mean", Self::nonzero_duration)?,
-                shape: self
-                    .require("shape", |keys, key| keys.number(key, SHAPE_MIN..=SHAPE_MAX))?,
-            },
-            "gamma" | "lognormal" => {
-                let mean = self.require("mean", Self::nonzero_duration)?;
-                let sd = self.require("sd", Self::duration)?;
-                if sd.0.as_secs_f64() > SPREAD_MAX * mean.0.as_secs_f64() {
-                    let complaint = format!("must be at most {SPREAD_MAX} times `mean`");
-                    return Err(self.error(self.location, "sd", &complaint));
-                }
-                match kind {
-                    "gamma" => Dist::Gamma { mean, sd },
-                    _ => Dist::Lognormal { mean, sd },
-                }
-            }
-            _ => {
-                let file = self.require("file", Self::text)?;
-                let column = self.require("column", Self::text)?;
-                let place = self.location;
-                self.measured_dist("file", place, &file, Some(column))?
-            }
+    /// Reads a text, or a list of them.
+    pub fn texts(&mut self, key: &'static str) -> Result<Option<Vec<String>>, InvalidScenario> {
+        let text = |value: &DeValue<'_>| {
+            value
+                .as_str()
+                .map(str::to_owned)
+                .ok_or_else(|| format!("must have names in quotes, not {}", describe_value(value)))
         };
-        self.finish().map(|()| dist)
+        self.get(key, |value| match value.as_array() {
+            Some(all) => all.iter().map(|it| text(it.get_ref())).collect(),
+            None => Ok(vec![text(value)?]),
+        })
     }
 
-    /// Reads a distribution from a file.
-    fn measured_dist(
+    /// Reads a table of durations with any keys.
+    pub fn durations(
         &mut self,
         key: &'static str,
-        place: SourceLocation<'d>,
-        file: &str,
-        column: Option<String>,
-    ) -> Result<Dist, InvalidScenario> {
-        let read = self.reader.read_file(file);
-        let trace = match &read {
-            Ok(text) => MeasuredTimes::read(text, column.as_deref()).map_err(|why| why.to_string()),
-            Err(why) => Err(format!("cannot be read: {why}")),
-        };
-        trace.map(Dist::Measured).map_err(|why| {
-            self.error(
-                place,
-                key,
-                &format!("wants the trace `{file}`, which {why}"),
-            )
+    ) -> Result<Option<Vec<(String, Duration)>>, InvalidScenario> {
+        self.get(key, |value| {
+            let table = value
+                .as_table()
+                .ok_or("must be a table such as { align = \"5min\" }")?;
+            let entries = table.iter().map(|(name, it)| {
+                Ok((
+                    name.get_ref().to_string(),
+                    parse_quantity(it.get_ref(), Duration::EXAMPLE)?,
+                ))
+            });
+            entries.collect()
+        })
+    }
+
+    /// Reads the list of jobs that is the text of `key`.
+    pub fn inline_jobs(
+        &mut self,
+        key: &'static str,
+        usual: &JobKind,
+    ) -> Result<Option<JobList>, InvalidScenario> {
+        self.get(key, |value| {
+            job_list::read(value.as_str().unwrap_or_default(), usual).map_err(|why| why.to_string())
         })
     }
 
@@ -451,12 +373,23 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     /// Returns a reader for the table under `key`, which is empty if there is none.
     pub fn table(&mut self, key: &'static str) -> Result<TableReader<'_, 'd>, InvalidScenario> {
+        self.table_or_word(key, None)
+    }
+
+    /// The same, where `word` stands for the empty table.
+    pub fn table_or_word(
+        &mut self,
+        key: &'static str,
+        word: Option<&str>,
+    ) -> Result<TableReader<'_, 'd>, InvalidScenario> {
         let found = self.find_value(key, OverrideReach::Dotted);
         let (table, location) = match found.map(|found| (found.value, found.location)) {
             None => (None, self.location),
             Some((DeValue::Table(table), location)) => (Some(table), location),
+            Some((DeValue::String(text), location)) if word == Some(text) => (None, location),
             Some((other, location)) => {
-                let complaint = format!("must be a table, not {}", describe_value(other));
+                let or_word = word.map(|it| format!(" or {it:?}")).unwrap_or_default();
+                let complaint = format!("must be a table{or_word}, not {}", describe_value(other));
                 return Err(self.error(location, key, &complaint));
             }
         };
@@ -543,7 +476,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
         }
     }
 
-    fn complain(&self, complaint: &str) -> InvalidScenario {
+    /// Makes an error about this table.
+    pub fn complain(&self, complaint: &str) -> InvalidScenario {
         self.location.error(format!("{} {complaint}", self.title))
     }
 

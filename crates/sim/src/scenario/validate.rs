@@ -26,6 +26,8 @@ pub(super) enum ReferenceKind {
     Masters,
     /// A kind of sites.
     Sites,
+    /// A kind of sites whose count may be 0.
+    SitesOrNone,
     /// A kind of sites or masters.
     Above,
     /// A pool.
@@ -126,6 +128,7 @@ impl Validator<'_, '_> {
         let (stands, what) = match reference.kind {
             ReferenceKind::Masters => (kinds_of_masters().any(is_kind), "[[master]]"),
             ReferenceKind::Sites => (kinds_of_sites().any(is_kind), "[[site]]"),
+            ReferenceKind::SitesOrNone => (kinds_of_sites().any(|it| it.0 == name), "[[site]]"),
             ReferenceKind::Above => (
                 kinds_of_sites().chain(kinds_of_masters()).any(is_kind),
                 "[[site]] or [[master]]",
@@ -154,7 +157,9 @@ impl Validator<'_, '_> {
         let masters = masters.map(|master| (master.name.as_str(), master.count));
         let kinds: Vec<(&str, u32)> = match wanted {
             ReferenceKind::Masters => masters.collect(),
-            ReferenceKind::Sites | ReferenceKind::OneSite => sites.collect(),
+            ReferenceKind::Sites | ReferenceKind::SitesOrNone | ReferenceKind::OneSite => {
+                sites.collect()
+            }
             ReferenceKind::Above | ReferenceKind::OneProcess => sites.chain(masters).collect(),
             ReferenceKind::Pool => {
                 let pools = self.scenario.pools.iter();
@@ -251,12 +256,49 @@ impl Validator<'_, '_> {
                     Some(name) => *name == master.name,
                     None => true,
                 });
+            self.check_names_of_work(at)
+                .map_err(|what| self.error_at("work", at, what))?;
             for master in masters {
                 self.fits(work, master)
                     .map_err(|what| self.error_at("work", at, what))?;
             }
         }
         Ok(())
+    }
+
+    /// Checks the names in `after` and `prefer`.
+    fn check_names_of_work(&self, at: usize) -> Result<(), String> {
+        let Scenario {
+            work: all,
+            sites,
+            pools,
+            ..
+        } = self.scenario;
+        let (work, category) = (&all[at], &all[at].category);
+        if let Some(name) = &work.after {
+            let mut named = all[..at]
+                .iter()
+                .filter(|it| it.category == *name)
+                .peekable();
+            let suits = |it: &WorkSpec| it.jobs.is_none() && it.master == work.master;
+            if named.peek().is_none() || !named.chain([work]).all(suits) {
+                return Err(format!(
+                    "`after` of work `{category}` must name an earlier [[work]] of the same master, and neither may be a list"
+                ));
+            }
+        }
+        let is_known = |name: &&String| {
+            let is_host = |pool: &PoolSpec| {
+                is_one_of(name, &format!("{}-m", pool.name), pool.machines.max(2))
+            };
+            sites.iter().any(|it| is_one_of(name, &it.name, it.count))
+                || pools
+                    .iter()
+                    .any(|it| it.site.is_none() && it.name == **name || is_host(it))
+        };
+        work.preferred.iter().find(|it| !is_known(it)).map_or(Ok(()), |name| {
+            Err(format!("`prefer` of work `{category}` has `{name}`, which is no site, no pool without a site, and no machine such as `{}-m1`", pools[0].name))
+        })
     }
 
     fn fits(&self, work: &WorkSpec, master: &MasterSpec) -> Result<(), String> {

@@ -17,6 +17,8 @@ use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 /// The pause before a refused request is repeated.
 const REPEAT_PAUSE: Span = Span::secs(1);
 
+/// Submits from which on adjacent ranges are joined. Chaos tests, whose restores lose single submits, have fewer.
+const SEPARATE_RANGES_MAX: usize = 256;
 /// The numbers behind each submit that a cancellation covers too.
 const NEIGHBOURS: u64 = 8;
 
@@ -86,9 +88,18 @@ impl User {
         };
         let range = (first, TaskId(first.0 + u64::from(count) - 1));
         self.submits.push(range);
+        self.task_counts
+            .push(self.task_counts.last().unwrap_or(&0) + u64::from(count));
         // A master keeps the outcomes of batch jobs for no user.
         if submit.template.batch_job.is_none() {
-            self.ranges.push(range);
+            match self
+                .ranges
+                .get_mut(SEPARATE_RANGES_MAX..)
+                .and_then(<[_]>::last_mut)
+            {
+                Some((_, last)) if last.0 + 1 == first.0 => *last = range.1,
+                Some(_) | None => self.ranges.push(range),
+            }
             self.watch_outcomes(out);
         }
         if self.has_retries {
@@ -208,15 +219,12 @@ impl User {
 
     /// Returns the number of the user's `n`-th task.
     fn nth_task(&self, n: u64) -> TaskId {
-        let mut tasks = self
+        let at = self.task_counts.partition_point(|count| *count < n);
+        let (_, last) = self
             .submits
-            .iter()
-            .flat_map(|(first, last)| first.0..=last.0);
-        TaskId(
-            tasks
-                .nth(n as usize - 1)
-                .expect("a script refers to earlier submits"),
-        )
+            .get(at)
+            .expect("a script refers to earlier submits");
+        TaskId(last.0 - (self.task_counts[at] - n))
     }
 }
 

@@ -123,7 +123,7 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
     let mut toml = format!(
         "# Written by `muster sim validate`. Its own simulation gives each task its own row of {name}.csv, in order;\n\
          # `muster sim run` draws from them.\n\
-         about = \"{about}.\"\n\n\
+         about = \"{about}.\"\ncosts = \"measured\"\n\n\
          [disk]\nfsync = \"{fsync_us}us\"\n\n\
          [[master]]\nname = \"{MASTER}\"\nlink = {link}\n\n\
          [[work]]\ncategory = \"{name}\"\nat = \"{at}us\"\ntasks = {tasks}\nrun = {{ trace = \"{name}.csv\" }}\n",

@@ -74,6 +74,13 @@ struct Channel {
     /// While rates are computed: the bandwidth that is left, and the transfers that have no rate yet.
     left: f64,
     waiting: u64,
+    /// The share of its bandwidth that is used, and since when.
+    load: f64,
+    load_since: Time,
+    /// The sum of the earlier loads, each times its seconds.
+    used_s: f64,
+    /// The time since which it is full.
+    full_since: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -106,6 +113,10 @@ impl Bandwidth {
             round: 0,
             left: 0.0,
             waiting: 0,
+            load: 0.0,
+            load_since: Time(0),
+            used_s: 0.0,
+            full_since: None,
         });
         ChannelId(self.channels.len() as u32 - 1)
     }
@@ -271,6 +282,24 @@ impl Bandwidth {
                 self.set_rate(now, path, now_share);
             }
         }
+        for id in channels {
+            let used_s = self.used_seconds(now, id);
+            let channel = &mut self.channels[id.0 as usize];
+            (channel.used_s, channel.load_since) = (used_s, now);
+            channel.load = 1.0 - channel.left / channel.bytes_per_s as f64;
+            channel.full_since = (channel.load > 0.99).then(|| channel.full_since.unwrap_or(now));
+        }
+    }
+
+    /// Returns the seconds that a channel needs at its full rate for the bytes that have crossed it.
+    pub fn used_seconds(&self, now: Time, channel: ChannelId) -> f64 {
+        let channel = &self.channels[channel.0 as usize];
+        channel.used_s + channel.load * now.since(channel.load_since).as_secs_f64()
+    }
+
+    /// Returns the time since which transfers use all of a channel.
+    pub fn full_since(&self, channel: ChannelId) -> Option<Time> {
+        self.channels[channel.0 as usize].full_since
     }
 
     /// Returns the channels and paths that are connected with changed channels, and prepares the channels.

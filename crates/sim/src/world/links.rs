@@ -60,7 +60,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let link = process.links.allocate();
         let actor_spec = &self.actors[actor.0].details.spec;
         let route = Route {
-            latency_us: actor_spec.latency_us,
+            latency_us: self
+                .latency_us(actor, parent)
+                .unwrap_or(actor_spec.latency_us),
             loss_ppm: actor_spec.loss_ppm,
         };
         let conn = self.network.open_connection(actor, link, parent, route);
@@ -86,6 +88,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             is_sending_inventory: side == ConnectionSide::Dialer,
         };
         process.links.insert(link, held);
+        self.count_links(actor, 1.0);
+        self.charge(actor, |it| it.handshake);
         let identity = self.actors[peer.0].details.spec.peer.clone();
         let relation = match (side, identity.role) {
             (ConnectionSide::Dialer, _) => Relation::Parent,
@@ -115,10 +119,16 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         let (route, sender) = (connection.route, connection.endpoints[from as usize].actor);
-        let now = self.now;
+        let (now, receiver) = (self.now, connection.endpoints[from.other() as usize].actor);
+        self.charge(sender, |it| it.message);
         // What a busy process has decided leaves when its processor has come to it.
-        let busy = self.actors[sender.0].details.busy_until.since(now);
-        let travel = busy + self.network.packet_delay(route, &mut self.rng);
+        let busy = self.actors[sender.0]
+            .processor
+            .as_ref()
+            .map_or(Span::ZERO, |it| it.busy_until.since(now));
+        let travel = busy
+            + self.queue_delay(sender, receiver)
+            + self.network.packet_delay(route, &mut self.rng);
         if let Some(connection) = self.network.get(conn) {
             connection.directions[from as usize].send(packet, now, travel);
         }
@@ -289,27 +299,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if self.config.cache_disk_bytes.is_some() {
             self.grow_disk(to, &frame);
         }
-        self.take_processor_time(to, &frame);
+        self.charge_frame(to, &frame);
         if let Some(frame) = self.mutate_frame(to, link, frame) {
             self.handle_input(to, Input::Frame { link, frame });
         }
-    }
-
-    /// Keeps a process busy for the tasks of a frame: half of a task's cost when it comes, half when it has ended.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "few frames bring tasks")]
-    fn take_processor_time(&mut self, actor: ActorId, frame: &Frame) {
-        let details = &mut self.actors[actor.0].details;
-        if details.spec.task_cost == Span::ZERO {
-            return;
-        }
-        let tasks = match frame {
-            Frame::Submit(submit) => submit.tasks.len(),
-            Frame::Assign(assign) => assign.tasks.len(),
-            Frame::Reports(reports) => reports.reports.len(),
-            _ => 0,
-        };
-        let span = Span(details.spec.task_cost.0 * tasks as u64 / 2);
-        details.busy_until = details.busy_until.max(self.now) + span;
     }
 
     /// Closes one end of a connection and tells its process, if that is up.
@@ -369,6 +362,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         process.links.remove(link);
         process.fetches.retain(|_, fetch| fetch.link != link);
         let dial = process.dialers.iter().position(|dial| dial.parent == peer);
+        self.count_links(actor, -1.0);
         self.link_about_to_drop(actor);
         self.observe(&Observation::LinkDown { actor, peer });
         self.handle_input(actor, Input::LinkDown { link });

@@ -32,12 +32,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if keeps_torn {
             host.journal.keep_torn();
         }
-        let state_machine = B::start(
+        let mut state_machine = B::start(
             now,
             &host.details.spec.config,
             host.journal.replay(),
             &host.details.contents,
         );
+        if let Some(policy) = &self.config.placement {
+            state_machine.set_placement_policy(std::sync::Arc::clone(policy));
+        }
         let dialers = host
             .details
             .spec
@@ -81,6 +84,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         host.is_paused = false;
         host.details.backlog.clear();
+        if let Some(processor) = &mut host.processor {
+            processor.stop(now);
+        }
         host.journal.crash(&mut self.rng);
         if host.role == Role::Worker {
             host.details.contents.clear();

@@ -97,7 +97,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         match program {
             Some(program) => {
                 let speed = self.actors[actor.0].speed;
-                program.run_time(run_spec.attempt, &run_spec.argv, speed)
+                program.run_time(run_spec, speed)
             }
             None => Some(chaos_task::run_result(run_spec).measured.wall),
         }
@@ -135,10 +135,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let mut ran = match TaskModel::index_from_argv(&run_spec.argv)
             .and_then(|n| self.config.task_models.get(n))
         {
-            Some(program) => {
-                let wall = program.run_time(attempt, &run_spec.argv, host.speed);
-                program.run_result(attempt, &run_spec.argv, wall.unwrap_or_default())
-            }
+            Some(program) => program.run_result(&run_spec, host.speed),
             None => chaos_task::run_result(&run_spec),
         };
         if !self.store_outputs(actor, &run_spec, &ran) {
@@ -158,7 +155,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
-    /// Tells a run to exit. One that has not started is lost, and a task of a scenario is killed.
+    /// Tells a run to exit. One that has not started is lost, and a task of a scenario
+    /// without checkpoints is killed.
     pub(super) fn stop_run(&mut self, actor: ActorId, run: u64) {
         let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
         let Some(process) = self.process(actor, incarnation) else {
@@ -186,13 +184,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(run_spec) = process.runs.get_mut(run) else {
             return;
         };
-        if TaskModel::index_from_argv(&run_spec.argv).is_some() {
+        let is_modelled = TaskModel::index_from_argv(&run_spec.argv).is_some();
+        if is_modelled && run_spec.checkpoint.is_none() {
             return self.kill_run(actor, run);
         }
         let elapsed = now.since(run_spec.started);
         run_spec.stop_after = Some(run_spec.stop_after.map_or(elapsed, |own| own.min(elapsed)));
         // It ends no later than it would have, so the earlier event finds no run.
-        let end = run_spec.started + chaos_task::run_result(run_spec).measured.wall;
+        let end = if is_modelled {
+            now
+        } else {
+            run_spec.started + chaos_task::run_result(run_spec).measured.wall
+        };
         self.event_queue.schedule(
             end.max(now),
             ScheduledEvent::RunDone {

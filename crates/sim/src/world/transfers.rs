@@ -32,7 +32,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         let parent = held.peer;
-        let latency_us = latency_us.max(self.actors[parent.0].details.spec.latency_us);
+        let latency_us = self
+            .latency_us(actor, parent)
+            .unwrap_or_else(|| latency_us.max(self.actors[parent.0].details.spec.latency_us));
         let mut other_sources = self.choose_sources(actor, parent, digest, bytes);
         let source = other_sources.pop().unwrap_or(parent);
         let trips = if self.is_pushed(actor, source, bytes) {
@@ -51,7 +53,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .gated_effects
             .retain(|(_, effect)| !effect.deletes(digest));
         let mut under_way = process.fetches.values();
-        let is_second = under_way.any(|fetch| (fetch.link, fetch.digest) == (link, digest));
+        let is_checked = self.config.check_interval < u64::MAX;
+        let is_second =
+            is_checked && under_way.any(|fetch| (fetch.link, fetch.digest) == (link, digest));
         process.fetches_started += 1;
         let fetch = process.fetches_started;
         let pending = Fetch {
@@ -92,7 +96,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .store
             .paused_until
             .since(self.now);
-        let travel = pause + self.network.packet_delay(route, &mut self.rng);
+        let queues = self.queue_delay(actor, source) + self.queue_delay(source, actor);
+        let travel = pause + queues + self.network.packet_delay(route, &mut self.rng);
         if self.actors[actor.0].details.contents.contains_key(&digest) {
             // Contents that are in the store already are not requested.
             let event = ScheduledEvent::FetchDone {
@@ -165,12 +170,56 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             (peer, actor)
         };
         let direction = |link: LinkChannels| if is_down { link.down } else { link.up };
-        let channels: Vec<ChannelId> = self.links_between(lower, upper).map(direction).collect();
+        let mut channels: Vec<ChannelId> =
+            self.links_between(lower, upper).map(direction).collect();
+        channels.first()?;
+        let of_host = |host: ActorId| self.actors[host.0].processor.as_ref()?.channels;
+        channels.extend(of_host(peer).map(|it| it.transfers));
+        channels.extend(of_host(actor).iter().flat_map(|it| [it.transfers, it.disk]));
         let spec = &self.actors[lower.0].details.spec;
-        (!channels.is_empty()).then_some(Path {
+        let round_trip_us = 2 * self.latency_us(lower, upper).unwrap_or(spec.latency_us);
+        Some(Path {
             channels,
-            transfer_bytes_per_s_max: lossy_bytes_per_s(2 * spec.latency_us, spec.loss_ppm)
-                .or_else(|| window_bytes_per_s(2 * spec.latency_us)),
+            transfer_bytes_per_s_max: lossy_bytes_per_s(round_trip_us, spec.loss_ppm)
+                .or_else(|| window_bytes_per_s(round_trip_us)),
+        })
+    }
+
+    /// Returns the latency between a child and its parent, in either order, if the parent is one of a scenario.
+    pub(super) fn latency_us(&self, one: ActorId, other: ActorId) -> Option<u64> {
+        let (lower, upper) = if self.parents(one).contains(&other) {
+            (one, other)
+        } else {
+            (other, one)
+        };
+        let (lower, upper) = (&self.actors[lower.0], &self.actors[upper.0]);
+        upper.processor.as_ref()?;
+        let has_least = upper.role == Role::Master && lower.role != Role::User;
+        Some(lower.details.spec.latency_us.max(if has_least {
+            upper.details.spec.latency_us
+        } else {
+            0
+        }))
+    }
+
+    /// Returns the time that a packet waits behind transfers. The queue of a full link grows until it
+    /// holds a round trip, which is the usual size of a router's buffer.
+    pub(super) fn queue_delay(&self, from: ActorId, to: ActorId) -> Span {
+        if self.config.costs.is_none() || self.bandwidth.next_completion().is_none() {
+            return Span::ZERO;
+        }
+        let is_up = self.parents(from).contains(&to);
+        let (lower, upper) = if is_up { (from, to) } else { (to, from) };
+        let channels = self
+            .links_between(lower, upper)
+            .map(|it| if is_up { it.up } else { it.down });
+        let since = channels
+            .filter_map(|it| self.bandwidth.full_since(it))
+            .min();
+        since.map_or(Span::ZERO, |it| {
+            self.now
+                .since(it)
+                .min(Span(2 * self.latency_us(lower, upper).unwrap_or(0)))
         })
     }
 
@@ -402,10 +451,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             return self.event_queue.schedule(self.now + STALL_RETRY, again);
         }
-        let is_coming = host.is_streaming(digest) || (!is_last && host.is_fetching(digest));
+        let is_coming = || host.is_streaming(digest) || (!is_last && host.is_fetching(digest));
         if host.incarnation == peer_life
-            && is_coming
             && !host.details.contents.contains_key(&digest)
+            && is_coming()
         {
             if self.waits_in_circle(peer, actor, digest) {
                 if is_last {
@@ -499,6 +548,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             (pending.link, pending.digest, pending.source, pending.bytes);
         if result == FetchResult::Stored {
             self.put_content(actor, digest, bytes);
+            self.charge(actor, |it| it.file);
+            self.charge(peer, |it| it.file);
         }
         if result == FetchResult::DiskFull {
             self.actors[actor.0].details.store.paused_until =

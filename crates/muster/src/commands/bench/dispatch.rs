@@ -23,8 +23,8 @@ use muster_proto::{Resources, TaskId};
 use muster_transport::clock::Clock;
 use serde::Serialize;
 
-use super::processor_time;
 use crate::runtime::runtime;
+use crate::simulation::processor_time;
 
 /// Options of `bench dispatch`.
 #[derive(Args, Debug)]

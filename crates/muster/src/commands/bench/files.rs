@@ -16,7 +16,7 @@ use muster_proto::diagnostic::CommandError;
 use serde::Serialize;
 
 use super::median;
-use super::own_commands::{OwnCommands, timed};
+use crate::simulation::own_commands::{OwnCommands, timed};
 
 /// Options of `bench files`.
 #[derive(Args, Debug)]

@@ -4,23 +4,17 @@
 //! delays and limits their packets.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use muster_frontend::local::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
+use muster_frontend::FileError;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
-use muster_frontend::{Client, FileError, OutcomeWatch};
+use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::{Digest, Span, TaskId};
 use muster_report::text_table::{Align, TextTable};
-use muster_sim::run::RecordedWork;
 use muster_sim::validation::HostParameters;
-use muster_sim::validation::wide_area::{
-    SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink, WorkShape, predict_seconds,
-};
-use muster_transfer::netbench::{NetworkConditions, UdpProxy};
-use muster_transport::clock::Clock;
+use muster_sim::validation::wide_area::{WideAreaLink, WorkShape, predict_seconds};
 use serde::Serialize;
 
 use super::median;
@@ -89,10 +83,24 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
             inputs.push((digest, path));
             Ok::<_, FileError>(())
         })?;
+        let layers = Vec::from_iter(
+            work.iter()
+                .map(|it| Vec::from_iter(it.tasks.iter().map(|it| it.0.clone()))),
+        );
         let mut times = Vec::new();
         for _ in 0..args.rounds {
             let dir = tempfile::tempdir_in(scratch.path()).map_err(SystemError)?;
-            times.push(runtime.block_on(measure(dir.path(), link, &work, &inputs))?);
+            times.push(
+                runtime
+                    .block_on(real_run::at_site(
+                        dir.path(),
+                        Some(link),
+                        shape.name(),
+                        &layers,
+                        &inputs,
+                    ))?
+                    .makespan_s,
+            );
         }
         let (seconds, least_seconds) = (median(times), shape.least_time(link).as_secs_f64());
         let path = shape.name().to_owned();
@@ -136,61 +144,6 @@ async fn measure_host(dir: &Path, rounds: u32) -> Result<HostParameters, Command
 fn shape_named(name: String) -> Result<WorkShape, String> {
     let mut shapes = WorkShape::ALL.into_iter();
     shapes.find(|shape| shape.name() == name).ok_or(name)
-}
-
-/// Returns the seconds that `work` takes at a new site below `dir`, with `inputs` at its master.
-async fn measure(
-    dir: &Path,
-    link: WideAreaLink,
-    work: &[RecordedWork],
-    inputs: &[(Digest, PathBuf)],
-) -> Result<f64, CommandError> {
-    let plan = |name, sites, workers| FederationPlan {
-        sites,
-        workers,
-        cores_per_worker: SITE_WORKER_CORES,
-        memory_per_worker: None,
-        has_event_log: false,
-        dir: dir.join(name),
-    };
-    let home = plan("home", 0, 0);
-    let (keys, federation) = (home.keys(), EmbeddedFederation::start(home).await?);
-    let client = federation.client();
-    let proxy = UdpProxy::start(client.address(), 0).map_err(SystemError)?;
-    proxy.set(NetworkConditions {
-        delay: Span(link.round_trip.0 / 2),
-        bytes_per_s: Some(link.bytes_per_s),
-        ..NetworkConditions::GOOD
-    });
-    let far = plan("far", 1, SITE_WORKERS);
-    let site = ChildProcesses::start_below(proxy.address(), &keys, &far, false).await?;
-    client.put_files(inputs).await?;
-    real_run::ready(client, SITE_WORKERS * SITE_WORKER_CORES).await?;
-    let seconds = run_work(client, work).await;
-    site.kill().await;
-    federation.kill().await;
-    seconds
-}
-
-async fn run_work(client: &Client, work: &[RecordedWork]) -> Result<f64, CommandError> {
-    let (clock, mut submitted) = (Clock::start(), Vec::new());
-    for submit in work {
-        let bodies = submit.tasks.iter().map(|(body, _)| body.clone());
-        submitted.extend(client.submit(&submit.template, bodies.collect()).await?);
-    }
-    let mut watch = OutcomeWatch::of(client, submitted);
-    while let Some(outcomes) = watch.next_outcomes().await? {
-        if let Some(failed) = outcomes.iter().find(|outcome| !outcome.is_done()) {
-            let text = format!(
-                "{} has failed; the tasks need sh, sleep, cat, head and cksum",
-                failed.task
-            );
-            return Err(SystemError(std::io::Error::other(text)).into());
-        }
-        let ended: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
-        client.mark_delivered(&ended).await?;
-    }
-    Ok(Span(clock.now().0).as_secs_f64())
 }
 
 /// Measurements of the host. Each takes about five seconds.

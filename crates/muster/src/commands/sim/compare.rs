@@ -7,16 +7,13 @@ use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::simulation::{Comparison, Side};
 use muster_sim::run::RunReport;
-use muster_sim::scenario::{Override, Scenario, sweep};
+use muster_sim::scenario::{Override, sweep};
 use serde_json::Value;
 
 use super::report_files::ReportFiles;
-use super::run::seeds;
 use crate::error::JsonError;
-use crate::output::print;
-use crate::simulation::ScenarioSource;
-use crate::simulation::SimError;
-use crate::simulation::simulate_scenario;
+use crate::output::{print, print_warnings};
+use crate::simulation::{ScenarioSource, SimError, Simulation, simulate_all};
 
 /// Compare scenarios, their variants, or saved reports, with ratios to the first
 #[derive(Args, Debug)]
@@ -48,7 +45,14 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
     for wanted in &args.scenarios {
         let path = Path::new(wanted);
         match read_saved(path)? {
-            Some(text) => sides.extend(parse_reports(wanted, &text)?),
+            Some(text) => {
+                print_warnings(
+                    args.set
+                        .first()
+                        .map(|_| format!("--set does not change the saved runs of {wanted}")),
+                );
+                sides.extend(parse_reports(wanted, &text)?);
+            }
             None => sides.extend(scenarios(&ScenarioSource::find(wanted)?, &settings)?),
         }
     }
@@ -58,11 +62,7 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
     }
     let files = ReportFiles::page(args.page.clone());
     files.prepare()?;
-    let mut run = Vec::new();
-    for entry in sides {
-        run.push(entry.side(args.seed, args.seeds)?);
-    }
-    let comparison = Comparison::new(run);
+    let comparison = Comparison::new(sides_of(sides, args.seed, args.seeds)?);
     let text = if args.json {
         comparison.json() + "\n"
     } else {
@@ -79,31 +79,37 @@ enum Entry {
     /// Saved reports, one for each seed.
     Saved { name: String, runs: Vec<Value> },
     /// A scenario to simulate.
-    Scenario {
-        name: String,
-        scenario: Box<Scenario>,
-        set: Vec<Override>,
-    },
+    Scenario(Box<Simulation>),
 }
 
-impl Entry {
-    fn side(self, seed: u64, count: u64) -> Result<Side, CommandError> {
-        match self {
-            Entry::Saved { name, runs } => Ok(Side { name, runs }),
-            Entry::Scenario {
-                name,
-                scenario,
-                set,
-            } => {
-                let mut runs = Vec::new();
-                for seed in seeds(seed, count) {
-                    let report = simulate_scenario(&name, &scenario, seed, &set, false);
-                    runs.push(serde_json::to_value(report).map_err(JsonError)?);
-                }
-                Ok(Side { name, runs })
+/// Simulates the entries that are scenarios.
+fn sides_of(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
+    let (mut sides, mut simulations) = (Vec::new(), Vec::new());
+    for entry in entries {
+        match entry {
+            Entry::Saved { name, runs } => sides.push(Side { name, runs }),
+            Entry::Scenario(simulation) => {
+                sides.push(Side {
+                    name: simulation.name.clone(),
+                    runs: Vec::new(),
+                });
+                simulations.push(*simulation);
             }
         }
     }
+    let reports = simulate_all(&simulations, seed, seeds, |_| Ok(()))?;
+    for (side, runs) in sides
+        .iter_mut()
+        .filter(|it| it.runs.is_empty())
+        .zip(reports)
+    {
+        side.runs = runs
+            .iter()
+            .map(serde_json::to_value)
+            .collect::<Result<_, _>>()
+            .map_err(JsonError)?;
+    }
+    Ok(sides)
 }
 
 /// Combines every variant with every setting. A scenario without variants counts as one.
@@ -122,11 +128,11 @@ fn scenarios(source: &ScenarioSource, settings: &[Vec<Override>]) -> Result<Vec<
                 1 => name.clone(),
                 _ => format!("{name} {}", words(setting)),
             };
-            entries.push(Entry::Scenario {
-                scenario: Box::new(source.scenario(&set)?),
+            entries.push(Entry::Scenario(Box::new(Simulation {
+                scenario: source.scenario(&set)?,
                 name,
                 set,
-            });
+            })));
         }
     }
     Ok(entries)
@@ -215,9 +221,7 @@ mod tests {
         let line = serde_json::to_string(&fixture::report()).expect("a report is JSON");
         let names = |text: &str| -> Vec<String> {
             let entries = parse_reports("dir/may.json", text).expect("reports");
-            let sides = entries
-                .into_iter()
-                .map(|entry| entry.side(0, 1).expect("it ran"));
+            let sides = sides_of(entries, 0, 1).expect("it ran").into_iter();
             sides.map(|side| side.name).collect()
         };
         assert_eq!(names(&line), ["may"]);

@@ -11,12 +11,17 @@ use muster_frontend::FileError;
 use muster_node::host;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::amounts;
 use muster_report::escape::escape_control;
+use muster_sim::run::{RunOptions, run};
+use muster_sim::scenario::{FoundJob, Scenario, write_table};
 use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Forecast, Makeflow};
 use serde_json::json;
 
 use crate::output::print;
+use crate::simulation::SimError;
+use crate::simulation::makeflow_work::jobs_of;
 
 /// Tell how long a workflow of Makeflow takes, its critical path, and the best number of workers
 #[derive(Args, Debug)]
@@ -47,6 +52,18 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let end = forecast.end(jobs);
     let (path, least) = forecast.critical_path();
     let best = forecast.best_jobs();
+    let simulate = || {
+        simulate_site(
+            jobs_of(&args.file, &makeflow, &graph, |rule| {
+                Some(times[rule as usize])
+            }),
+            jobs.min(times.len()),
+        )
+    };
+    let simulated_s = (1..=SIMULATED_RULES_MAX)
+        .contains(&times.len())
+        .then(simulate)
+        .transpose()?;
     let name = |rule: &u32| {
         let outputs = &makeflow.rules[*rule as usize].outputs;
         outputs
@@ -59,7 +76,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         let json = json!({
             "schema": "muster.makeflow-forecast/1", "rules": times.len(), "jobs": jobs, "seconds": seconds(end),
             "critical_path": path, "critical_path_seconds": seconds(least), "best_jobs": best,
-            "best_jobs_seconds": seconds(forecast.end(best)),
+            "best_jobs_seconds": seconds(forecast.end(best)), "simulated_seconds": simulated_s,
         });
         return print(&format!("{json}\n"));
     }
@@ -73,13 +90,34 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         Some(more) => format!(" and {more} more"),
     };
     print(&format!(
-        "{} rules, {jobs} at a time: {}\ncritical path: {}, by {}{more}\nbest number at a time: {best}, {}\n",
+        "{} rules, {jobs} at a time: {}\ncritical path: {}, by {}{more}\nbest number at a time: {best}, {}\nsimulated at a site, with files and messages: {}\n",
         times.len(),
         Span(end),
         Span(least),
         shown.join(", "),
         Span(forecast.end(best)),
+        simulated_s.map_or_else(
+            || format!("only for 1 to {SIMULATED_RULES_MAX} rules"),
+            amounts::seconds
+        ),
     ))
+}
+
+/// Returns the seconds that the rules take at a site with a scenario's default links, one on each worker.
+fn simulate_site(mut rules: Vec<FoundJob>, workers: usize) -> Result<f64, SimError> {
+    for rule in &mut rules {
+        (rule.kind.cores, rule.kind.memory_bytes) = (1, 0);
+    }
+    let text = format!(
+        "costs = \"measured\"\n[[master]]\nname = \"master\"\n[[site]]\nname = \"site\"\n\
+         [[pool]]\nname = \"pool\"\nsite = \"site\"\ntotal_workers = {workers}\n[[work]]\nat = \"10min\"\nlist = '''\n{}'''",
+        write_table(&rules)
+    );
+    let scenario = Scenario::parse(&text).map_err(|bad| SimError::Scenario {
+        path: "the workflow".to_owned(),
+        bad,
+    })?;
+    Ok(run(&scenario, &RunOptions::default()).makespan_s)
 }
 
 /// Returns the run time of each rule: from the log, as given, or the mean of its category.
@@ -130,3 +168,5 @@ fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, Comman
 
 /// Files of the critical path that are named.
 const PATH_SHOWN_MAX: usize = 5;
+/// Rules that are simulated within seconds. A scenario may have more.
+const SIMULATED_RULES_MAX: usize = 20_000;

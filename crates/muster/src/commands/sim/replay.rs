@@ -1,7 +1,6 @@
 //! `muster sim replay`: reports a real run from its master's journal, and simulates it under other policies.
 //!
-//! The tasks are those of the journal, with their files and measured run times. What a journal does not record is
-//! assumed, and the assumptions are printed: submit times, the number of workers over time, their cores, the links.
+//! The scenario is that of `sim from`, with the tasks that only the journal has.
 
 #[cfg(test)]
 mod tests;
@@ -13,19 +12,19 @@ use muster_master::MasterEvent;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::machine::Record;
 use muster_proto::task::Algorithm;
+use muster_report::amounts;
 use muster_report::escape::escape_lines;
 use muster_report::recorded_run::{RunStatistics, policy_table};
-use muster_sim::replay::{AssumedWorkers, JournaledRun, NotReplayable, simulate};
-use muster_sim::run::RunOptions;
-use muster_sim::scenario::{Override, sweep};
+use muster_sim::replay::{JournaledRun, LoggedRun, NotReplayable, WorkerChoice};
+use muster_sim::scenario::{Override, Scenario, sweep};
 use muster_store::journal;
 use serde_json::json;
 
+use super::from::{read_log, scenario_of};
 use crate::args::journal_dir;
-use crate::error::{JsonError, RecordError};
+use crate::error::RecordError;
 use crate::output::print;
-use crate::simulation::SimError;
-use crate::simulation::measured;
+use crate::simulation::{SimError, Simulation, simulate_all};
 
 /// Report a real run from its journal, and simulate it under other policies
 #[derive(Args, Debug)]
@@ -38,10 +37,10 @@ pub struct ReplayArgs {
     /// Override to simulate, one for each value: fast_abort, retries, or any key of a scenario
     #[arg(long, value_name = "KEY=VALUE[,VALUE...]")]
     set: Vec<String>,
-    /// Workers of each site [default: as many as appear in the outcomes]
+    /// Workers of each site [default: those of the real run]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     workers_per_site: Option<u32>,
-    /// Cores of each worker [default: as many as a task needs]
+    /// Cores of each worker [default: those of the real run]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     cores: Option<u32>,
     /// Seed of all random numbers
@@ -53,38 +52,55 @@ pub struct ReplayArgs {
 }
 
 /// Prints the statistics of the run, and simulates it under each policy.
-pub fn run_time(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
-    let settings = settings(args)?;
-    let run_time = read_journal(&journal_dir(&args.journal))?;
-    let statistics = RunStatistics::of(&run_time);
-    let workers = AssumedWorkers::of(&run_time, args.workers_per_site, args.cores);
-    print(&if args.json {
-        statistics_line(&statistics, &run_time)
+pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
+    let (settings, dir) = (settings(args)?, journal_dir(&args.journal));
+    let log = dir.join("../events.jsonl");
+    let mut logged = if log.is_file() {
+        read_log(&log)?
     } else {
-        escape_lines(&(NO_TIMES.to_owned() + &statistics.text() + &assumptions(&workers, args)))
+        LoggedRun::default()
+    };
+    let journaled = read_journal(&dir, &logged)?;
+    logged.add_journal(&journaled);
+    let choice = WorkerChoice {
+        workers_per_site: args.workers_per_site,
+        cores: args.cores,
+    };
+    let (scenario, statistics) = (
+        scenario_of(&logged, &dir, choice)?,
+        RunStatistics::of(&journaled),
+    );
+    print(&if args.json {
+        let line = json!({"schema": "muster.sim.replay/1", "master": journaled.master.0, "facts": statistics, "real_seconds": scenario.makespan_s});
+        format!("{line}\n")
+    } else {
+        let real = scenario.makespan_s.map_or_else(
+            || "unknown without an event log".to_owned(),
+            amounts::seconds,
+        );
+        escape_lines(&format!(
+            "{}{}\nThe real makespan is {real}.\n\n",
+            statistics.text(),
+            scenario.assumptions.join("\n")
+        ))
     })?;
-    let mut reports = Vec::new();
-    for set in &settings {
-        let asked = RunOptions {
+    let mut simulations = Vec::new();
+    for set in settings {
+        let scenario = Scenario::load(&scenario.text, &set, &mut |_| {
+            Err("a replay reads no files".to_owned())
+        })
+        .map_err(SimError::Set)?;
+        simulations.push(Simulation {
             name: args.journal.display().to_string(),
-            seed: args.seed,
-            set: set
-                .iter()
-                .map(|(key, value)| format!("{key}={value}"))
-                .collect(),
-            stopwatch: None,
-            lists_tasks: false,
-        };
-        let report = measured(&asked, || simulate(&run_time, &workers, set, &asked))
-            .map_err(SimError::Set)?;
-        if args.json {
-            let line = serde_json::to_string(&report).map_err(JsonError)?;
-            print(&(line + "\n"))?;
-        }
-        reports.push(report);
+            scenario,
+            set,
+        });
     }
+    let reports = simulate_all(&simulations, args.seed, 1, |report| {
+        super::run::print_if_json(args.json.then_some(report))
+    })?;
     if !args.json {
-        print(&escape_lines(&policy_table(&reports).plain()))?;
+        print(&escape_lines(&policy_table(&reports.concat()).plain()))?;
     }
     Ok(ExitCode::Success)
 }
@@ -103,61 +119,30 @@ fn settings(args: &ReplayArgs) -> Result<Vec<Vec<Override>>, SimError> {
     Ok(std::iter::once(Vec::new()).chain(changed).collect())
 }
 
-/// Returns the statistics as a line of JSON with the schema `muster.sim.replay/1`.
-fn statistics_line(statistics: &RunStatistics, run_time: &JournaledRun) -> String {
-    let line = json!({
-        "schema": "muster.sim.replay/1",
-        "master": run_time.master.0,
-        "facts": statistics,
-    });
-    format!("{line}\n")
-}
-
-fn assumptions(workers: &AssumedWorkers, args: &ReplayArgs) -> String {
-    let sites = workers.sites.iter();
-    let sites: Vec<String> = sites
-        .map(|(site, workers)| format!("{site} (workers: {workers})"))
-        .collect();
-    let cores = match args.cores {
-        Some(_) => "from --cores".to_owned(),
-        None => "as many as a task needs; --cores N if they had more".to_owned(),
-    };
-    format!(
-        "Simulated sites: {}; cores of each worker: {} ({cores}).\n\
-         Workers are present from the start and never lost, on links of 20 ms and 1 Gbit/s.\n\
-         All tasks are submitted at once. Each takes as long as it did, or else the mean of its \
-         category.\n\
-         A task that failed fails at each attempt. Cancelled tasks are left out.\n\n",
-        sites.join(", "),
-        workers.cores,
-    )
-}
-
 /// Reads the journal of a master in `dir`.
-fn read_journal(dir: &Path) -> Result<JournaledRun, CommandError> {
+fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandError> {
     let not_replayable = |why| SimError::Replay {
         path: dir.to_owned(),
         why,
     };
-    let mut run_time = JournaledRun::default();
+    let mut run = JournaledRun::default();
     for record in journal::read(dir)? {
         let (lsn, bytes) = record?;
         let event = MasterEvent::decode(&bytes);
-        let is_masters = matches!(event, Ok(MasterEvent::Opened(_))) || run_time.starts > 0;
+        let is_masters = matches!(event, Ok(MasterEvent::Opened(_) | MasterEvent::Restored(_)))
+            || run.starts > 0;
         if !is_masters {
             return Err(not_replayable(NotReplayable::Foreman).into());
         }
-        run_time.apply(event.map_err(|source| RecordError {
+        run.apply(event.map_err(|source| RecordError {
             path: dir.to_owned(),
             record: lsn.0,
             source,
         })?);
     }
-    run_time.check_replayable().map_err(not_replayable)?;
-    Ok(run_time)
+    // A compacted journal may have no outcome left.
+    if !logged.has_runs() {
+        run.check_replayable().map_err(not_replayable)?;
+    }
+    Ok(run)
 }
-
-const NO_TIMES: &str = "\
-A journal has no times of day: not when tasks were submitted, nor when they ended, so there is no real makespan here.
-Lengths are those that workers measured of runs that count; attempts that were lost or failed before are only numbers.\n
-";

@@ -4,14 +4,12 @@ use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::simulation::{self, Comparison, Side, Sweep};
 use muster_sim::run::RunReport;
-use muster_sim::scenario::{Override, Scenario, sweep};
+use muster_sim::scenario::sweep;
 
 use super::report_files::ReportFiles;
 use crate::error::JsonError;
 use crate::output::print;
-use crate::simulation::ScenarioSource;
-use crate::simulation::SimError;
-use crate::simulation::simulate_scenario;
+use crate::simulation::{ScenarioSource, SimError, Simulation, simulate_all, simulate_scenario};
 
 /// Simulate a scenario with the schedulers that production runs
 #[derive(Args, Debug)]
@@ -41,12 +39,16 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     // All scenarios are parsed before the first runs, so that an error is reported at once.
     let mut scenarios = Vec::new();
     for set in settings {
-        scenarios.push((source.scenario(&set)?, set));
+        scenarios.push(Simulation {
+            name: source.name.clone(),
+            scenario: source.scenario(&set)?,
+            set,
+        });
     }
     args.files.prepare()?;
     print_variants(&source)?;
     match scenarios.as_slice() {
-        [(scenario, set)] if args.seeds == 1 => report_run(
+        [Simulation { scenario, set, .. }] if args.seeds == 1 => report_run(
             args,
             &simulate_scenario(
                 &source.name,
@@ -57,18 +59,9 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
             ),
         ),
         several => {
-            let mut reports = Vec::new();
-            for (scenario, set) in several {
-                let mut runs = Vec::new();
-                for seed in seeds(args.seed, args.seeds) {
-                    let report = simulate_scenario(&source.name, scenario, seed, set, false);
-                    if args.json {
-                        print(&json_line(&report)?)?;
-                    }
-                    runs.push(report);
-                }
-                reports.push(runs);
-            }
+            let reports = simulate_all(several, args.seed, args.seeds, |report| {
+                print_if_json(args.json.then_some(report))
+            })?;
             if args.seeds > 1 {
                 let means = means(&source.name, several, &reports)?;
                 if args.json {
@@ -83,7 +76,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
                     return Ok(ExitCode::Success);
                 }
             }
-            let settings = several.iter().map(|(_, set)| set.clone()).collect();
+            let settings = several.iter().map(|it| it.set.clone()).collect();
             report_sweep(args, &Sweep::new(settings, reports).map_err(JsonError)?)
         }
     }
@@ -92,11 +85,11 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
 /// Returns the means over all seeds, of each setting.
 fn means(
     name: &str,
-    settings: &[(Scenario, Vec<Override>)],
+    settings: &[Simulation],
     reports: &[Vec<RunReport>],
 ) -> Result<Comparison, JsonError> {
     let mut sides = Vec::new();
-    for ((_, set), runs) in settings.iter().zip(reports) {
+    for (Simulation { set, .. }, runs) in settings.iter().zip(reports) {
         let set = set.iter().map(|(key, value)| format!(" {key}={value}"));
         let runs: serde_json::Result<Vec<_>> = runs.iter().map(serde_json::to_value).collect();
         sides.push(Side {
@@ -107,9 +100,9 @@ fn means(
     Ok(Comparison::new(sides))
 }
 
-/// Returns `count` seeds from `first` on.
-pub fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
-    (0..count).map(move |n| first.wrapping_add(n))
+/// Prints a report as a line of JSON, if there is one.
+pub fn print_if_json(report: Option<&RunReport>) -> Result<(), CommandError> {
+    report.map_or(Ok(()), |it| print(&json_line(it)?).map(drop))
 }
 
 fn report_run(args: &RunArgs, report: &RunReport) -> Result<ExitCode, CommandError> {
@@ -134,7 +127,7 @@ fn report_sweep(args: &RunArgs, sweep: &Sweep) -> Result<ExitCode, CommandError>
     args.files.write(
         || sweep.page(),
         || vec![("sweep.csv", sweep.csv())],
-        || vec![("sweep", sweep.chart())],
+        || sweep.figures(),
     )?;
     Ok(ExitCode::Success)
 }

@@ -1,37 +1,45 @@
 //! `muster sim validate`: measures the simulator's error on this host.
 //!
-//! Each of three workloads runs on a federation of real processes, and in the simulator with parameters measured before.
-//! Both have the same tasks, run times and files, and lose the same workers at the same times. The simulation uses no
-//! result of the real run.
+//! Each workload runs on a federation of real processes, and in the simulator with parameters measured before.
+//! Both have the same tasks, run times and files, and lose the same workers at the same times. Only the replay uses
+//! results of its real run.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use clap::builder::PossibleValue;
-use clap::{Args, ValueEnum};
+use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use muster_frontend::FileError;
 use muster_frontend::local::embedded::site_name;
 use muster_frontend::local::scratch::Scratch;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::validation::{RunSummary, ValidationResult, host_table};
+use muster_sim::replay::WorkerChoice;
+use muster_sim::scenario::FoundJob;
+use muster_sim::validation::limit_cases::{LimitCase, MANY_WORKERS, real_tasks};
 use muster_sim::validation::{HostParameters, Model, Workload, WorkloadKind};
 use muster_transport::clock::Clock;
 use serde_json::json;
 
-use crate::error::JsonError;
+use super::from::{read_log, scenario_of};
+use crate::error::{JsonError, SystemError};
 use crate::output::print;
 use crate::runtime::runtime;
-use crate::simulation::{SimError, calibrate, real_run, workload_files};
+use crate::simulation::many_workers::ManyWorkers;
+use crate::simulation::role_costs::measure_slow_master;
+use crate::simulation::{
+    ScenarioSource, SimError, calibrate, real_run, simulate_scenario, workload_files,
+};
 
 /// Measure the simulator's error: run workloads for real and simulated; exit code 1 if a makespan is off by more than
-/// 10 %
+/// 10 %, or 25 % where a processor saturates
 #[derive(Args, Debug)]
 pub struct ValidateArgs {
     /// Workload to run; may be repeated [default: all]
-    #[arg(long, value_enum)]
-    workload: Vec<WorkloadName>,
-    /// Number of tasks of each workload [default: as many as take 5 to 10 seconds]
+    #[arg(long, value_parser = workload_names())]
+    workload: Vec<String>,
+    /// Number of tasks of each workload [default: as many as take 5 to 20 seconds]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=TASKS_MAX))]
     tasks: Option<u32>,
     /// Seed of the run times and of the simulation
@@ -45,31 +53,19 @@ pub struct ValidateArgs {
     json: bool,
 }
 
-/// The value of `--workload`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct WorkloadName(WorkloadKind);
-
-impl ValueEnum for WorkloadName {
-    fn value_variants<'a>() -> &'a [WorkloadName] {
-        &[
-            WorkloadName(WorkloadKind::Sleeps),
-            WorkloadName(WorkloadKind::Files),
-            WorkloadName(WorkloadKind::Churn),
-        ]
-    }
-
-    fn to_possible_value(&self) -> Option<PossibleValue> {
-        let help = match self.0 {
-            WorkloadKind::Sleeps => {
-                "Sleeps of random lengths: scheduling, and the cost of starting a task"
-            }
-            WorkloadKind::Files => "Short sleeps with inputs and outputs: files, caches, bandwidth",
-            WorkloadKind::Churn => {
-                "Sleeps while workers are killed and restarted: lost attempts and retries"
-            }
-        };
-        Some(PossibleValue::new(self.0.name()).help(help))
-    }
+/// Returns the values of `--workload`.
+fn workload_names() -> PossibleValuesParser {
+    let helps = [
+        "sleeps of random lengths: scheduling, and the cost of starting a task",
+        "short sleeps with inputs and outputs: files, caches, bandwidth",
+        "sleeps while workers are killed and restarted: lost attempts and retries",
+    ];
+    let usual = WorkloadKind::ALL
+        .map(WorkloadKind::name)
+        .into_iter()
+        .zip(helps);
+    let all = usual.chain(LimitCase::ALL.map(|(_, name, help)| (name, help)));
+    PossibleValuesParser::new(all.map(|(name, help)| PossibleValue::new(name).help(help)))
 }
 
 /// Runs and simulates the workloads, and prints both results.
@@ -85,24 +81,87 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
         print(&(host_table(&host).plain() + "\n"))?;
     }
     let mut is_near = true;
-    for kind in WorkloadKind::ALL {
-        if !args.workload.is_empty() && !args.workload.contains(&WorkloadName(kind)) {
-            continue;
-        }
-        let workload = Workload::new(kind, args.tasks, args.seed);
-        eprintln!("muster: {}: {}", kind.name(), workload.description());
-        let result = runtime.block_on(both(args, &scratch, &workload, &host))?;
+    let is_chosen =
+        |name: &str| args.workload.is_empty() || args.workload.iter().any(|it| it == name);
+    let mut report = |result: ValidationResult| {
+        is_near &= result.is_near();
         print(&if args.json {
             line(&result, &host)?
         } else {
             result.text() + "\n"
+        })
+    };
+    for kind in WorkloadKind::ALL
+        .into_iter()
+        .filter(|it| is_chosen(it.name()))
+    {
+        let workload = Workload::new(kind, args.tasks, args.seed);
+        eprintln!("muster: {}: {}", kind.name(), workload.description());
+        report(runtime.block_on(both(args, &scratch, &workload, &host))?)?;
+    }
+    let mut slow_master = None;
+    for (case, name, description) in LimitCase::ALL.into_iter().filter(|it| is_chosen(it.1)) {
+        if case.foremen().is_some() && slow_master.is_none() {
+            eprintln!("muster: measuring the costs of a master");
+            slow_master = Some(runtime.block_on(measure_slow_master(scratch.path()))?);
+        }
+        eprintln!("muster: {name}: {description}");
+        let dir = scratch.path().join(name);
+        let layers = case.layers(args.tasks, args.seed);
+        let real = runtime.block_on(run_case(case, &dir, &layers))?;
+        let text = if case == LimitCase::Replay {
+            let log = dir.join(real_run::SITE_EVENT_LOG);
+            scenario_of(&read_log(&log)?, &log, WorkerChoice::default())?.text
+        } else {
+            case.to_toml(&layers, &host, case.foremen().and(slow_master))
+        };
+        if let Some(path) = args.keep.as_ref().map(|it| it.join(format!("{name}.toml"))) {
+            fs::write(&path, &text).map_err(|error| FileError::new(&path, error))?;
+        }
+        let scenario = ScenarioSource::of_text(name, text).scenario(&[])?;
+        let simulated = simulate_scenario(name, &scenario, args.seed, &[], false);
+        report(ValidationResult {
+            workload: name.to_owned(),
+            description: description.to_owned(),
+            real,
+            simulated: RunSummary::of_simulation(&simulated),
+            simulating_s: simulated.wall_s,
+            is_saturated: case.foremen().is_some(),
         })?;
-        is_near &= result.is_near();
     }
     Ok(if is_near {
         ExitCode::Success
     } else {
         ExitCode::Failed
+    })
+}
+
+/// Runs the tasks of a case with real processes below `dir`.
+async fn run_case(
+    case: LimitCase,
+    dir: &Path,
+    layers: &[Vec<FoundJob>],
+) -> Result<RunSummary, CommandError> {
+    fs::create_dir_all(dir).map_err(SystemError)?;
+    let mut inputs = Vec::new();
+    let layers = real_tasks(layers, |digest, contents| {
+        let path = dir.join(digest.to_string());
+        inputs.push((digest, path.clone()));
+        fs::write(path, contents).map_err(SystemError)
+    })?;
+    let Some(foremen) = case.foremen() else {
+        return real_run::at_site(dir, case.link(), "validation", &layers, &inputs).await;
+    };
+    let mut federation = ManyWorkers::start(dir, foremen).await?;
+    federation.start_workers(MANY_WORKERS).await?;
+    // A worker makes its bulk connection last.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    federation.slow_master_down().map_err(SystemError)?;
+    let summary = real_run::run_layers(&federation.client, "validation", &layers).await?;
+    // The simulation counts all foremen together.
+    Ok(RunSummary {
+        links: Vec::new(),
+        ..summary
     })
 }
 
@@ -134,6 +193,7 @@ async fn both(
         description: workload.description(),
         real,
         simulated: RunSummary::of_simulation(&report),
+        is_saturated: false,
         simulating_s: clock.now().since(begun).as_secs_f64(),
     })
 }
@@ -148,6 +208,7 @@ fn line(result: &ValidationResult, host: &HostParameters) -> Result<String, Comm
         "real": of(serde_json::to_value(&result.real))?,
         "simulated": of(serde_json::to_value(&result.simulated))?,
         "ratio": result.ratio(),
+        "error_max": result.error_max(),
         "is_near": result.is_near(),
     });
     Ok(format!("{line}\n"))

@@ -1,10 +1,10 @@
 //! Attempts, from the lease to the outcome or to the next attempt.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::outcome::{AttemptEnd, Loss, Outcome, OutcomeKind, RunResult};
+use muster_proto::outcome::{AttemptEnd, Failure, Loss, Outcome, OutcomeKind, RunResult};
 use muster_proto::wire::{Cancel, Outcomes, Reports};
-use muster_proto::{AttemptId, AttemptNo, MasterId, TaskId, TaskKey, Time};
+use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskId, TaskKey, Time};
 use muster_sched::SeqMap;
 
 use crate::actor::ActorId;
@@ -27,6 +27,8 @@ pub(in crate::run) enum LossCause {
     Crash,
     /// Its program failed.
     Application,
+    /// It was stopped, and the next attempt continues from its checkpoint.
+    Checkpoint,
     /// It was cancelled as a straggler, or because another attempt finished first.
     Cancelled,
     /// Its child returned it before it had begun, because others had room for it.
@@ -47,6 +49,7 @@ impl LossCause {
             LossCause::Crash => "crash",
             LossCause::Application => "application",
             LossCause::Cancelled | LossCause::Reported(Loss::FastAbort) => "fast_abort",
+            LossCause::Checkpoint => "checkpoint",
             LossCause::Returned => "returned",
             LossCause::Reported(loss) => loss.as_str(),
             LossCause::LinkLost => "link",
@@ -57,8 +60,8 @@ impl LossCause {
 /// The end of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::run) enum RunEndKind {
-    /// By itself, successfully or not.
-    Ended { is_ok: bool },
+    /// By itself, with the cause if it has not succeeded.
+    Ended(Option<LossCause>),
     /// It was killed, or its worker was.
     Killed,
 }
@@ -86,10 +89,12 @@ struct OpenAttempt {
 
 /// A run that has not ended.
 #[derive(Clone, Copy, Debug)]
-struct RunUnderWay {
-    since: Time,
-    cores_milli: u32,
-    groups: RunGroups,
+pub(super) struct RunUnderWay {
+    pub since: Time,
+    pub cores_milli: u32,
+    /// The cores of its slot: more than its own if memory leaves some of its worker's unused.
+    pub slot_milli: u32,
+    pub groups: RunGroups,
 }
 
 /// Open attempts, and counts of the others.
@@ -97,7 +102,9 @@ struct RunUnderWay {
 pub(super) struct AttemptMetrics {
     open: BTreeMap<MasterId, SeqMap<TaskId, OpenAttempt>>,
     /// The runs under way. The attempt of one may have been replaced meanwhile.
-    running: BTreeMap<AttemptId, RunUnderWay>,
+    running: BTreeMap<(AttemptId, ActorId), RunUnderWay>,
+    /// The tasks that have failed with a predecessor.
+    prevented: BTreeSet<TaskKey>,
     pub groups: Groups,
     pub submit_times: SubmitTimes,
     /// When outcomes reached their users, since the first submit.
@@ -112,6 +119,8 @@ pub(super) struct AttemptMetrics {
     pub losses: BTreeMap<LossCause, u64>,
     pub busy_core_us: u128,
     pub run_core_us: u128,
+    pub slot_core_us: u128,
+    pub longest_run: Span,
     /// Sum and sum of squares of the run times of successful results, in seconds.
     pub run_time_sums: (f64, f64),
     pub run_times: Quantiles,
@@ -137,6 +146,9 @@ impl AttemptMetrics {
             losses: BTreeMap::new(),
             busy_core_us: 0,
             run_core_us: 0,
+            slot_core_us: 0,
+            longest_run: Span::ZERO,
+            prevented: BTreeSet::new(),
             run_time_sums: (0.0, 0.0),
             run_times: Quantiles::new(),
             hop_latencies: [
@@ -243,19 +255,14 @@ impl AttemptMetrics {
     }
 
     /// A run begins.
-    pub fn run_started(
-        &mut self,
-        now: Time,
-        attempt: AttemptId,
-        cores_milli: u32,
-        groups: RunGroups,
-    ) {
-        let run = RunUnderWay {
+    pub fn run_started(&mut self, actor: ActorId, attempt: AttemptId, run: RunUnderWay) {
+        let RunUnderWay {
             since: now,
             cores_milli,
             groups,
-        };
-        self.running.insert(attempt, run);
+            ..
+        } = run;
+        self.running.insert((attempt, actor), run);
         let submitted = self.submit_times.of(attempt.key);
         let mut waited = None;
         if let Some(open) = self.find_attempt(attempt) {
@@ -272,17 +279,15 @@ impl AttemptMetrics {
     }
 
     /// A run ends.
-    pub fn run_ended(&mut self, now: Time, attempt: AttemptId, end: RunEndKind) {
-        if let Some(run) = self.running.remove(&attempt) {
+    pub fn run_ended(&mut self, now: Time, actor: ActorId, attempt: AttemptId, end: RunEndKind) {
+        if let Some(run) = self.running.remove(&(attempt, actor)) {
             self.add_core_time(now, run);
         }
-        if let RunEndKind::Ended { is_ok } = end
+        if let RunEndKind::Ended(cause) = end
             && let Some(open) = self.find_attempt(attempt)
         {
             open.ended_at = Some(now);
-            if !is_ok {
-                open.cause = Some(LossCause::Application);
-            }
+            open.cause = cause.or(open.cause);
         }
     }
 
@@ -338,6 +343,11 @@ impl AttemptMetrics {
     pub fn outcomes_received(&mut self, now: Time, master: MasterId, outcomes: &Outcomes) {
         for outcome in &outcomes.outcomes {
             let tasks = self.open.get_mut(&master);
+            let is_prevented = matches!(outcome.kind, OutcomeKind::GivenUp(Failure::Dependency(_)))
+                && self.prevented.insert(TaskKey {
+                    master,
+                    task: outcome.task,
+                });
             // A repeated outcome finds no open attempt.
             if let Some(open) = tasks.and_then(|tasks| tasks.remove(&outcome.task)) {
                 self.latest_outcome = now;
@@ -345,6 +355,8 @@ impl AttemptMetrics {
                 self.done.add(now.since(began));
                 self.list_task(now, master, &open, outcome);
                 self.count_outcome(now, &open, outcome);
+            } else if is_prevented {
+                self.failed += 1;
             }
         }
     }
@@ -429,6 +441,8 @@ impl AttemptMetrics {
     fn add_core_time(&mut self, now: Time, run: RunUnderWay) {
         let core_us = core_microseconds(run.cores_milli, now.since(run.since));
         self.run_core_us += core_us;
+        self.slot_core_us += core_microseconds(run.slot_milli, now.since(run.since));
+        self.longest_run = self.longest_run.max(now.since(run.since));
         self.groups.add_core_time(run.groups, core_us);
     }
 }

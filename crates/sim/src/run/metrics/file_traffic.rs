@@ -7,6 +7,8 @@ use muster_proto::task::Template;
 
 use crate::run::metrics::ActorLevel;
 use crate::run::report::FileReport;
+use crate::run::submits::named_input;
+use crate::scenario::Scenario;
 
 /// Shared inputs one by one; inputs of single tasks and results as sums.
 #[derive(Debug)]
@@ -17,13 +19,35 @@ pub(super) struct FileTraffic {
 }
 
 impl FileTraffic {
-    pub fn new() -> FileTraffic {
+    /// Begins with the named inputs that several tasks of a list read.
+    pub fn new(scenario: &Scenario) -> FileTraffic {
+        let mut shared = BTreeMap::new();
+        for work in &scenario.work {
+            let links = work
+                .jobs
+                .iter()
+                .flat_map(|it| it.iter())
+                .flat_map(|it| &it.links);
+            for file in links
+                .flat_map(|it| &it.inputs)
+                .filter(|it| it.readers > 1 && it.writer.is_none())
+            {
+                let input = named_input(work, file);
+                shared
+                    .entry(input.file.digest)
+                    .or_insert_with(|| FileReport {
+                        name: input.name.to_string(),
+                        bytes: input.file.bytes,
+                        ..FileReport::default()
+                    });
+            }
+        }
         let together = |name: &str| FileReport {
             name: name.to_owned(),
             ..FileReport::default()
         };
         FileTraffic {
-            shared: BTreeMap::new(),
+            shared,
             single_task_inputs: together("inputs of single tasks"),
             results: together("results"),
         }

@@ -23,15 +23,16 @@ const HISTOGRAM_BARS: u64 = 40;
 pub(in crate::run) fn make_report(
     scenario: &Scenario,
     options: &RunOptions,
-    world: World<RoleMachine, RunMetrics>,
+    mut world: World<RoleMachine, RunMetrics>,
     job_time: BTreeMap<String, JobTime>,
     ended_pools: BTreeMap<String, f64>,
     submitted: u64,
 ) -> RunReport {
     let cost = masters_cost(&world);
     let (inputs, events, now) = (all_inputs(&world), world.event_count(), world.now());
+    world.observer.attempts.count_running(now);
+    let scaling = super::scaling::measure(scenario, &world);
     let mut metrics = world.into_observer();
-    metrics.attempts.count_running(now);
     metrics.add_point(now);
     let attempts = &metrics.attempts;
     let (links, (messages, bytes)) = metrics.traffic.reports();
@@ -60,14 +61,11 @@ pub(in crate::run) fn make_report(
         busy_cpu_days: core_days.busy,
         goodput: if run > 0.0 { core_days.busy / run } else { 0.0 },
         makespan_s: attempts.latest_outcome.since(began).as_secs_f64(),
+        scaling,
         done: done_times(&metrics),
         groups: attempts.groups.reports(),
         is_complete,
-        ended_pools: if is_complete {
-            BTreeMap::new()
-        } else {
-            ended_pools
-        },
+        ended_pools: ended_pools.into_iter().filter(|_| !is_complete).collect(),
         links,
         top: MastersLoad {
             messages,
@@ -175,11 +173,17 @@ fn caches(metrics: &RunMetrics) -> Vec<CacheReport> {
 }
 
 fn done_times(metrics: &RunMetrics) -> DoneTimes {
-    let done = &metrics.attempts.done;
+    let attempts = &metrics.attempts;
+    // A quantile is the middle of a bucket, which may lie behind the last outcome.
+    let last_s = attempts
+        .latest_outcome
+        .since(attempts.first_submit.unwrap_or_default())
+        .as_secs_f64();
+    let done = &attempts.done;
     DoneTimes {
-        p50_s: done.permille(500),
-        p95_s: done.permille(950),
-        p99_s: done.permille(990),
+        p50_s: done.permille(500).min(last_s),
+        p95_s: done.permille(950).min(last_s),
+        p99_s: done.permille(990).min(last_s),
     }
 }
 
@@ -235,7 +239,7 @@ impl RunMetrics {
     }
 
     /// Returns the core time of workers while they were up, including those that still are.
-    fn present_core_us(&self, now: Time) -> u128 {
+    pub(super) fn present_core_us(&self, now: Time) -> u128 {
         let still: u128 = self
             .actors
             .iter()

@@ -49,6 +49,7 @@ fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
     let category = known(14).map(|program| format!("program{program}"));
     Some(FoundJob {
         kind: JobKind {
+            priority: 0,
             category: category.unwrap_or_else(|| usual.category.clone()),
             cores,
             memory_bytes: memory.unwrap_or(usual.memory_bytes),
@@ -56,9 +57,9 @@ fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
         job: ListedTask {
             at: span_of(fields[1]).unwrap_or(Span::ZERO),
             run_time,
-            input_bytes: 0,
-            output_bytes: 0,
+            ..ListedTask::default()
         },
+        names: None,
     })
 }
 

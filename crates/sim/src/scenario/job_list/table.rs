@@ -2,7 +2,9 @@
 
 use csv::StringRecord;
 
-use super::{FoundJob, InvalidJobs, JobKind, ListedTask, category_name, parse_span};
+use super::{
+    FoundJob, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name, parse_span,
+};
 use crate::scenario::csv_reader;
 use crate::scenario::quantity::Bytes;
 
@@ -33,6 +35,46 @@ const CATEGORY: [&str; 4] = ["category", "kind", "program", "name"];
 const INPUT: [&str; 3] = ["input", "input_bytes", "own_input"];
 const OUTPUT: [&str; 2] = ["output", "output_bytes"];
 
+const GRAPH: [&str; 5] = ["id", "after", "inputs", "outputs", "site_outputs"];
+/// Stands for a run time that is not known.
+const UNTIMED: &str = "?";
+
+/// Writes jobs as a table. Names must have no spaces, commas or quotes.
+pub fn write_table(jobs: &[FoundJob]) -> String {
+    let mut text = format!(
+        "category,cores,memory,task_priority,submit,run_time,fails,{}\n",
+        GRAPH.join(",")
+    );
+    let file = |it: &NamedFile| {
+        it.bytes
+            .map_or_else(|| it.name.clone(), |bytes| format!("{}={bytes}", it.name))
+    };
+    let files = |all: &[NamedFile]| Vec::from_iter(all.iter().map(file)).join(" ");
+    for FoundJob { kind, job, names } in jobs {
+        let names = names.clone().unwrap_or_default();
+        let cells = [
+            category_name(&kind.category),
+            kind.cores.to_string(),
+            kind.memory_bytes.to_string(),
+            kind.priority.to_string(),
+            job.at.as_secs_f64().to_string(),
+            if job.is_untimed {
+                UNTIMED.to_owned()
+            } else {
+                job.run_time.as_secs_f64().to_string()
+            },
+            u8::from(job.fails).to_string(),
+            names.id,
+            names.after.join(" "),
+            files(&names.inputs),
+            files(&names.outputs),
+            files(&names.site_outputs),
+        ];
+        text += &(cells.join(",") + "\n");
+    }
+    text
+}
+
 /// Reads a job from each row. Numbers are seconds and bytes, unless they have a unit.
 pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, InvalidJobs> {
     let mut reader = csv_reader(text);
@@ -53,6 +95,10 @@ struct Columns {
     category: Option<usize>,
     input: Option<usize>,
     output: Option<usize>,
+    priority: Option<usize>,
+    fails: Option<usize>,
+    /// Those of [`GRAPH`].
+    graph: [Option<usize>; 5],
 }
 
 impl Columns {
@@ -75,6 +121,9 @@ impl Columns {
             category: column(&CATEGORY),
             input: column(&INPUT),
             output: column(&OUTPUT),
+            priority: column(&["task_priority"]),
+            fails: column(&["fails"]),
+            graph: GRAPH.map(|name| column(&[name])),
         })
     }
 }
@@ -92,7 +141,10 @@ impl Row {
             "a size, in bytes or with a unit,",
         );
         let run_time = "a run time, in seconds or with a unit,";
-        let run_time = self.value(Some(columns.run_time), run_time, parse_span)?;
+        let is_untimed = self.cells.get(columns.run_time) == Some(UNTIMED);
+        let run_time = self.value(Some(columns.run_time), run_time, |it| {
+            parse_span(if is_untimed { "0" } else { it })
+        })?;
         let cores = |text: &str| {
             text.parse()
                 .ok()
@@ -104,6 +156,9 @@ impl Row {
         let category = category.filter(|name| !name.is_empty()).map(category_name);
         Ok(FoundJob {
             kind: JobKind {
+                priority: self
+                    .value(columns.priority, "a priority", |it| it.parse().ok())?
+                    .unwrap_or(0),
                 category: category.unwrap_or_else(|| usual.category.clone()),
                 cores: cores.unwrap_or(usual.cores),
                 memory_bytes: memory.unwrap_or(usual.memory_bytes),
@@ -115,8 +170,40 @@ impl Row {
                 run_time: run_time.ok_or_else(|| self.invalid("a run time", ""))?,
                 input_bytes: self.value(columns.input, size, parse_bytes)?.unwrap_or(0),
                 output_bytes: self.value(columns.output, size, parse_bytes)?.unwrap_or(0),
+                is_untimed,
+                fails: self.value(columns.fails, "0 or 1", |it| it.parse::<u32>().ok())? > Some(0),
+                links: None,
             },
+            names: self.names(columns)?,
         })
+    }
+
+    fn names(&self, columns: &Columns) -> Result<Option<Box<TaskNames>>, InvalidJobs> {
+        if columns.graph[1..].iter().all(Option::is_none) {
+            return Ok(None);
+        }
+        let [id, after, inputs, outputs, site_outputs] = columns
+            .graph
+            .map(|it| it.and_then(|it| self.cells.get(it)).unwrap_or_default());
+        let file = |word: &str| {
+            let (name, size) = word
+                .rsplit_once('=')
+                .map_or((word, None), |(name, size)| (name, Some(size)));
+            let bytes =
+                size.map(|it| parse_bytes(it).ok_or_else(|| self.invalid("NAME=SIZE", word)));
+            Ok(NamedFile {
+                name: name.to_owned(),
+                bytes: bytes.transpose()?,
+            })
+        };
+        let files = |cell: &str| cell.split_whitespace().map(file).collect::<Result<_, _>>();
+        Ok(Some(Box::new(TaskNames {
+            id: id.to_owned(),
+            after: after.split_whitespace().map(str::to_owned).collect(),
+            inputs: files(inputs)?,
+            outputs: files(outputs)?,
+            site_outputs: files(site_outputs)?,
+        })))
     }
 
     /// Parses a cell; none if it is empty or there is no such column.

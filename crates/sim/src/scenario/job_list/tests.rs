@@ -2,6 +2,7 @@ use super::*;
 
 fn usual() -> JobKind {
     JobKind {
+        priority: 0,
         category: "jobs".to_owned(),
         cores: 1,
         memory_bytes: 0,

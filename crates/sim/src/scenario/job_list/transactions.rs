@@ -102,6 +102,7 @@ impl Progress {
         let [input_bytes, output_bytes] = self.files;
         Some(FoundJob {
             kind: JobKind {
+                priority: 0,
                 category: self.category,
                 cores: self.cores.unwrap_or(usual.cores),
                 memory_bytes: self.memory_bytes.unwrap_or(usual.memory_bytes),
@@ -111,7 +112,9 @@ impl Progress {
                 run_time: Span(self.ended?.saturating_sub(started).max(1)),
                 input_bytes,
                 output_bytes,
+                ..ListedTask::default()
             },
+            names: None,
         })
     }
 }

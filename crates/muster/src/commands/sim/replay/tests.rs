@@ -5,9 +5,11 @@ use muster_proto::diagnostic::ExitCode;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ResourceUsage, RunResult};
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
 use muster_proto::{AttemptNo, Epoch, MasterId, Resources, Span, TaskId, TemplateId};
+use muster_sim::run::RunReport;
 use muster_store::journal::{Journal, Limits};
 
 use super::*;
+use crate::simulation::{ScenarioSource, simulate_scenario};
 
 #[test]
 fn the_statistics_are_those_of_the_journal() {
@@ -35,8 +37,11 @@ fn the_statistics_are_those_of_the_journal() {
 #[test]
 fn tasks_take_what_they_took_and_others_the_mean() {
     let run = recorded_run();
-    let workers = AssumedWorkers::of(&run, Some(1), None);
-    let report = simulate(&run, &workers, &[], &RunOptions::default()).expect("a scenario");
+    let workers = WorkerChoice {
+        workers_per_site: Some(1),
+        cores: None,
+    };
+    let report = simulate(&run, workers, &[]).expect("a scenario");
     // 2 + 4 s that went well, 6 s that fail twice, and two of 4 s of which nothing is known; the cancelled one is none.
     let wanted = 2.0 + 4.0 + 2.0 * 6.0 + 2.0 * 4.0;
     assert_eq!(
@@ -53,10 +58,13 @@ fn tasks_take_what_they_took_and_others_the_mean() {
 #[test]
 fn more_workers_and_another_policy_show() {
     let run = recorded_run();
-    let workers = AssumedWorkers::of(&run, None, Some(4));
+    let workers = WorkerChoice {
+        workers_per_site: None,
+        cores: Some(4),
+    };
     let makespan = |key: &str, value: &str| {
         let set = [(key.to_owned(), value.to_owned())];
-        simulate(&run, &workers, &set, &RunOptions::default()).expect("a scenario")
+        simulate(&run, workers, &set).expect("a scenario")
     };
     let patient = makespan("retries", "0");
     assert_eq!(patient.assigned, 5, "nothing is tried again");
@@ -64,9 +72,8 @@ fn more_workers_and_another_policy_show() {
     assert_eq!(makespan("algorithm", "worst").received, 4);
     let bad = simulate(
         &run,
-        &workers,
+        workers,
         &[("algorithm".to_owned(), "best".to_owned())],
-        &RunOptions::default(),
     );
     assert!(bad.is_err(), "no such algorithm");
 }
@@ -77,7 +84,7 @@ fn a_journal_on_disk_is_read_and_others_are_refused() {
     let read = |name: &str, events: &[MasterEvent]| {
         let path = dir.path().join(name);
         write(&path, events);
-        read_journal(&path)
+        read_journal(&path, &LoggedRun::default())
     };
     let run = read("whole", &events()).expect("a history");
     assert_eq!(run.ran().count(), 3);
@@ -114,6 +121,23 @@ fn all_algorithms_are_tried_unless_something_is_asked_for() {
         5
     );
     assert!(count(args(&[], &["nonsense"])).is_err());
+}
+
+fn simulate(
+    run: &JournaledRun,
+    workers: WorkerChoice,
+    set: &[Override],
+) -> Result<RunReport, SimError> {
+    let mut logged = LoggedRun::default();
+    logged.add_journal(run);
+    let source = ScenarioSource::of_text("replay", logged.scenario(workers).unwrap().text);
+    Ok(simulate_scenario(
+        "replay",
+        &source.scenario(set)?,
+        0,
+        set,
+        false,
+    ))
 }
 
 /// Six tasks: two go well, one fails, one is cancelled, one is given up, one has not ended.

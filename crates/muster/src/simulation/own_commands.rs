@@ -2,22 +2,24 @@
 
 use std::fs;
 use std::io;
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use muster_transport::clock::Clock;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 /// The directories of a benchmark's commands.
-pub(super) struct OwnCommands {
+pub struct OwnCommands {
     program: PathBuf,
     home: PathBuf,
     work: PathBuf,
 }
 
 /// A daemon that is told to exit when this is dropped.
-pub(super) struct OwnDaemon(Child);
+pub struct OwnDaemon(Child);
 
 impl OwnCommands {
     /// Creates the directories below `dir`.
@@ -53,35 +55,65 @@ impl OwnCommands {
     pub fn start(&self, line: &str) -> io::Result<OwnDaemon> {
         let mut command = self.command(line);
         command.stdout(Stdio::null()).stderr(Stdio::null());
+        // SAFETY: the closure makes one system call. A daemon must not outlive a killed benchmark.
+        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
         command.spawn().map(OwnDaemon)
     }
 
     /// Starts a master on the loopback interface, and returns it with its address.
     pub fn start_master(&self) -> io::Result<(OwnDaemon, String)> {
-        let master = self.start("master --project bench --listen 127.0.0.1:0 --port-file port")?;
+        let (master, address) =
+            self.listen("master --project bench", ([127, 0, 0, 1], 0).into())?;
+        Ok((master, address.to_string()))
+    }
+
+    /// Starts a daemon at an address, whose port may be 0. Returns when it listens.
+    pub fn listen(&self, line: &str, address: SocketAddr) -> io::Result<(OwnDaemon, SocketAddr)> {
+        fs::remove_file(self.work.join("port")).ok();
+        let daemon = self.start(&format!("{line} --listen {address} --port-file port"))?;
         for _ in 0..START_LOOKS_MAX {
             let text = fs::read_to_string(self.work.join("port")).unwrap_or_default();
             if let Ok(port) = text.trim().parse::<u16>() {
-                return Ok((master, format!("127.0.0.1:{port}")));
+                return Ok((daemon, SocketAddr::new(address.ip(), port)));
             }
             std::thread::park_timeout(Duration::from_millis(10));
         }
         Err(io::Error::other(
-            "the master of the benchmark has not started",
+            "a daemon of the benchmark has not started",
         ))
+    }
+}
+
+impl OwnDaemon {
+    /// Returns its process ID.
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// Kills it, as a crash would.
+    pub fn kill(&mut self) {
+        // Both fail only if it has been waited for.
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+
+    /// Whether it has ended.
+    pub fn has_ended(&mut self) -> bool {
+        !matches!(self.0.try_wait(), Ok(None))
     }
 }
 
 impl Drop for OwnDaemon {
     fn drop(&mut self) {
-        // It may have ended already.
-        kill_process(Pid::from_child(&self.0), Signal::TERM).ok();
-        self.0.wait().ok();
+        if !self.has_ended() {
+            kill_process(Pid::from_child(&self.0), Signal::TERM).ok();
+            self.0.wait().ok();
+        }
     }
 }
 
 /// Runs a command without its standard output, and returns its seconds.
-pub(super) fn timed(command: &mut Command) -> io::Result<f64> {
+pub fn timed(command: &mut Command) -> io::Result<f64> {
     let clock = Clock::start();
     let begun = clock.now();
     let status = command.stdout(Stdio::null()).status()?;

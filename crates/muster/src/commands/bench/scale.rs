@@ -1,0 +1,158 @@
+//! `muster bench scale`: measures a real master and real foremen with thousands of workers.
+
+use std::path::Path;
+
+use clap::Args;
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_proto::Span;
+use muster_proto::diagnostic::CommandError;
+use muster_report::amounts;
+use muster_report::table::Table;
+use muster_sim::scenario::Costs;
+use serde::Serialize;
+
+use crate::output::print;
+use crate::runtime::runtime;
+use crate::simulation::role_costs::{CostMeter, RoleCosts};
+
+/// Options of `bench scale`.
+#[derive(Args, Debug)]
+pub struct ScaleArgs {
+    /// Number of workers, of one core each
+    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=12_000))]
+    workers: u32,
+    /// Numbers of foremen, one run for each; with 0 the workers connect to the master
+    #[arg(long, value_name = "N[,N...]", value_delimiter = ',', default_value = "0,8", value_parser = clap::value_parser!(u32).range(0..=100))]
+    foremen: Vec<u32>,
+    /// Time that each task waits
+    #[arg(long, default_value = "30", value_parser = parse_seconds)]
+    seconds: f64,
+    /// Print each run as a line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The results of a run, with the JSON schema `muster.bench.scale/1`.
+#[derive(Debug, Serialize)]
+struct Measured {
+    schema: &'static str,
+    workers: u32,
+    foremen: u32,
+    task_s: f64,
+    connect_s: f64,
+    slots_busy: f64,
+    /// From the restart of a killed process until it has all its workers.
+    back_after_foreman_s: Option<f64>,
+    back_after_master_s: f64,
+    master: RoleCosts,
+    /// The sums over all foremen, and over all workers.
+    foreman: RoleCosts,
+    worker: RoleCosts,
+    /// What a master without foremen gives for a scenario.
+    costs: Option<Costs>,
+}
+
+/// Runs the benchmark and prints the results.
+pub fn run(args: &ScaleArgs) -> Result<(), CommandError> {
+    let (scratch, runtime) = (command_scratch(Cleanup::Remove)?, runtime()?);
+    for &foremen in &args.foremen {
+        let it = runtime.block_on(measure(scratch.path(), args, foremen))?;
+        print(&if args.json {
+            format!("{}\n", serde_json::json!(it))
+        } else {
+            describe(&it)
+        })?;
+    }
+    Ok(())
+}
+
+async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<Measured, CommandError> {
+    eprintln!(
+        "muster: connecting {} workers below {foremen} foremen",
+        args.workers
+    );
+    let mut meter = CostMeter::start(dir, foremen, args.workers).await?;
+    eprintln!("muster: running tasks of {} s", args.seconds);
+    let slots_busy = meter
+        .measure_tasks(Span((args.seconds * 1e6) as u64))
+        .await?;
+    meter.measure_bursts().await?;
+    meter.measure_files().await?;
+    let costs = (foremen == 0).then(|| meter.costs()).transpose()?;
+    meter.occupy_workers().await?;
+    eprintln!("muster: killing and starting parents");
+    let [master, foreman, worker] = meter.roles;
+    Ok(Measured {
+        schema: "muster.bench.scale/1",
+        workers: args.workers,
+        foremen,
+        task_s: args.seconds,
+        connect_s: meter.connect_s,
+        slots_busy,
+        back_after_foreman_s: if foremen > 0 {
+            Some(meter.federation.restart(1).await?)
+        } else {
+            None
+        },
+        back_after_master_s: meter.federation.restart(0).await?,
+        master,
+        foreman,
+        worker,
+        costs,
+    })
+}
+
+fn describe(it: &Measured) -> String {
+    let caption = format!(
+        "{} workers below {} foremen, tasks of {} s: {:.3} of the slots busy",
+        it.workers, it.foremen, it.task_s, it.slots_busy
+    );
+    let mut table = Table::new(caption, ["", "master", "all foremen", "all workers"]);
+    let mut row =
+        |name: &str, of: fn(&RoleCosts) -> f64| {
+            table.push([name.to_owned()].into_iter().chain(
+                [&it.master, &it.foreman, &it.worker].map(|role| amounts::number(of(role))),
+            ));
+        };
+    row("processor time during these tasks (s)", |it| it.seconds);
+    row("  for a new worker (us)", |it| it.handshake_us);
+    row("  for an idle worker in a second (us)", |it| {
+        it.connection_us
+    });
+    row("  for one of these tasks (us)", |it| it.task_us);
+    row("  for a task when all end at once (us)", |it| {
+        it.burst_task_us
+    });
+    row("  for a task of a large batch (us)", |it| it.batch_task_us);
+    row("  for a small input (us)", |it| it.file_us);
+    row("  for a byte of a large input (ns)", |it| it.byte_ns);
+    row("memory for an idle worker (kB)", |it| {
+        it.idle_worker_bytes / 1e3
+    });
+    row("  for a busy worker (kB)", |it| it.busy_worker_bytes / 1e3);
+    row("  for a waiting task (kB)", |it| {
+        it.waiting_task_bytes / 1e3
+    });
+    let mut text = table.plain();
+    for (event, seconds) in [
+        ("their start", Some(it.connect_s)),
+        ("a killed foreman's restart", it.back_after_foreman_s),
+        ("a killed master's restart", Some(it.back_after_master_s)),
+    ] {
+        text.extend(
+            seconds.map(|it| format!("all workers are connected {it:.1} s after {event}\n")),
+        );
+    }
+    text.extend(
+        it.costs
+            .map(|it| format!("for a scenario: {}", it.to_toml())),
+    );
+    text + "\n"
+}
+
+fn parse_seconds(text: &str) -> Result<f64, &'static str> {
+    let seconds = text.trim_end_matches('s').parse().ok();
+    seconds
+        .filter(|it| (0.01..=3_600.0).contains(it))
+        .ok_or("write seconds from 0.01 to 3600")
+}

@@ -1,0 +1,52 @@
+//! `muster sim from`: prints the scenario of a real run.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+
+use clap::Args;
+use muster_frontend::FileError;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_sim::replay::{LoggedRun, RunScenario, WorkerChoice};
+
+use crate::args::EventSource;
+use crate::output::print;
+use crate::simulation::SimError;
+
+/// Print the scenario of a real run: its tasks, files, dependencies and workers
+#[derive(Args, Debug)]
+pub struct FromArgs {
+    #[command(flatten)]
+    source: EventSource,
+}
+
+/// Prints the TOML, and its assumptions to standard error.
+pub fn run(args: &FromArgs) -> Result<ExitCode, CommandError> {
+    let log = args.source.log()?;
+    let scenario = scenario_of(&read_log(log.path())?, log.path(), WorkerChoice::default())?;
+    for line in &scenario.assumptions {
+        eprintln!("muster: {line}");
+    }
+    print(&scenario.text)
+}
+
+/// Reads an event log.
+pub fn read_log(path: &Path) -> Result<LoggedRun, FileError> {
+    let (mut run, failed) = (LoggedRun::default(), |source| FileError::new(path, source));
+    for line in BufReader::new(File::open(path).map_err(failed)?).split(b'\n') {
+        run.add_line(&line.map_err(failed)?);
+    }
+    Ok(run)
+}
+
+/// Returns the scenario of the run that was read from `path`.
+pub fn scenario_of(
+    run: &LoggedRun,
+    path: &Path,
+    choice: WorkerChoice,
+) -> Result<RunScenario, SimError> {
+    run.scenario(choice).map_err(|why| SimError::Replay {
+        path: path.to_owned(),
+        why,
+    })
+}

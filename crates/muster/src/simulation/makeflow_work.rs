@@ -1,0 +1,102 @@
+//! The rules of a Makeflow as the list of tasks of a scenario.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use muster_engine::makeflow::{Language, default_log, read_workflow};
+use muster_proto::Span;
+use muster_proto::diagnostic::CommandError;
+use muster_sim::scenario::{
+    FoundJob, JobKind, ListedTask, NamedFile, TaskNames, category_name, write_table,
+};
+use muster_workflow::makeflow::log::run_times;
+use muster_workflow::makeflow::{Action, Graph, Makeflow, Rule, RuleFile};
+use serde::de::IgnoredAny;
+
+use super::scenario_source::warn_once;
+
+/// Whether a file is a Makeflow: by the end of its name, or as JSON with `rules`.
+pub fn is_makeflow(path: &Path, contents: &[u8]) -> bool {
+    let name = path.to_string_lossy().to_lowercase();
+    let has_rules = |keys: BTreeMap<String, IgnoredAny>| keys.contains_key("rules");
+    ["makeflow", "makefile", ".mf", ".jx"]
+        .iter()
+        .any(|it| name.ends_with(it))
+        || serde_json::from_slice(contents).is_ok_and(has_rules)
+}
+
+/// Reads a Makeflow as a table, with the run times of its log.
+///
+/// # Errors
+/// The workflow cannot be read or is invalid.
+pub fn read_as_table(path: &Path) -> Result<String, CommandError> {
+    let log = default_log(path);
+    let (makeflow, graph) = read_workflow(path, &Language::default(), &log)?;
+    let logged = run_times(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
+    let is_special = |rule: &Rule| rule.is_local || matches!(rule.action, Action::Workflow { .. });
+    warn_once(makeflow.rules.iter().any(is_special).then(|| {
+        "LOCAL rules and nested workflows are simulated as single tasks at workers".to_owned()
+    }));
+    Ok(write_table(&jobs_of(path, &makeflow, &graph, |rule| {
+        logged.get(&rule).copied()
+    })))
+}
+
+/// Returns a job for each rule. A file has the size that `.SIZE` gives, or that it has beside `path`.
+pub fn jobs_of(
+    path: &Path,
+    makeflow: &Makeflow,
+    graph: &Graph,
+    run_us: impl Fn(u32) -> Option<u64>,
+) -> Vec<FoundJob> {
+    let dir = path.parent().unwrap_or(Path::new("."));
+    let files = Vec::from_iter((0..).zip(makeflow.files.iter()).map(|(number, name)| {
+        let found = walkdir::WalkDir::new(dir.join(name)).into_iter().flatten();
+        let sizes = found
+            .filter_map(|it| it.path().metadata().ok())
+            .filter(|it| it.is_file())
+            .map(|it| it.len());
+        let bytes = makeflow
+            .sizes
+            .get(&number)
+            .copied()
+            .or_else(|| sizes.reduce(u64::saturating_add));
+        NamedFile {
+            name: format!("{}.{number}", category_name(name)),
+            bytes,
+        }
+    }));
+    let named = |all: &[RuleFile]| {
+        all.iter()
+            .map(|it| files[it.file as usize].clone())
+            .collect()
+    };
+    let job = |(number, rule): (u32, &Rule)| {
+        let (needs, us) = (makeflow.resources(rule), run_us(number));
+        FoundJob {
+            kind: JobKind {
+                category: rule.category.to_string(),
+                cores: needs.cores.unwrap_or(1).clamp(1, 10_000) as u32,
+                memory_bytes: needs.memory.unwrap_or(0).saturating_mul(1_000_000),
+                priority: 0,
+            },
+            job: ListedTask {
+                run_time: Span(us.unwrap_or(0)),
+                is_untimed: us.is_none(),
+                ..ListedTask::default()
+            },
+            names: Some(Box::new(TaskNames {
+                id: number.to_string(),
+                after: graph.needed[number as usize]
+                    .iter()
+                    .map(u32::to_string)
+                    .collect(),
+                inputs: named(&rule.inputs),
+                outputs: named(&rule.outputs),
+                site_outputs: Vec::new(),
+            })),
+        }
+    };
+    (0..).zip(&makeflow.rules).map(job).collect()
+}

@@ -1,0 +1,310 @@
+//! A real master and real foremen with thousands of workers, which share a few processes.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use muster_frontend::{Client, ClientOptions, Relocation, ShareDir};
+use muster_node::driver::waiting_workers;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::{Peer, Role, Span};
+use muster_store::{ContentStore, Durability};
+use muster_transfer::StoreHandle;
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::SIMULATED_HOST;
+use muster_transport::identity::Authority;
+use muster_transport::tasks::Tasks;
+use rustix::process::{Pid, Resource, getrlimit, setpriority_process, setrlimit};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use tempfile::TempDir;
+use tokio::time::sleep;
+
+use super::own_commands::{OwnCommands, OwnDaemon};
+use super::processor_time::{resident_bytes_of, seconds_of, threads_of};
+use crate::error::SystemError;
+use crate::runtime::runtime;
+
+/// The processes of a benchmark. Dropping it kills them.
+pub struct ManyWorkers {
+    commands: OwnCommands,
+    /// The master, and then the foremen.
+    parents: Vec<ParentProcess>,
+    worker_processes: Vec<OwnDaemon>,
+    /// The connection to the master.
+    pub client: Client,
+    /// A thread competes with the master while this exists.
+    competition: Arc<()>,
+    _dir: TempDir,
+}
+
+struct ParentProcess {
+    daemon: OwnDaemon,
+    line: String,
+    address: SocketAddr,
+    /// The workers below it, at any depth.
+    workers: u32,
+}
+
+/// A number for the master, for all foremen, and for all workers.
+pub type ByRole = [f64; 3];
+
+impl ManyWorkers {
+    /// Starts a master and foremen in a new directory below `dir`.
+    pub async fn start(dir: &Path, foremen: u32) -> Result<ManyWorkers, CommandError> {
+        let dir = tempfile::tempdir_in(dir).map_err(SystemError)?;
+        let commands = OwnCommands::new(dir.path()).map_err(SystemError)?;
+        let start = |words: &str| {
+            let line = format!("{words} --keys {KEYS} --share none");
+            let (daemon, address) = commands
+                .listen(&line, (SIMULATED_HOST, 0).into())
+                .map_err(SystemError)?;
+            Ok::<_, SystemError>(ParentProcess {
+                daemon,
+                line,
+                address,
+                workers: 0,
+            })
+        };
+        let mut parents = vec![start("master --project bench")?];
+        let master = parents[0].address;
+        for number in 1..=foremen {
+            parents.push(start(&format!(
+                "foreman --site site{number} --parent {master}"
+            ))?);
+        }
+        let client = connect(&commands, master, Role::Master).await?;
+        Ok(ManyWorkers {
+            commands,
+            parents,
+            worker_processes: Vec::new(),
+            client,
+            competition: Arc::default(),
+            _dir: dir,
+        })
+    }
+
+    /// Returns a directory for files.
+    pub fn dir(&self) -> &Path {
+        self.commands.work()
+    }
+
+    /// Starts the workers, evenly below the foremen. Returns the seconds until all are connected.
+    pub async fn start_workers(&mut self, count: u32) -> Result<f64, CommandError> {
+        let (clock, foremen) = (Clock::start(), self.parents.len() as u32 - 1);
+        // Each worker has two sockets, and one more while it tries TCP.
+        let each_max = (getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX) / 4)
+            .clamp(1, WORKERS_PER_PROCESS_MAX) as u32;
+        for site in foremen.min(1)..=foremen {
+            let parent = &mut self.parents[site as usize];
+            parent.workers = (count + foremen - site) / foremen.max(1);
+            for first in (0..parent.workers).step_by(each_max as usize) {
+                let line = format!(
+                    "bench workers {} site{site} {first} {}",
+                    parent.address,
+                    each_max.min(parent.workers - first)
+                );
+                self.worker_processes
+                    .push(self.commands.start(&line).map_err(SystemError)?);
+            }
+        }
+        self.parents[0].workers = count;
+        self.await_workers(0, clock).await
+    }
+
+    /// Kills and starts the master (0) or a foreman. Returns the seconds until all its workers are back.
+    pub async fn restart(&mut self, number: usize) -> Result<f64, CommandError> {
+        let parent = &mut self.parents[number];
+        parent.daemon.kill();
+        let clock = Clock::start();
+        (parent.daemon, _) = self
+            .commands
+            .listen(&parent.line, parent.address)
+            .map_err(SystemError)?;
+        self.await_workers(number, clock).await
+    }
+
+    async fn await_workers(&mut self, number: usize, clock: Clock) -> Result<f64, CommandError> {
+        let ParentProcess {
+            address, workers, ..
+        } = self.parents[number];
+        let client = connect(
+            &self.commands,
+            address,
+            if number == 0 {
+                Role::Master
+            } else {
+                Role::Foreman
+            },
+        )
+        .await?;
+        loop {
+            let activity = client.status().await?.activity.unwrap_or_default();
+            let present = activity
+                .sites
+                .iter()
+                .map(|it| it.cores_milli / 1_000)
+                .sum::<u64>();
+            let waited = Span(clock.now().0);
+            if present >= workers.into() {
+                client.close().await;
+                return Ok(waited.as_secs_f64());
+            }
+            if waited > CONNECT_TIME_MAX
+                || self.worker_processes.iter_mut().any(OwnDaemon::has_ended)
+            {
+                let text = format!(
+                    "only {present} of {workers} workers have connected after {waited}; this host needs fewer workers"
+                );
+                return Err(SystemError(io::Error::other(text)).into());
+            }
+            sleep(Duration::from_millis(250)).await;
+        }
+    }
+
+    /// Returns the processor seconds so far.
+    pub fn processor_seconds(&self) -> ByRole {
+        self.process_ids()
+            .map(|all| all.into_iter().map(seconds_of).sum())
+    }
+
+    /// Returns the resident memory.
+    pub fn resident_bytes(&self) -> ByRole {
+        self.process_ids()
+            .map(|all| all.into_iter().map(resident_bytes_of).sum())
+    }
+
+    fn process_ids(&self) -> [Vec<u32>; 3] {
+        let ids = |parents: &[ParentProcess]| parents.iter().map(|it| it.daemon.id()).collect();
+        [
+            ids(&self.parents[..1]),
+            ids(&self.parents[1..]),
+            self.worker_processes.iter().map(OwnDaemon::id).collect(),
+        ]
+    }
+
+    /// Leaves the master a small share of one core, as on a busy head node. It then saturates long
+    /// before the workers' processes do, which get the other cores.
+    pub fn slow_master_down(&self) -> io::Result<()> {
+        let (mut others, mut one) = (sched_getaffinity(None)?, CpuSet::new());
+        let core = (0..CpuSet::MAX_CPU)
+            .find(|it| others.is_set(*it))
+            .unwrap_or(0);
+        one.set(core);
+        if others.count() > 1 {
+            others.unset(core);
+        }
+        for (role, all) in self.process_ids().into_iter().enumerate() {
+            for thread in all.into_iter().flat_map(threads_of).map(Pid::from_raw) {
+                // The thread may have ended.
+                sched_setaffinity(thread, if role == 0 { &one } else { &others }).ok();
+                if role == 0 {
+                    setpriority_process(
+                        thread,
+                        rustix::process::getpriority_process(None)? + SLOW_NICENESS,
+                    )
+                    .ok();
+                }
+            }
+        }
+        let competition = Arc::downgrade(&self.competition);
+        let compete = move || {
+            sched_setaffinity(None, &one).ok();
+            while competition.strong_count() > 0 {
+                std::hint::spin_loop();
+            }
+        };
+        std::thread::Builder::new().spawn(compete).map(drop)
+    }
+}
+
+impl Drop for ManyWorkers {
+    fn drop(&mut self) {
+        let parents = self.parents.iter_mut().map(|it| &mut it.daemon);
+        self.worker_processes
+            .iter_mut()
+            .chain(parents)
+            .for_each(OwnDaemon::kill);
+    }
+}
+
+async fn connect(
+    commands: &OwnCommands,
+    address: SocketAddr,
+    role: Role,
+) -> Result<Client, CommandError> {
+    let user = Peer {
+        role: Role::User,
+        site: "home".to_owned(),
+        name: "bench".to_owned(),
+    };
+    let options = ClientOptions {
+        durability: Durability::Unsynced,
+        role,
+        address,
+        project: None,
+        relocation: Relocation::None,
+        credentials: Arc::new(
+            Authority::open_or_create(&commands.work().join(KEYS))?.issue(&user)?,
+        ),
+        reconnect_timeout: Duration::from_micros(CONNECT_TIME_MAX.0),
+        share_dir: ShareDir::Path(commands.work().join("unshared")),
+    };
+    Ok(Client::connect(options).await?)
+}
+
+/// The workers of one process.
+#[derive(Args, Debug)]
+pub struct WorkersArgs {
+    /// Address of their parent
+    parent: SocketAddr,
+    /// Their site
+    site: String,
+    /// Number of the first
+    first: u32,
+    /// Number of workers
+    count: u32,
+}
+
+/// Runs workers until the process is killed.
+pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    setrlimit(Resource::Nofile, limit).map_err(|it| SystemError(it.into()))?;
+    muster_transport::memory::return_large_buffers();
+    let authority = Authority::open_or_create(Path::new(KEYS))?;
+    let store = ContentStore::open(Path::new(&format!("{}-{}", args.site, args.first)))
+        .map_err(|it| SystemError(it.into()))?;
+    let store = StoreHandle::start(Arc::new(store.with_durability(Durability::Unsynced)))
+        .map_err(SystemError)?;
+    runtime()?.block_on(async {
+        let mut workers = Tasks::new();
+        for number in (args.first..).take(args.count as usize) {
+            let peer = Peer {
+                role: Role::Worker,
+                site: args.site.clone(),
+                name: format!("w{number}"),
+            };
+            waiting_workers::start(
+                &mut workers,
+                authority.issue(&peer)?,
+                args.parent,
+                store.clone(),
+            );
+            sleep(START_INTERVAL).await;
+        }
+        workers.join().await;
+        Ok(())
+    })
+}
+
+/// The directory of the keys, below that of the commands.
+const KEYS: &str = "keys";
+const WORKERS_PER_PROCESS_MAX: u64 = 5_000;
+/// The time between the starts of two workers of one process. No batch system is faster.
+const START_INTERVAL: Duration = Duration::from_millis(1);
+const CONNECT_TIME_MAX: Span = Span::secs(300);
+/// Beside one busy thread, this leaves each thread of a process a twentieth of a core.
+const SLOW_NICENESS: i32 = 13;

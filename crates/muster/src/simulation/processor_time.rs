@@ -1,0 +1,71 @@
+//! The processor time and memory that the processes of a federation take.
+
+use std::collections::BTreeMap;
+use std::fs;
+
+/// The seconds that each role's processes have used so far, by its name: `master`, `foreman`, `worker`.
+pub fn by_role() -> BTreeMap<String, f64> {
+    let mut times = BTreeMap::new();
+    for process in children() {
+        let Ok(command) = fs::read_to_string(format!("/proc/{process}/cmdline")) else {
+            continue;
+        };
+        let role = command.split('\0').nth(1).unwrap_or_default();
+        *times.entry(role.to_owned()).or_insert(0.0) += seconds_of(process);
+    }
+    times
+}
+
+/// The seconds that a process has used so far.
+pub fn seconds_of(process: u32) -> f64 {
+    let read =
+        |file: &str| fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default();
+    let stat = read("stat");
+    // The name of the program, in parentheses, may have spaces.
+    let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
+    let ticks = fields.split(' ').skip(USER_TICKS_FIELD).take(2);
+    let ticks: f64 = ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum();
+    // Finer than ticks, but without the threads that have ended.
+    let of_thread = |thread| {
+        read(&format!("task/{thread}/schedstat"))
+            .split(' ')
+            .next()?
+            .parse::<f64>()
+            .ok()
+    };
+    (ticks / TICKS_PER_S).max(threads_of(process).filter_map(of_thread).sum::<f64>() / 1e9)
+}
+
+/// The resident memory of a process.
+pub fn resident_bytes_of(process: u32) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let kib = status
+        .split_whitespace()
+        .skip_while(|it| *it != "VmRSS:")
+        .nth(1);
+    kib.and_then(|it| it.parse().ok()).unwrap_or(0.0) * 1_024.0
+}
+
+/// The IDs of a process's threads.
+pub fn threads_of(process: u32) -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir(format!("/proc/{process}/task"))
+        .into_iter()
+        .flatten();
+    entries.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok())
+}
+
+/// The processes that this one has started.
+fn children() -> Vec<u32> {
+    let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
+    let lists = threads.flatten().map(|thread| {
+        let path = thread.path().join("children");
+        fs::read_to_string(path).unwrap_or_default()
+    });
+    let lists: String = lists.collect();
+    lists.split_whitespace().flat_map(str::parse).collect()
+}
+
+/// The field after the program's name that has the time in user mode; that in the kernel follows.
+const USER_TICKS_FIELD: usize = 11;
+/// Ticks of a second in `/proc`, on every common system.
+const TICKS_PER_S: f64 = 100.0;

@@ -1,0 +1,342 @@
+//! Measures the processor time of each role by connection, task, file and byte.
+//!
+//! Each phase does one kind of work. What idle connections cost meanwhile is subtracted.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::outcome::OutcomeKind;
+use muster_proto::task::{Argv, FileRef, InputFile, InputKind, TaskBody};
+use muster_proto::{Digest, RelPath, Span};
+use muster_sim::scenario::Costs;
+use muster_sim::validation::limit_cases::SlowMaster;
+use muster_sim::validation::template;
+use muster_transport::clock::{Clock, wall_ms};
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::many_workers::{ByRole, ManyWorkers};
+use super::real_run::await_successes;
+use crate::error::SystemError;
+
+/// What one role has used. Times are processor time, and each is for one item.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct RoleCosts {
+    pub handshake_us: f64,
+    /// For an idle worker in each second.
+    pub connection_us: f64,
+    pub idle_worker_bytes: f64,
+    /// With its task, and with those that wait.
+    pub busy_worker_bytes: f64,
+    /// All time during the long tasks, that for connections included.
+    pub seconds: f64,
+    /// For a long task; these end one by one.
+    pub task_us: f64,
+    /// For a task when many workers end one at once.
+    pub burst_task_us: f64,
+    /// For a task of a large batch.
+    pub batch_task_us: f64,
+    pub waiting_task_bytes: f64,
+    pub file_us: f64,
+    pub byte_ns: f64,
+}
+
+/// A federation whose workers are connected, and its measurements so far.
+pub struct CostMeter {
+    pub federation: ManyWorkers,
+    /// Those of the master, of all foremen, and of all workers.
+    pub roles: [RoleCosts; 3],
+    /// The seconds until all workers were connected.
+    pub connect_s: f64,
+    workers: u32,
+    bare_bytes: ByRole,
+    submits: u64,
+}
+
+/// The start of a phase.
+struct Phase(Clock, ByRole);
+
+impl CostMeter {
+    /// Measures batches and bytes with one worker. Then starts all workers, and measures their connections.
+    pub async fn start(dir: &Path, foremen: u32, workers: u32) -> Result<CostMeter, CommandError> {
+        let federation = ManyWorkers::start(dir, foremen.min(1)).await?;
+        let mut meter = CostMeter {
+            federation,
+            roles: Default::default(),
+            connect_s: 0.0,
+            workers,
+            bare_bytes: [0.0; 3],
+            submits: 0,
+        };
+        meter.measure_batches().await?;
+        // New processes have no freed memory that connections could use.
+        meter.federation = ManyWorkers::start(dir, foremen).await?;
+        meter.bare_bytes = meter.federation.resident_bytes();
+        let connecting = meter.begin();
+        meter.connect_s = meter.federation.start_workers(workers).await?;
+        // A worker makes its bulk connection last.
+        sleep(Duration::from_millis(1_000 + u64::from(workers))).await;
+        let idle = meter.begin();
+        sleep(IDLE_TIME).await;
+        meter.end(
+            &idle,
+            f64::from(workers) * IDLE_TIME.as_secs_f64(),
+            |it, us| it.connection_us = us,
+        );
+        meter.end(&connecting, workers.into(), |it, us| it.handshake_us = us);
+        meter.note_memory(workers, |it, bytes| it.idle_worker_bytes = bytes);
+        Ok(meter)
+    }
+
+    async fn measure_batches(&mut self) -> Result<(), CommandError> {
+        self.bare_bytes = self.federation.resident_bytes();
+        let (phase, count) = (self.begin(), (200 * self.workers).min(BATCH_TASKS_MAX));
+        let submitted = self
+            .submit(vec![TaskBody::default(); count as usize])
+            .await?;
+        self.note_memory(count, |it, bytes| it.waiting_task_bytes = bytes);
+        self.federation.start_workers(1).await?;
+        await_successes(&self.federation.client, submitted).await?;
+        self.end(&phase, count.into(), |it, us| it.batch_task_us = us);
+        let files = self.workers.div_ceil(50).min(LARGE_FILES_MAX);
+        let bodies = self.with_inputs(files, LARGE_FILE_BYTES).await?;
+        let phase = self.begin();
+        self.run(bodies).await?;
+        self.end(
+            &phase,
+            f64::from(files) * LARGE_FILE_BYTES as f64,
+            |it, us| it.byte_ns = 1e3 * us,
+        );
+        Ok(())
+    }
+
+    /// Runs rounds of tasks of this length, after one whose ends are evenly spread. Returns the share of
+    /// the slots that were busy from the submit until the last task began.
+    pub async fn measure_tasks(&mut self, length: Span) -> Result<f64, CommandError> {
+        let (phase, began_ms, workers) = (self.begin(), wall_ms(), u64::from(self.workers));
+        let rounds = (TASK_PHASE_MIN.0 / length.0)
+            .min(TASKS_MAX / workers)
+            .max(2);
+        let mut submitted = self
+            .submit(
+                (1..=workers)
+                    .map(|n| waiting(Span(length.0 * n / workers)))
+                    .collect(),
+            )
+            .await?;
+        submitted.extend(
+            self.submit(vec![waiting(length); (rounds * workers) as usize])
+                .await?,
+        );
+        let mut runs = Vec::new();
+        let mut most = [0.0_f64; 3];
+        let watch_memory = async {
+            loop {
+                let now = self.federation.resident_bytes();
+                most = std::array::from_fn(|role| most[role].max(now[role]));
+                sleep(Duration::from_secs(1)).await;
+            }
+        };
+        let outcomes = tokio::select! {
+            outcomes = await_successes(&self.federation.client, submitted) => outcomes?,
+            never = watch_memory => never,
+        };
+        for outcome in outcomes {
+            if let OutcomeKind::Ran { ran, .. } = outcome.kind {
+                runs.push(
+                    ran.measured
+                        .ended_ms
+                        .saturating_sub(ran.measured.wall.0 / 1_000)
+                        ..ran.measured.ended_ms,
+                );
+            }
+        }
+        self.end(&phase, runs.len() as f64, |it, us| it.task_us = us);
+        for (role, seconds) in self.federation.processor_seconds().into_iter().enumerate() {
+            self.roles[role].seconds = seconds - phase.1[role];
+            self.roles[role].busy_worker_bytes =
+                (most[role] - self.bare_bytes[role]) / workers as f64;
+        }
+        let last_start = runs.iter().map(|it| it.start).max().unwrap_or(0);
+        let busy_ms: u64 = runs
+            .iter()
+            .map(|it| it.end.min(last_start) - it.start)
+            .sum();
+        Ok(busy_ms as f64 / (workers * last_start.saturating_sub(began_ms).max(1)) as f64)
+    }
+
+    /// Gives each worker one task that ends at once, several times. Returns the master's share of a core.
+    pub async fn measure_bursts(&mut self) -> Result<f64, CommandError> {
+        let (phase, rounds) = (self.begin(), BURST_TASKS_MIN.div_ceil(self.workers).min(10));
+        for _ in 0..rounds {
+            self.run(vec![waiting(Span::ZERO); self.workers as usize])
+                .await?;
+        }
+        self.end(&phase, (rounds * self.workers).into(), |it, us| {
+            it.burst_task_us = us
+        });
+        Ok((self.federation.processor_seconds()[0] - phase.1[0])
+            / Span(phase.0.now().0).as_secs_f64())
+    }
+
+    /// Runs a burst whose tasks have a small input each.
+    pub async fn measure_files(&mut self) -> Result<(), CommandError> {
+        let bodies = self.with_inputs(self.workers, 1_000).await?;
+        let phase = self.begin();
+        self.run(bodies).await?;
+        self.end(&phase, self.workers.into(), |it, us| {
+            it.file_us = (us - it.burst_task_us).max(0.0)
+        });
+        Ok(())
+    }
+
+    /// Gives each worker a task that outlasts the benchmark.
+    pub async fn occupy_workers(&mut self) -> Result<(), CommandError> {
+        self.submit(vec![waiting(Span::secs(3_600)); self.workers as usize])
+            .await?;
+        sleep(Duration::from_millis(500 + u64::from(self.workers))).await;
+        Ok(())
+    }
+
+    /// Returns the costs of a scenario, from the measurements of a master without foremen.
+    ///
+    /// A task of a burst takes three frames: lease, report and acknowledgement. One that ends alone
+    /// takes two more for its user, and wakes the master twice.
+    pub fn costs(&self) -> Result<Costs, SystemError> {
+        let (master, span) = (&self.roles[0], |us: f64| Span(us.round() as u64));
+        let message_us = ((master.burst_task_us - master.batch_task_us) / 3.0).max(0.0);
+        Ok(Costs {
+            handshake: span(master.handshake_us),
+            connection: span(master.connection_us),
+            wake_up: span((master.task_us - master.batch_task_us - 5.0 * message_us) / 2.0),
+            message: span(message_us),
+            task: span(master.batch_task_us),
+            file: span(master.file_us),
+            transfer_bytes_per_s: (1e9 / master.byte_ns.max(0.01)) as u64,
+            disk_bytes_per_s: disk_bytes_per_s(self.federation.dir()).map_err(SystemError)?,
+        })
+    }
+
+    /// Submits tasks in a new category. Its run times are unknown, so no worker gets two at first.
+    async fn submit(
+        &mut self,
+        bodies: Vec<TaskBody>,
+    ) -> Result<Vec<muster_proto::task_set::TaskRange>, CommandError> {
+        self.submits += 1;
+        Ok(self
+            .federation
+            .client
+            .submit(&template(format!("phase{}", self.submits)), bodies)
+            .await?)
+    }
+
+    async fn run(&mut self, bodies: Vec<TaskBody>) -> Result<(), CommandError> {
+        let submitted = self.submit(bodies).await?;
+        await_successes(&self.federation.client, submitted)
+            .await
+            .map(drop)
+    }
+
+    /// Returns tasks that each have an input of their own at the master.
+    async fn with_inputs(&self, count: u32, bytes: u64) -> Result<Vec<TaskBody>, CommandError> {
+        let (mut bodies, mut files, mut contents) =
+            (Vec::new(), Vec::new(), vec![7; bytes as usize]);
+        for number in 0..count {
+            contents[..4].copy_from_slice(&number.to_le_bytes());
+            let (digest, path) = (
+                Digest(*blake3::hash(&contents).as_bytes()),
+                self.federation.dir().join(format!("input{number}")),
+            );
+            fs::write(&path, &contents).map_err(SystemError)?;
+            files.push((digest, path));
+            let input = InputFile {
+                name: RelPath::new("input").expect("a word is a path"),
+                file: FileRef { digest, bytes },
+                kind: InputKind::Data,
+            };
+            bodies.push(TaskBody {
+                inputs: vec![input].into(),
+                ..waiting(Span::ZERO)
+            });
+        }
+        self.federation.client.put_files(&files).await?;
+        Ok(bodies)
+    }
+
+    fn begin(&self) -> Phase {
+        Phase(Clock::start(), self.federation.processor_seconds())
+    }
+
+    /// Calls `note` with each role's microseconds for one of the phase's items.
+    fn end(&mut self, phase: &Phase, items: f64, note: fn(&mut RoleCosts, f64)) {
+        let connection_s = Span(phase.0.now().0).as_secs_f64() * f64::from(self.workers);
+        for ((role, now), before) in self
+            .roles
+            .iter_mut()
+            .zip(self.federation.processor_seconds())
+            .zip(phase.1)
+        {
+            note(
+                role,
+                (1e6 * (now - before) - connection_s * role.connection_us).max(0.0) / items,
+            );
+        }
+    }
+
+    fn note_memory(&mut self, items: u32, note: fn(&mut RoleCosts, f64)) {
+        for ((role, now), before) in self
+            .roles
+            .iter_mut()
+            .zip(self.federation.resident_bytes())
+            .zip(self.bare_bytes)
+        {
+            note(role, (now - before).max(0.0) / f64::from(items));
+        }
+    }
+}
+
+/// Measures a master with few workers, and the share of a core that it gets when it is slowed down.
+pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError> {
+    let mut meter = CostMeter::start(dir, 0, 200).await?;
+    meter.measure_tasks(Span::secs(3)).await?;
+    meter.federation.slow_master_down().map_err(SystemError)?;
+    let speed = meter.measure_bursts().await?.max(0.01);
+    Ok(SlowMaster {
+        costs: Costs {
+            file: Costs::MEASURED.file,
+            ..meter.costs()?
+        },
+        speed,
+    })
+}
+
+fn waiting(length: Span) -> TaskBody {
+    TaskBody {
+        argv: Argv::new(&["/bin/sleep", &length.as_secs_f64().to_string()]).unwrap_or_default(),
+        ..TaskBody::default()
+    }
+}
+
+fn disk_bytes_per_s(dir: &Path) -> io::Result<u64> {
+    let (contents, mut file) = (
+        vec![7; 8 * LARGE_FILE_BYTES as usize],
+        File::create(dir.join("disk"))?,
+    );
+    let clock = Clock::start();
+    file.write_all(&contents)?;
+    file.sync_data()?;
+    Ok(contents.len() as u64 * 1_000_000 / clock.now().0.max(1))
+}
+
+/// Two intervals of keep-alives.
+const IDLE_TIME: Duration = Duration::from_secs(4);
+/// Short tasks get more than two rounds, up to this time or number.
+const TASK_PHASE_MIN: Span = Span::secs(8);
+const TASKS_MAX: u64 = 40_000;
+const BATCH_TASKS_MAX: u32 = 40_000;
+const BURST_TASKS_MIN: u32 = 4_000;
+const LARGE_FILES_MAX: u32 = 16;
+const LARGE_FILE_BYTES: u64 = 16 << 20;

@@ -1,0 +1,128 @@
+//! Runs many workers in one process, for benchmarks. Their tasks only wait.
+//!
+//! Each has the real state machine, driver, certificate and connections. They share a store, and
+//! neither measure its disk nor renew their certificates.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_proto::outcome::{AttemptEnd, Loss, RunResult};
+use muster_proto::wire::OutputUnavailable;
+use muster_proto::{Resources, Role, Span};
+use muster_transfer::StoreHandle;
+use muster_transport::clock::{Clock, wall_ms};
+use muster_transport::identity::Credentials;
+use muster_transport::tasks::Tasks;
+use muster_worker::{RunId, RunnerCommand, RunnerEvent, Worker, WorkerConfig};
+use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::time::sleep;
+
+use super::event_loop::Driver;
+use super::{DriverConfig, LocalEffects, Parent, Parents};
+
+/// Starts a worker of one core in `tasks`. A task waits for the seconds of its last argument.
+pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, store: StoreHandle) {
+    let name = credentials.peer().name.clone();
+    let config = WorkerConfig {
+        host: name.clone(),
+        name,
+        shape: Resources {
+            memory_bytes: 1 << 30,
+            disk_bytes: 1 << 40,
+            ..Resources::cores(1)
+        },
+        cache_bytes_max: 1 << 30,
+        ends: None,
+        people: Default::default(),
+        features: Default::default(),
+    };
+    let (results, local_inputs) = mpsc::channel(16);
+    let setup = DriverConfig {
+        clock: Clock::start(),
+        credentials: Arc::new(credentials),
+        journal: None,
+        store,
+        link_rate: None,
+        parents: Parents::fixed(vec![Parent::at(parent, &[Role::Foreman, Role::Master])]),
+        acceptor: None,
+        copies: None,
+        observer: None,
+        effects: WaitingRunner {
+            results,
+            slot: Arc::default(),
+            kills: BTreeMap::new(),
+            runs: Tasks::new(),
+        },
+        local_inputs,
+        shutdown: Box::pin(std::future::pending()),
+        is_drained: Worker::is_drained,
+        drain_timeout: |_| Duration::ZERO,
+    };
+    let worker = Worker::new(config, Vec::new()).with_activity(None);
+    tasks.spawn("waiting worker", async move {
+        if let Err(error) = async { Driver::start(worker, setup)?.run().await }.await {
+            tracing::warn!(%error, "a worker of the benchmark has ended");
+        }
+    });
+}
+
+/// Performs runs by timers, one after the other.
+struct WaitingRunner {
+    results: mpsc::Sender<RunnerEvent>,
+    slot: Arc<Mutex<()>>,
+    /// Dropping its sender kills a run.
+    kills: BTreeMap<RunId, oneshot::Sender<()>>,
+    runs: Tasks,
+}
+
+impl WaitingRunner {
+    fn start(&mut self, run: RunId, length: Span) {
+        let (kill, killed) = oneshot::channel();
+        self.kills.retain(|_, it| !it.is_closed());
+        self.kills.insert(run, kill);
+        let (slot, results) = (Arc::clone(&self.slot), self.results.clone());
+        self.runs.spawn("waiting run", async move {
+            let wait = async {
+                let _slot = slot.lock().await;
+                sleep(Duration::from_micros(length.0)).await;
+                let mut ran = RunResult::without_run(String::new(), Ok(()));
+                (ran.measured.wall, ran.measured.ended_ms) = (length, wall_ms());
+                AttemptEnd::Ran(Arc::new(ran))
+            };
+            let end = tokio::select! {
+                end = wait => end,
+                _ = killed => AttemptEnd::Lost(Loss::WorkerFault),
+            };
+            let event = RunnerEvent::Ended {
+                run,
+                end: Some(end),
+                missing_inputs: Vec::new(),
+            };
+            results.send(event).await.ok();
+        });
+    }
+}
+
+impl LocalEffects<RunnerCommand> for WaitingRunner {
+    fn perform(&mut self, command: RunnerCommand) {
+        match command {
+            RunnerCommand::Start(start) => {
+                let seconds = start
+                    .argv
+                    .iter()
+                    .last()
+                    .and_then(|it| it.parse::<f64>().ok());
+                self.start(start.run, Span((seconds.unwrap_or(0.0) * 1e6) as u64));
+            }
+            RunnerCommand::Kill(run, _) | RunnerCommand::Stop(run) => drop(self.kills.remove(&run)),
+            RunnerCommand::ReadOutput(read) => {
+                let event = RunnerEvent::OutputRead(read, Err(OutputUnavailable::NoFile));
+                self.results.try_send(event).ok();
+            }
+            // A queued run counts as started.
+            RunnerCommand::Recall(_) | RunnerCommand::FreeSpace => {}
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! What a simulation needs of an ended task beside its record: files, predecessors and policy.
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+
+use crate::TaskId;
+use crate::outcome::RunResult;
+use crate::rng::mix;
+use crate::task::{FileRef, Policy, TaskBody, Template};
+use crate::task_set::TaskSet;
+
+/// The field `work` of the event `task_ended`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskWork {
+    /// The ranges of tasks for which it has waited.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<(TaskId, TaskId)>,
+    /// Its inputs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inputs: Vec<LoggedFile>,
+    /// The outputs and large streams that have gone to its user.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outputs: Vec<LoggedFile>,
+    /// The outputs that have stayed at its site.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub site_outputs: Vec<LoggedFile>,
+    /// Its settings, unless these are the defaults.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<Box<LoggedSettings>>,
+}
+
+/// The settings of a submit that decide when and where its tasks run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LoggedSettings {
+    /// Priority, retries, stragglers and algorithm.
+    pub policy: Policy,
+    /// Whether a straggler runs a second time.
+    pub speculation: bool,
+    /// The tasks of the submit that may run at once.
+    pub running_max: Option<u32>,
+    /// The memory that each task has asked for.
+    pub memory_bytes: u64,
+}
+
+/// A number that is equal for equal contents, and their bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LoggedFile(pub u64, pub u64);
+
+impl TaskWork {
+    /// Describes a task, with the result of its run if it has one.
+    pub fn of(template: &Template, body: &TaskBody, ran: Option<&RunResult>) -> TaskWork {
+        let made = body.made_inputs().iter().flat_map(|it| it.all_files());
+        let own = body.submitted_files().chain(made).map(|it| logged(it.file));
+        let direct = body
+            .direct_inputs
+            .iter()
+            .map(|it| LoggedFile(mix(it.number) >> 16, it.bytes));
+        let mut inputs = largest(template.files().map(|it| logged(it.file)), SHARED_FILES_MAX);
+        inputs.extend(largest(own.chain(direct), LISTED_MAX));
+        let outputs = || ran.iter().flat_map(|it| &it.outputs);
+        let direct = outputs()
+            .filter(|it| it.direct_number.is_some())
+            .map(|it| it.file);
+        let returned = ran.iter().flat_map(|it| it.travelling()).chain(direct);
+        let staying = outputs().filter(|it| it.location.is_at_site());
+        let settings = LoggedSettings {
+            policy: Policy {
+                wall_max: None,
+                ..template.policy.clone()
+            },
+            speculation: template.speculation,
+            running_max: template.running_max,
+            memory_bytes: template.resources.memory_bytes,
+        };
+        TaskWork {
+            after: predecessors(body),
+            inputs,
+            outputs: largest(returned.map(logged), LISTED_MAX),
+            site_outputs: largest(staying.map(|it| logged(it.file)), LISTED_MAX),
+            settings: (settings != LoggedSettings::default()).then(|| Box::new(settings)),
+        }
+    }
+
+    /// Whether it says nothing.
+    pub fn is_empty(&self) -> bool {
+        *self == TaskWork::default()
+    }
+}
+
+/// Returns the last ranges of a task's predecessors.
+fn predecessors(body: &TaskBody) -> Vec<(TaskId, TaskId)> {
+    let met = body.progress.iter().flat_map(|it| &it.met);
+    let awaited = met.chain(&body.dependencies).map(|it| (it.first, it.last));
+    let producers = body
+        .made_inputs()
+        .iter()
+        .map(|it| (it.producer, it.producer));
+    let all: TaskSet = awaited.chain(producers).collect();
+    all.ranges().rev().take(LISTED_MAX).collect()
+}
+
+/// The number has 48 bits, which every reader of JSON keeps exactly.
+fn logged(file: FileRef) -> LoggedFile {
+    let number = file.digest.0[..6]
+        .iter()
+        .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+    LoggedFile(number, file.bytes)
+}
+
+/// Returns the largest files, and all others as one.
+fn largest(files: impl Iterator<Item = LoggedFile>, count_max: usize) -> Vec<LoggedFile> {
+    let mut files = Vec::from_iter(files.filter(|it| it.1 > 0));
+    files.sort_unstable_by_key(|it| (Reverse(it.1), it.0));
+    files.dedup();
+    let rest = files
+        .drain(count_max.min(files.len())..)
+        .reduce(|a, b| LoggedFile(a.0 ^ b.0, a.1.saturating_add(b.1)));
+    files.extend(rest);
+    files
+}
+
+/// Inputs of a template that are listed. The line of each of its tasks repeats them.
+const SHARED_FILES_MAX: usize = 4;
+/// Entries of each other list.
+const LISTED_MAX: usize = 1_024;

@@ -1,0 +1,154 @@
+//! Lines through means with intervals. An axis whose numbers differ widely is logarithmic.
+
+use super::axes::Axes;
+use super::figure::Figure;
+use super::scale::{Scale, Ticks};
+use super::style::{self, LegendEntry, SeriesStyle};
+use crate::amounts::number;
+use crate::markup::tag;
+use crate::table::Table;
+
+/// Lines over one number.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct LinePlot {
+    /// The title of the bottom axis.
+    pub x_title: String,
+    /// The title of the left axis.
+    pub y_title: String,
+    /// Each line with its name, from left to right.
+    pub lines: Vec<(String, Vec<IntervalPoint>)>,
+}
+
+/// A mean with its interval.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct IntervalPoint {
+    /// The position on the bottom scale.
+    pub x: f64,
+    /// The mean.
+    pub mean: f64,
+    /// Half the width of the interval.
+    pub half_width: f64,
+}
+
+/// A scale of numbers, or of their logarithms.
+struct Axis {
+    scale: Scale,
+    is_logarithmic: bool,
+}
+
+impl Axis {
+    /// Makes the axis of `means`, which also shows `ends`.
+    fn of(means: impl Iterator<Item = f64>, ends: impl Iterator<Item = f64>) -> Axis {
+        let (low, high) = means.fold((f64::INFINITY, 0.0_f64), |all, it| {
+            (all.0.min(it), all.1.max(it))
+        });
+        let (is_logarithmic, top) = (
+            low > 0.0 && high >= LOGARITHMIC_RATIO * low,
+            ends.fold(high, f64::max),
+        );
+        let scale = if is_logarithmic {
+            Scale::new(low.log10().floor(), top.log10().ceil())
+        } else {
+            Scale::around([low.min(0.0), top])
+        };
+        Axis {
+            scale,
+            is_logarithmic,
+        }
+    }
+
+    fn place(&self, number: f64) -> f64 {
+        if self.is_logarithmic {
+            number.log10()
+        } else {
+            number
+        }
+        .max(self.scale.low)
+    }
+
+    fn ticks(&self) -> Ticks {
+        if self.is_logarithmic {
+            self.scale.ticks_of_logarithms()
+        } else {
+            self.scale.ticks(5)
+        }
+    }
+}
+
+impl LinePlot {
+    /// Draws the chart.
+    pub fn draw(&self, id: &'static str) -> Figure {
+        let points = || self.lines.iter().flat_map(|it| &it.1);
+        let x = Axis::of(points().map(|it| it.x), std::iter::empty());
+        let tops = points().map(|it| it.mean + it.half_width);
+        let y = Axis::of(points().map(|it| it.mean), tops);
+        let named = self
+            .lines
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| !it.0.is_empty());
+        let entries = Vec::from_iter(named.map(|(n, it)| LegendEntry {
+            label: it.0.clone(),
+            style: SeriesStyle::Line(n),
+        }));
+        let (legend, legend_height) = style::legend(id, &entries, 80.0, 4.0, 840.0);
+        let axes = Axes {
+            left: 80.0,
+            top: legend_height + 20.0,
+            width: 840.0,
+            height: 300.0,
+            x: x.scale,
+            y: y.scale,
+        };
+        let mut elements = vec![
+            legend,
+            axes.left_axis(&y.ticks(), &self.y_title),
+            axes.bottom_axis(&x.ticks(), &self.x_title),
+        ];
+        let title = format!("{} by {}.", self.y_title, self.x_title);
+        let mut values = Table::new(
+            &title,
+            ["line", &self.x_title, &self.y_title, "half of the interval"],
+        );
+        let at = |point: &IntervalPoint, side: f64| {
+            axes.at(
+                x.place(point.x),
+                y.place(point.mean + side * point.half_width),
+            )
+        };
+        for (n, (name, points)) in self.lines.iter().enumerate() {
+            elements
+                .push(SeriesStyle::Line(n).line(style::path(points.iter().map(|it| at(it, 0.0)))));
+            for point in points {
+                let bar = tag("path").with("class", format!("line {}", style::color_class(n)));
+                elements.push(
+                    bar.with("d", style::path([at(point, -1.0), at(point, 1.0)]))
+                        .empty(),
+                );
+                let (left, top) = at(point, 0.0);
+                elements.push(style::marker(n, left, top));
+                values.push([
+                    name.clone(),
+                    number(point.x),
+                    number(point.mean),
+                    number(point.half_width),
+                ]);
+            }
+        }
+        let description =
+            "A mark for each setting. With several seeds, a bar is the 95 % interval of the mean."
+                .to_owned();
+        Figure {
+            id,
+            title,
+            description,
+            width: 960.0,
+            height: axes.bottom() + 54.0,
+            elements,
+            values,
+        }
+    }
+}
+
+/// The ratio of the greatest to the least number from which an axis is logarithmic.
+const LOGARITHMIC_RATIO: f64 = 16.0;

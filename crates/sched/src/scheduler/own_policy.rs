@@ -1,0 +1,78 @@
+//! Placement policies that a program brings, for experiments. They need no change to the wire.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use muster_proto::task::FileRef;
+use muster_proto::{Resources, Span};
+
+use super::{ChildKind, Scheduler};
+
+/// Chooses among the children that have room for a task, in the place of the task's algorithm.
+pub trait PlacementPolicy: Debug + Send + Sync {
+    /// Returns the cost of a placement. The least wins; of equals, the child that joined first.
+    fn cost(&self, candidate: &Candidate<'_>) -> f64;
+}
+
+/// A task, and a child that has room for it.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Candidate<'a> {
+    /// The task's category.
+    pub category: &'a str,
+    /// The resources that the task needs.
+    pub resources: Resources,
+    /// Whether the child is a worker or a foreman.
+    pub kind: ChildKind,
+    /// The child's site.
+    pub site: &'a str,
+    /// The child's host.
+    pub host: &'a str,
+    /// The child's free cores, in thousandths.
+    pub free_cores_milli: u64,
+    /// The bytes of the task's inputs that the child is not known to have.
+    pub missing_bytes: u64,
+    /// The recent mean run time of the category at the child, if it has run such a task.
+    pub run_time: Option<Span>,
+}
+
+impl Scheduler {
+    /// Makes `policy` choose the child of each task.
+    pub fn set_placement_policy(&mut self, policy: Arc<dyn PlacementPolicy>) {
+        self.own_policy = Some(policy);
+    }
+
+    /// Returns the candidate that `policy` chooses for a task of `class` with these inputs.
+    pub(super) fn cheapest_candidate(
+        &self,
+        policy: &dyn PlacementPolicy,
+        class: u32,
+        inputs: &[FileRef],
+    ) -> Option<u32> {
+        let class = self.classes.get(class);
+        let bytes = inputs
+            .iter()
+            .map(|it| it.bytes)
+            .fold(0, u64::saturating_add);
+        let costs = self.candidates.iter().map(|it| {
+            let child = self.children.get(it.number);
+            let candidate = Candidate {
+                category: &class.spec.category,
+                resources: class.spec.request.resources,
+                kind: child.kind,
+                site: &child.site,
+                host: &child.host,
+                free_cores_milli: child.free_cores_milli(),
+                missing_bytes: bytes.saturating_sub(child.files.bytes_of(inputs)),
+                run_time: child
+                    .run_times
+                    .get(class.category)
+                    .and_then(|it| it.recent()),
+            };
+            (policy.cost(&candidate), it.number)
+        });
+        costs
+            .min_by(|a, b| a.0.total_cmp(&b.0))
+            .map(|(_, number)| number)
+    }
+}

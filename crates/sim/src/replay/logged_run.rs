@@ -1,0 +1,377 @@
+//! The tasks of a real run, and their scenario.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::logs::event::Event;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::task_work::{LoggedFile, LoggedSettings, TaskWork};
+use muster_proto::outcome::OutcomeKind;
+use muster_proto::task::Algorithm;
+use muster_proto::{Span, TaskId};
+use serde::Deserialize;
+
+use super::platform::{Platform, SUBMIT_AT, WorkerChoice};
+use super::{JournaledRun, NotReplayable};
+use crate::scenario::{
+    FoundJob, JobKind, ListedTask, NamedFile, TaskNames, category_name, write_table,
+};
+
+/// What a master has logged of its tasks and children.
+#[derive(Debug, Default)]
+pub struct LoggedRun {
+    tasks: BTreeMap<TaskId, LoggedTask>,
+    /// The time of each submit, by its first task.
+    submits: BTreeMap<TaskId, u64>,
+    submitted_count: u64,
+    platform: Platform,
+}
+
+#[derive(Debug)]
+pub(super) struct LoggedTask {
+    pub record: Box<TaskRecord>,
+    pub work: TaskWork,
+}
+
+/// The scenario of a real run.
+#[derive(Clone, Debug)]
+pub struct RunScenario {
+    /// Its TOML, which has all tasks.
+    pub text: String,
+    /// What it assumes or leaves out, in sentences.
+    pub assumptions: Vec<String>,
+    /// The real time from the first submit to the last outcome, if the log has it.
+    pub makespan_s: Option<f64>,
+}
+
+impl LoggedRun {
+    /// Adds a line of an event log. Like all its readers, this skips lines that are no events.
+    pub fn add_line(&mut self, line: &[u8]) {
+        #[derive(Default, Deserialize)]
+        struct WorkField {
+            work: TaskWork,
+        }
+        match serde_json::from_slice(line) {
+            Ok(Event::TasksSubmitted {
+                first,
+                count,
+                submitted_ms,
+            }) => {
+                self.submitted_count = self.submitted_count.saturating_add(count);
+                self.submits.extend(first.zip(submitted_ms));
+            }
+            Ok(Event::TasksRetried {
+                tasks,
+                retried_ms: Some(ms),
+            }) => self.submits.extend(tasks.iter().map(|it| (it.1, ms))),
+            Ok(Event::TaskEnded(record))
+                if !record.host.is_empty() && record.state != TaskState::Cancelled =>
+            {
+                let WorkField { work } = serde_json::from_slice(line).unwrap_or_default();
+                self.tasks.insert(record.task, LoggedTask { record, work });
+            }
+            Ok(event) => self.platform.add(event),
+            Err(_) => {}
+        }
+    }
+
+    /// Adds what only the journal has. A task that has not run takes the mean time of its category.
+    pub fn add_journal(&mut self, run: &JournaledRun) {
+        let (means, mean) = run.means();
+        for submit in &run.submits {
+            let template = &submit.template;
+            for (task, body) in &submit.tasks {
+                let (mut record, ran) = match run.outcomes.get(task).map(|it| (it, &it.kind)) {
+                    Some((_, OutcomeKind::Cancelled)) => continue,
+                    Some((outcome, OutcomeKind::Ran { ran, .. })) => {
+                        (TaskRecord::ended(outcome, &body.argv, None), Some(&**ran))
+                    }
+                    Some((_, OutcomeKind::GivenUp(_))) | None => {
+                        let wall = means.get(&*template.category).copied().unwrap_or(mean);
+                        (
+                            TaskRecord {
+                                wall,
+                                ..TaskRecord::waiting(*task, &body.argv)
+                            },
+                            None,
+                        )
+                    }
+                };
+                (record.category, record.cores_milli) =
+                    (template.category.clone(), template.resources.cores_milli);
+                let known = self.tasks.entry(*task).or_insert(LoggedTask {
+                    record: Box::new(record),
+                    work: TaskWork::default(),
+                });
+                if known.work.is_empty() {
+                    known.work = TaskWork::of(template, body, ran);
+                }
+            }
+        }
+    }
+
+    /// Whether a task has run to its end.
+    pub fn has_runs(&self) -> bool {
+        self.tasks.values().any(|it| !it.record.host.is_empty())
+    }
+
+    /// Returns the scenario.
+    ///
+    /// # Errors
+    /// No task has run to its end.
+    pub fn scenario(&self, choice: WorkerChoice) -> Result<RunScenario, NotReplayable> {
+        if !self.has_runs() {
+            return Err(NotReplayable::Unmeasured);
+        }
+        let began_ms = self
+            .tasks
+            .keys()
+            .filter_map(|it| self.submitted_ms(*it))
+            .min();
+        let ended_ms = self
+            .tasks
+            .values()
+            .filter_map(|it| it.record.ended_ms)
+            .max();
+        let makespan_s = began_ms
+            .zip(ended_ms)
+            .map(|(began, ended)| ended.saturating_sub(began) as f64 / 1e3);
+        let mut assumptions = self.assumptions();
+        let span_ms = began_ms.unwrap_or(u64::MAX)..ended_ms.unwrap_or(u64::MAX);
+        let platform = self
+            .platform
+            .to_toml(&self.tasks, span_ms, choice, &mut assumptions);
+        let settings = self.settings_toml(&mut assumptions);
+        let text = format!(
+            "{}\nabout = \"A real run of {} tasks.\"\ncosts = \"measured\"\n{}{platform}\n[[work]]\nat = \"{}us\"\n{settings}list = '''\n{}'''\n",
+            String::from_iter(assumptions.iter().map(|it| format!("# {it}\n"))),
+            self.tasks.len(),
+            makespan_s
+                .map(|it| format!("\n[claims]\nmakespan_s = {it}\n"))
+                .unwrap_or_default(),
+            SUBMIT_AT.0,
+            write_table(&self.jobs(began_ms.unwrap_or(0))),
+        );
+        Ok(RunScenario {
+            text,
+            assumptions,
+            makespan_s,
+        })
+    }
+
+    fn submitted_ms(&self, task: TaskId) -> Option<u64> {
+        self.submits.range(..=task).next_back().map(|(_, ms)| *ms)
+    }
+
+    fn assumptions(&self) -> Vec<String> {
+        let tasks = || self.tasks.values();
+        let counted = [
+            (
+                self.submitted_count.saturating_sub(self.tasks.len() as u64),
+                "Tasks that are left out, because they were cancelled or have not run",
+            ),
+            (
+                tasks()
+                    .map(|it| u64::from(it.record.attempts.saturating_sub(1)))
+                    .sum(),
+                "Earlier attempts that are left out, because their times are unknown",
+            ),
+            (
+                tasks()
+                    .filter(|it| it.record.state == TaskState::Failed)
+                    .count() as u64,
+                "Failed tasks, which fail at each attempt",
+            ),
+            (
+                tasks().filter(|it| it.lacks_files()).count() as u64,
+                "Tasks of an earlier release, which share the least input of their category and wait for no other",
+            ),
+            (
+                tasks()
+                    .filter(|it| it.record.cores_milli % 1_000 > 0)
+                    .count() as u64,
+                "Tasks whose part of a core is rounded up",
+            ),
+        ];
+        counted
+            .iter()
+            .filter(|it| it.0 > 0)
+            .map(|(count, what)| format!("{what}: {count}."))
+            .collect()
+    }
+
+    /// Returns the keys of the settings that most tasks have.
+    fn settings_toml(&self, assumptions: &mut Vec<String>) -> String {
+        let mut counts: BTreeMap<LoggedSettings, u64> = BTreeMap::new();
+        for task in self.tasks.values() {
+            let mut settings = task.settings();
+            // Each row has its own.
+            (settings.memory_bytes, settings.policy.priority) = (0, 0);
+            *counts.entry(settings).or_default() += 1;
+        }
+        assumptions.extend((counts.len() > 1).then(|| {
+            "The submits had different settings. All tasks get the most common ones.".to_owned()
+        }));
+        let (settings, _) = counts.into_iter().max_by_key(|it| it.1).unwrap_or_default();
+        let policy = &settings.policy;
+        assumptions.extend(
+            policy.preferred.first().map(|_| {
+                "Preferred hosts are left out; `prefer` names sites or machines.".to_owned()
+            }),
+        );
+        let algorithm = Algorithm::ALL.iter().find(|it| it.0 == policy.algorithm);
+        let for_stragglers = if settings.speculation {
+            "speculate"
+        } else {
+            "fast_abort"
+        };
+        let lines = [
+            Some(format!("retries = {}\n", policy.retries)),
+            algorithm.map(|(_, name)| format!("algorithm = \"{name}\"\n")),
+            policy
+                .fast_abort_percent
+                .map(|it| format!("{for_stragglers} = {}\n", f64::from(it) / 100.0)),
+            settings.running_max.map(|it| format!("jobs = {it}\n")),
+        ];
+        lines.into_iter().flatten().collect()
+    }
+
+    fn jobs(&self, began_ms: u64) -> Vec<FoundJob> {
+        let mut least_inputs: BTreeMap<&String, u64> = BTreeMap::new();
+        for record in self.tasks.values().map(|it| &it.record) {
+            let least = least_inputs.entry(&record.category).or_insert(u64::MAX);
+            *least = record.input_bytes.min(*least);
+        }
+        let mut writers = BTreeMap::new();
+        let job = |task: &LoggedTask| {
+            let (record, settings) = (&task.record, task.settings());
+            let submitted_ms = self.submitted_ms(record.task).unwrap_or(0);
+            let (mut names, is_reaction) = self.names_of(task, submitted_ms, &mut writers);
+            if task.lacks_files() {
+                let shared = least_inputs[&record.category];
+                let file = |name, bytes| {
+                    (bytes > 0).then_some(NamedFile {
+                        name,
+                        bytes: Some(bytes),
+                    })
+                };
+                names.inputs.extend(file(
+                    format!("{}.shared", category_name(&record.category)),
+                    shared,
+                ));
+                names.inputs.extend(file(
+                    format!("{}.in", record.task),
+                    record.input_bytes - shared,
+                ));
+                names
+                    .outputs
+                    .extend(file(format!("{}.out", record.task), record.output_bytes));
+            }
+            FoundJob {
+                kind: JobKind {
+                    category: record.category.clone(),
+                    cores: task.cores(),
+                    memory_bytes: settings.memory_bytes,
+                    priority: settings.policy.priority,
+                },
+                job: ListedTask {
+                    at: Span::millis(if is_reaction {
+                        0
+                    } else {
+                        submitted_ms.saturating_sub(began_ms)
+                    }),
+                    run_time: record.wall,
+                    fails: record.state == TaskState::Failed,
+                    ..ListedTask::default()
+                },
+                names: Some(Box::new(names)),
+            }
+        };
+        self.tasks.values().map(job).collect()
+    }
+
+    /// Returns the predecessors and files of a task, and whether the end of a predecessor has caused its
+    /// submit. `writers` has the earlier tasks that have written each file.
+    fn names_of(
+        &self,
+        task: &LoggedTask,
+        submitted_ms: u64,
+        writers: &mut BTreeMap<LoggedFile, BTreeSet<TaskId>>,
+    ) -> (TaskNames, bool) {
+        let (id, work) = (task.record.task, &task.work);
+        let has_run = !task.record.host.is_empty();
+        let named = work
+            .after
+            .iter()
+            .filter(|it| it.0 <= it.1)
+            .flat_map(|it| self.tasks.range(it.0..=it.1));
+        let named = named.filter(|(before, it)| {
+            **before < id && !(has_run && it.record.state == TaskState::Failed)
+        });
+        let after = BTreeSet::from_iter(named.map(|(before, _)| *before));
+        let since_end =
+            |before: &TaskId| submitted_ms.checked_sub(self.tasks[before].record.ended_ms?);
+        let writer_of = |file: &LoggedFile| {
+            let all = writers.get(file)?;
+            all.intersection(&after)
+                .next()
+                .or(all.first().filter(|it| since_end(it).is_some()))
+                .copied()
+        };
+        let name = |writer: Option<TaskId>, file: &LoggedFile| NamedFile {
+            name: format!(
+                "{}{:x}",
+                writer.map(|it| format!("{it}.")).unwrap_or_default(),
+                file.0
+            ),
+            bytes: Some(file.1),
+        };
+        let mut all_before = work
+            .inputs
+            .iter()
+            .filter_map(writer_of)
+            .chain(after.iter().copied());
+        let is_reaction = all_before.any(|it| since_end(&it).is_some_and(|ms| ms < REACTION_MS));
+        let names = TaskNames {
+            id: id.to_string(),
+            after: after.iter().map(TaskId::to_string).collect(),
+            inputs: work
+                .inputs
+                .iter()
+                .map(|it| name(writer_of(it), it))
+                .collect(),
+            outputs: work.outputs.iter().map(|it| name(Some(id), it)).collect(),
+            site_outputs: work
+                .site_outputs
+                .iter()
+                .map(|it| name(Some(id), it))
+                .collect(),
+        };
+        for file in work
+            .outputs
+            .iter()
+            .chain(&work.site_outputs)
+            .filter(|_| task.record.state == TaskState::Done)
+        {
+            writers.entry(*file).or_default().insert(id);
+        }
+        (names, is_reaction)
+    }
+}
+
+impl LoggedTask {
+    pub fn settings(&self) -> LoggedSettings {
+        self.work.settings.as_deref().cloned().unwrap_or_default()
+    }
+
+    pub fn cores(&self) -> u32 {
+        self.record.cores_milli.div_ceil(1_000).max(1)
+    }
+
+    /// Whether the log has only the sums of its files.
+    fn lacks_files(&self) -> bool {
+        self.work.is_empty() && (self.record.input_bytes > 0 || self.record.output_bytes > 0)
+    }
+}
+
+/// A task that is submitted so soon after a predecessor's end has waited for it, as a rule of a workflow does.
+const REACTION_MS: u64 = 1_000;

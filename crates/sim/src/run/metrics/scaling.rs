@@ -1,0 +1,155 @@
+//! Finds the load of each resource of a run, and its bottleneck.
+
+use std::collections::BTreeMap;
+
+use muster_proto::{Role, Span, Time};
+
+use super::RunMetrics;
+use crate::actor::ActorId;
+use crate::role_machine::RoleMachine;
+use crate::run::report::{ResourceLoad, Scaling};
+use crate::scenario::Scenario;
+use crate::world::{ChannelId, World};
+
+/// The resources whose loads are reported, with their names.
+#[derive(Debug, Default)]
+pub(in crate::run) struct WatchedResources {
+    pub processors: Vec<(String, ActorId)>,
+    pub channels: Vec<(String, ChannelId)>,
+}
+
+/// Returns the figures of a run that has ended.
+pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics>) -> Scaling {
+    let (metrics, attempts) = (&world.observer, &world.observer.attempts);
+    let seconds = world
+        .now()
+        .since(attempts.first_submit.unwrap_or_default())
+        .max(Span(1))
+        .as_secs_f64();
+    let present_us = (metrics.present_core_us(world.now()) - metrics.early_core_us).max(1) as f64;
+    let share = |busy_s: f64| (busy_s / seconds).clamp(0.0, 1.0);
+    let load_of = |role: Role| {
+        let hosts = metrics
+            .watched
+            .processors
+            .iter()
+            .filter(|it| world.identity(it.1).role == role);
+        hosts
+            .map(|it| share(world.processor_seconds(it.1)))
+            .fold(0.0, f64::max)
+    };
+    let worker_load = (attempts.slot_core_us as f64 / present_us).min(1.0);
+    let mut by_name = BTreeMap::from([(SLOTS, worker_load)]);
+    let processors = metrics
+        .watched
+        .processors
+        .iter()
+        .map(|it| (&*it.0, world.processor_seconds(it.1)));
+    let channels = metrics
+        .watched
+        .channels
+        .iter()
+        .map(|it| (&*it.0, world.channel_seconds(it.1)));
+    for (name, busy_s) in processors
+        .chain(channels)
+        .chain(bounds_of_work(scenario, metrics))
+    {
+        let load = by_name.entry(name).or_default();
+        *load = load.max(share(busy_s));
+    }
+    let notable = by_name.into_iter().filter(|it| it.1 >= 0.01);
+    let mut loads = Vec::from_iter(notable.map(|(name, load)| ResourceLoad {
+        name: name.to_owned(),
+        load,
+    }));
+    loads.sort_by(|a, b| b.load.total_cmp(&a.load));
+    loads.truncate(LOADS_MAX);
+    let greatest = loads
+        .first()
+        .filter(|it| it.load >= LIMITING_LOAD)
+        .map_or(WAITS, |it| &it.name);
+    Scaling {
+        has_costs: scenario.costs.is_some(),
+        throughput_per_s: attempts.received as f64 / seconds,
+        speedup: attempts.busy_core_us as f64 / 1e6 / seconds,
+        efficiency: attempts.busy_core_us as f64 / present_us,
+        master_load: load_of(Role::Master),
+        foreman_load: load_of(Role::Foreman),
+        worker_load,
+        // A parent that keeps its workers busy limits nothing, however busy it is.
+        bottleneck: if worker_load >= FULL_LOAD && greatest != CHAIN {
+            SLOTS
+        } else {
+            greatest
+        }
+        .to_owned(),
+        loads,
+        notes: scenario.notes.clone(),
+    }
+}
+
+/// Returns the seconds that the work needs with any number of workers, for each reason.
+fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
+    let attempts = &metrics.attempts;
+    let (mut last_submit, mut limited_s) = (Span::ZERO, BTreeMap::<usize, f64>::new());
+    let (mut linked, mut stages) = (Vec::new(), BTreeMap::<&String, f64>::new());
+    for work in &scenario.work {
+        let jobs = work.jobs.as_deref().unwrap_or_default();
+        let mean_s = attempts
+            .groups
+            .mean_run_time_s(&work.category)
+            .unwrap_or(0.0);
+        last_submit = last_submit.max(work.at.0 + jobs.last().map_or(Span::ZERO, |it| it.at));
+        *limited_s.entry(work.table).or_default() += work
+            .running_max
+            .map_or(0.0, |it| work.tasks as f64 * mean_s / f64::from(it));
+        let before_s = work.after.as_ref().and_then(|it| stages.get(it).copied());
+        stages.insert(&work.category, before_s.unwrap_or(0.0) + mean_s);
+        for job in jobs {
+            let run_s = if job.is_untimed {
+                mean_s
+            } else {
+                job.run_time.as_secs_f64()
+            };
+            linked.extend(job.links.as_ref().map(|it| (work.table, it, run_s)));
+        }
+    }
+    linked.sort_by_key(|(_, links, _)| links.depth);
+    let mut ends = BTreeMap::new();
+    for (table, links, run_s) in linked {
+        let start_s = links
+            .after
+            .iter()
+            .map(|it| ends[&(table, *it)])
+            .fold(0.0, f64::max);
+        ends.insert((table, links.number), start_s + run_s);
+    }
+    [
+        (
+            CHAIN,
+            ends.into_values()
+                .chain(stages.into_values())
+                .fold(attempts.longest_run.as_secs_f64(), f64::max),
+        ),
+        (
+            "times of the submits",
+            (Time(0) + last_submit)
+                .since(attempts.first_submit.unwrap_or_default())
+                .as_secs_f64(),
+        ),
+        (
+            "limit of `jobs`",
+            limited_s.into_values().fold(0.0, f64::max),
+        ),
+    ]
+}
+
+const SLOTS: &str = "slots of the workers";
+const CHAIN: &str = "longest task or chain";
+const WAITS: &str = "none: slots wait for round trips, syncs or other tasks";
+/// The load from which the workers count as the bottleneck.
+const FULL_LOAD: f64 = 0.9;
+/// A resource with less load does not explain the time of a run.
+const LIMITING_LOAD: f64 = 0.5;
+/// Loads in a report.
+const LOADS_MAX: usize = 8;

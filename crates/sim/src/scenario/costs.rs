@@ -1,0 +1,92 @@
+//! The processor time and the disk of masters and foremen.
+
+use muster_proto::Span;
+use serde::Serialize;
+
+use super::parse::InvalidScenario;
+use super::table_reader::TableReader;
+
+/// What the work of a master or foreman costs. `muster bench scale` measures it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Costs {
+    /// Processor time for the handshakes of a new child.
+    pub handshake: Span,
+    /// Processor time in each second for the keep-alives of one child.
+    pub connection: Span,
+    /// Processor time for waking an idle process. A busy one shares its turns and syncs among messages.
+    pub wake_up: Span,
+    /// Processor time for each frame that is sent or received.
+    pub message: Span,
+    /// Processor time for each task.
+    pub task: Span,
+    /// Processor time for each file that is sent or received.
+    pub file: Span,
+    /// The bytes of files that the process sends or receives in a second of processor time.
+    pub transfer_bytes_per_s: u64,
+    /// The bytes that its disk takes in a second.
+    pub disk_bytes_per_s: u64,
+}
+
+impl Costs {
+    /// The value of `costs = "measured"`. `docs/figures.md` has the method and the machine.
+    pub const MEASURED: Costs = Costs {
+        handshake: Span(2_000),
+        connection: Span(40),
+        wake_up: Span(200),
+        message: Span(50),
+        task: Span(30),
+        file: Span(200),
+        transfer_bytes_per_s: 200_000_000,
+        disk_bytes_per_s: 300_000_000,
+    };
+
+    /// The part of a link that files get beside headers and acknowledgements, by `muster bench transfer --rate 20`.
+    pub const PAYLOAD_SHARE: f64 = 0.95;
+
+    /// Returns the line of a scenario that has these costs.
+    pub fn to_toml(&self) -> String {
+        if *self == Costs::MEASURED {
+            return "costs = \"measured\"\n".to_owned();
+        }
+        format!(
+            "costs = {{ handshake = \"{}us\", connection = \"{}us\", wake_up = \"{}us\", message = \"{}us\", \
+             task = \"{}us\", file = \"{}us\", transfer_rate = \"{}B/s\", disk_rate = \"{}B/s\" }}\n",
+            self.handshake.0,
+            self.connection.0,
+            self.wake_up.0,
+            self.message.0,
+            self.task.0,
+            self.file.0,
+            self.transfer_bytes_per_s,
+            self.disk_bytes_per_s
+        )
+    }
+
+    /// Reads `costs`: the word `measured`, or a table of the values that differ from those.
+    pub(super) fn read(keys: &mut TableReader<'_, '_>) -> Result<Option<Costs>, InvalidScenario> {
+        if !keys.has("costs") {
+            return Ok(None);
+        }
+        let (mut keys, usual) = (
+            keys.table_or_word("costs", Some("measured"))?,
+            Costs::MEASURED,
+        );
+        let mut time =
+            |key, usual| Ok::<_, InvalidScenario>(keys.duration(key)?.map_or(usual, |it| it.0));
+        let costs = Costs {
+            handshake: time("handshake", usual.handshake)?,
+            connection: time("connection", usual.connection)?,
+            wake_up: time("wake_up", usual.wake_up)?,
+            message: time("message", usual.message)?,
+            task: time("task", usual.task)?,
+            file: time("file", usual.file)?,
+            transfer_bytes_per_s: keys
+                .rate("transfer_rate")?
+                .map_or(usual.transfer_bytes_per_s, |it| it.0),
+            disk_bytes_per_s: keys
+                .rate("disk_rate")?
+                .map_or(usual.disk_bytes_per_s, |it| it.0),
+        };
+        keys.finish().map(|()| Some(costs))
+    }
+}

@@ -1,0 +1,188 @@
+//! Turns the names of predecessors and files into a graph. The reader of a file waits for its writer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::RelPath;
+
+use super::{FoundJob, InvalidJobs, category_name};
+use crate::chaos_task::path;
+
+/// A task's name, and those of its predecessors and files.
+#[derive(Clone, Debug, Default)]
+pub struct TaskNames {
+    /// Its name.
+    pub id: String,
+    /// The tasks that must succeed before it.
+    pub after: Vec<String>,
+    /// The files that it reads.
+    pub inputs: Vec<NamedFile>,
+    /// The files that it returns.
+    pub outputs: Vec<NamedFile>,
+    /// The files that it leaves at its site.
+    pub site_outputs: Vec<NamedFile>,
+}
+
+/// A file as a list names it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamedFile {
+    /// Its name.
+    pub name: String,
+    /// Its size, if this mention has one.
+    pub bytes: Option<u64>,
+}
+
+/// The place of a task in the graph of its list.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TaskLinks {
+    /// Its position in the list.
+    pub number: usize,
+    /// The number of tasks in the longest chain before it.
+    pub depth: usize,
+    /// All its predecessors, the writers of its inputs included.
+    pub after: BTreeSet<usize>,
+    /// The files that it reads.
+    pub inputs: Vec<LinkedFile>,
+    /// The files that it writes.
+    pub outputs: Vec<LinkedFile>,
+}
+
+/// A file of a graph.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LinkedFile {
+    /// Its number in the list.
+    pub number: u64,
+    /// Its name in sandboxes.
+    pub name: RelPath,
+    /// Its size, if the list has one.
+    pub bytes: Option<u64>,
+    /// The task that writes it.
+    pub writer: Option<usize>,
+    /// The number of tasks that read it.
+    pub readers: usize,
+    /// Whether it stays at its site.
+    pub stays: bool,
+}
+
+/// Gives each job its links, and a submit that is not before those of its predecessors.
+pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
+    if jobs.iter().all(|it| it.names.is_none()) {
+        return Ok(());
+    }
+    let names = Vec::from_iter(
+        jobs.iter_mut()
+            .map(|it| *it.names.take().unwrap_or_default()),
+    );
+    let mut links = resolve(&names)?;
+    let mut successors = vec![Vec::new(); jobs.len()];
+    for task in &links {
+        task.after
+            .iter()
+            .for_each(|it| successors[*it].push(task.number));
+    }
+    let mut awaited = Vec::from_iter(links.iter().map(|it| it.after.len()));
+    let mut ready = Vec::from_iter((0..jobs.len()).filter(|it| awaited[*it] == 0));
+    while let Some(task) = ready.pop() {
+        for &next in &successors[task] {
+            links[next].depth = links[next].depth.max(links[task].depth + 1);
+            jobs[next].job.at = jobs[next].job.at.max(jobs[task].job.at);
+            awaited[next] -= 1;
+            ready.extend((awaited[next] == 0).then_some(next));
+        }
+    }
+    if let Some(stuck) = awaited.iter().position(|it| *it > 0) {
+        let id = &names[stuck].id;
+        return Err(InvalidJobs::Cycle(if id.is_empty() {
+            (stuck + 1).to_string()
+        } else {
+            format!("{id:?}")
+        }));
+    }
+    for (found, links) in jobs.iter_mut().zip(links) {
+        found.job.links = Some(Box::new(links));
+    }
+    Ok(())
+}
+
+fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
+    let files = collect_files(tasks)?;
+    let mut numbers: BTreeMap<&str, Option<usize>> = BTreeMap::new();
+    for (number, task) in tasks.iter().enumerate() {
+        numbers
+            .entry(&task.id)
+            .and_modify(|it| *it = None)
+            .or_insert(Some(number));
+    }
+    let number_of = |id: &String| {
+        numbers
+            .get(&**id)
+            .copied()
+            .flatten()
+            .ok_or_else(|| InvalidJobs::Predecessor(id.clone()))
+    };
+    let linked = |named: &[NamedFile]| {
+        let named = BTreeMap::from_iter(named.iter().map(|it| (&*it.name, it.bytes)));
+        Vec::from_iter(named.into_iter().map(|(name, bytes)| {
+            let file = files[name].clone();
+            // Tasks may give one name to outputs that nobody reads.
+            LinkedFile {
+                bytes: bytes.filter(|_| file.readers == 0).or(file.bytes),
+                ..file
+            }
+        }))
+    };
+    let link = |(number, task): (usize, &TaskNames)| {
+        let mut inputs = linked(&task.inputs);
+        for input in &mut inputs {
+            // The task changes its input.
+            input.writer.take_if(|it| *it == number);
+        }
+        let writers = inputs.iter().filter_map(|it| it.writer.map(Ok));
+        Ok(TaskLinks {
+            number,
+            depth: 0,
+            after: task
+                .after
+                .iter()
+                .map(number_of)
+                .chain(writers)
+                .collect::<Result<_, _>>()?,
+            inputs,
+            outputs: linked(&[&*task.outputs, &task.site_outputs].concat()),
+        })
+    };
+    tasks.iter().enumerate().map(link).collect()
+}
+
+fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, InvalidJobs> {
+    let mut files = BTreeMap::new();
+    for input in tasks.iter().flat_map(|it| &it.inputs) {
+        mention(&mut files, input).readers += 1;
+    }
+    for (number, task) in tasks.iter().enumerate() {
+        for (at, output) in task.outputs.iter().chain(&task.site_outputs).enumerate() {
+            let file = mention(&mut files, output);
+            file.stays = at >= task.outputs.len();
+            if file.writer.replace(number).is_some_and(|it| it != number) && file.readers > 0 {
+                return Err(InvalidJobs::SeveralWriters(output.name.clone()));
+            }
+        }
+    }
+    Ok(files)
+}
+
+fn mention<'a, 'f>(
+    files: &'f mut BTreeMap<&'a str, LinkedFile>,
+    named: &'a NamedFile,
+) -> &'f mut LinkedFile {
+    let number = files.len() as u64;
+    let file = files.entry(&named.name).or_insert_with(|| LinkedFile {
+        number,
+        name: path(&format!("{}#{number}", category_name(&named.name))),
+        bytes: None,
+        writer: None,
+        readers: 0,
+        stays: false,
+    });
+    file.bytes = named.bytes.or(file.bytes);
+    file
+}

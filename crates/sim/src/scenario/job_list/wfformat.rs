@@ -1,0 +1,138 @@
+//! Workflows in WfFormat, the JSON of WfCommons.
+//!
+//! Since version 1.5 the graph and the measurements stand apart. In version 1.4 each task has both.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::{
+    FoundJob, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name, span_of,
+};
+
+#[derive(Deserialize)]
+struct Document {
+    workflow: Workflow,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Workflow {
+    specification: Part,
+    execution: Part,
+    tasks: Vec<Task>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Part {
+    tasks: Vec<Task>,
+    files: Vec<File>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Task {
+    id: String,
+    name: String,
+    category: Option<String>,
+    parents: Vec<String>,
+    input_files: Vec<String>,
+    output_files: Vec<String>,
+    files: Vec<File>,
+    runtime_in_seconds: Option<f64>,
+    #[serde(alias = "cores")]
+    core_count: Option<f64>,
+    memory_in_bytes: Option<f64>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct File {
+    #[serde(alias = "name")]
+    id: String,
+    size_in_bytes: u64,
+    #[serde(default)]
+    link: String,
+}
+
+pub(super) fn is_json(text: &str) -> bool {
+    text.trim_start_matches(BYTE_ORDER_MARK)
+        .trim_start()
+        .starts_with('{')
+}
+
+pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, InvalidJobs> {
+    let document = serde_json::from_str(text.trim_start_matches(BYTE_ORDER_MARK));
+    let Document { workflow } =
+        document.map_err(|error| InvalidJobs::Workflow(error.to_string()))?;
+    let sizes = BTreeMap::from_iter(
+        workflow
+            .specification
+            .files
+            .iter()
+            .map(|it| (&it.id, it.size_in_bytes)),
+    );
+    let runs = BTreeMap::from_iter(workflow.execution.tasks.iter().map(|it| (&it.id, it)));
+    let job = |task: &Task, id: &String| {
+        let run = runs.get(id).copied().unwrap_or(task);
+        let files = |ids: &[String], link: &str| {
+            let listed = ids.iter().map(|id| (id, sizes.get(id).copied()));
+            let own = task
+                .files
+                .iter()
+                .filter(|it| it.link == link)
+                .map(|it| (&it.id, Some(it.size_in_bytes)));
+            listed
+                .chain(own)
+                .map(|(name, bytes)| NamedFile {
+                    name: name.clone(),
+                    bytes,
+                })
+                .collect()
+        };
+        let run_time = run.runtime_in_seconds.and_then(span_of);
+        FoundJob {
+            kind: JobKind {
+                category: category_of(task).unwrap_or_else(|| usual.category.clone()),
+                cores: run
+                    .core_count
+                    .map_or(usual.cores, |it| it.ceil().clamp(1.0, 10_000.0) as u32),
+                // Rounded up, so that tasks share templates.
+                memory_bytes: run
+                    .memory_in_bytes
+                    .map_or(usual.memory_bytes, |it| ((it / 1e8).ceil() * 1e8) as u64),
+                priority: 0,
+            },
+            job: ListedTask {
+                run_time: run_time.unwrap_or_default(),
+                is_untimed: run_time.is_none(),
+                ..ListedTask::default()
+            },
+            names: Some(Box::new(TaskNames {
+                id: id.clone(),
+                after: task.parents.clone(),
+                inputs: files(&task.input_files, "input"),
+                outputs: files(&task.output_files, "output"),
+                site_outputs: Vec::new(),
+            })),
+        }
+    };
+    let earlier = workflow.tasks.iter().map(|it| job(it, &it.name));
+    Ok(workflow
+        .specification
+        .tasks
+        .iter()
+        .map(|it| job(it, &it.id))
+        .chain(earlier)
+        .collect())
+}
+
+/// Returns a task's category, or else its name without an end such as `_ID000012`.
+fn category_of(task: &Task) -> Option<String> {
+    let stem = task.name.trim_end_matches(|c: char| c.is_ascii_digit());
+    let stem = stem.trim_end_matches("ID").trim_end_matches(['_', '-']);
+    Some(category_name(task.category.as_deref().unwrap_or(stem))).filter(|it| !it.is_empty())
+}
+
+const BYTE_ORDER_MARK: char = '\u{feff}';

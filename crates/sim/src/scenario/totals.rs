@@ -1,0 +1,106 @@
+//! Resolves the keys that depend on others, so that a sweep can hold a total fixed.
+
+use muster_proto::limits::CHILDREN_MAX;
+
+use super::parse::{InvalidScenario, SourceLocation, TASKS_MAX};
+use super::{PoolSpec, Scenario};
+
+impl Scenario {
+    /// Returns the number of workers that its pools start at once.
+    pub fn initial_workers(&self) -> u64 {
+        let of_pool = |pool: &PoolSpec| {
+            let each = u64::from(pool.initial_workers) * u64::from(self.site_count(pool));
+            pool.total_workers
+                .map_or(each, |total| each.min(total.into()))
+        };
+        self.pools.iter().map(of_pool).sum()
+    }
+
+    fn site_count(&self, pool: &PoolSpec) -> u32 {
+        let site = self
+            .sites
+            .iter()
+            .find(|it| Some(&it.name) == pool.site.as_ref());
+        site.map_or(1, |it| it.count)
+    }
+}
+
+impl PoolSpec {
+    /// Returns the pool of site `number`, counted from 0, of `count` sites.
+    pub fn at_site(&self, number: u32, count: u32) -> PoolSpec {
+        let share = self.total_workers.map_or(u32::MAX, |total| {
+            total / count + u32::from(number < total % count)
+        });
+        PoolSpec {
+            initial_workers: self.initial_workers.min(share),
+            ..self.clone()
+        }
+    }
+}
+
+/// Applies `total_workers`, `tasks_per_worker`, and the limit on the children of one parent.
+pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
+    for pool in &mut scenario.pools {
+        let Some(total) = pool.total_workers else {
+            continue;
+        };
+        let site = scenario
+            .sites
+            .iter()
+            .find(|it| Some(&it.name) == pool.site.as_ref());
+        if let Some(site) = site.filter(|it| it.count == 0) {
+            (pool.site, pool.link) = (None, Some(site.link.clone()));
+        }
+        if pool.initial_workers > 0 {
+            scenario.notes.push(format!(
+                "`total_workers` replaces `at_once` of pool `{}`",
+                pool.name
+            ));
+        }
+        pool.initial_workers = total.div_ceil(site.map_or(1, |it| it.count.max(1)));
+        if pool.machines == 0 {
+            pool.machines = pool.initial_workers;
+        }
+    }
+    if scenario
+        .pools
+        .iter()
+        .filter(|it| it.total_workers.is_some())
+        .count()
+        > 1
+    {
+        scenario
+            .notes
+            .push("each pool has its own `total_workers`".to_owned());
+    }
+    let (workers, masters) = (
+        scenario.initial_workers(),
+        scenario.masters.iter().map(|it| it.count).sum::<u32>(),
+    );
+    for work in &mut scenario.work {
+        let Some(each) = work.tasks_per_worker else {
+            continue;
+        };
+        work.tasks = workers.saturating_mul(each.into());
+        if !(1..=TASKS_MAX.into()).contains(&work.tasks) {
+            let message = format!(
+                "`tasks_per_worker` gives {} tasks for the {workers} workers that start at once; it must give 1 to {TASKS_MAX}",
+                work.tasks
+            );
+            return Err(SourceLocation::Whole.error(message));
+        }
+    }
+    for pool in scenario
+        .pools
+        .iter_mut()
+        .filter(|it| it.eviction.is_none() && it.walltime.is_none())
+    {
+        let most =
+            (CHILDREN_MAX as u32).saturating_mul(if pool.site.is_some() { 1 } else { masters });
+        if pool.initial_workers > most {
+            pool.initial_workers = most;
+            scenario.notes.push(format!("a master or foreman takes at most {CHILDREN_MAX} workers, so the others of pool `{}` are left out", pool.name));
+        }
+    }
+    Ok(())
+}

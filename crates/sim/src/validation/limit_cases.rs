@@ -1,0 +1,246 @@
+//! Workloads that check the model at its limits: a full processor, a full link, and a graph.
+//!
+//! Each is a list of tasks. The simulation reads it as any scenario does, and the real run gets
+//! commands that sleep and write files of the listed sizes.
+
+use std::collections::BTreeMap;
+
+use muster_proto::rng::Rng;
+use muster_proto::task::{
+    Argv, Dependency, DependencyKind, FileRef, InputFile, InputKind, OutputFile, OutputLocation,
+    OutputNeed, ReturnWhen, TaskBody,
+};
+use muster_proto::{Digest, Span, TaskId};
+
+use super::model::{HostParameters, MASTER, SUBMIT_AT};
+use super::tasks::contents;
+use super::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
+use crate::chaos_task::path;
+use crate::scenario::{Costs, FoundJob, JobKind, ListedTask, NamedFile, TaskNames, write_table};
+
+/// The workers that saturate a slow master.
+pub const MANY_WORKERS: u32 = 300;
+
+/// A workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LimitCase {
+    /// More tasks in a second than a slow master can lease to its workers.
+    Flat,
+    /// The same below foremen.
+    Foremen,
+    /// Inputs and outputs that fill both directions of a link.
+    Link,
+    /// A graph with files at a distant site.
+    Graph,
+    /// A graph that is simulated from the event log of its run.
+    Replay,
+}
+
+/// The master of [`LimitCase::Flat`] and [`LimitCase::Foremen`], as measured in other runs.
+#[derive(Clone, Copy, Debug)]
+pub struct SlowMaster {
+    /// Its costs.
+    pub costs: Costs,
+    /// The share of a core that it gets.
+    pub speed: f64,
+}
+
+impl LimitCase {
+    /// All workloads, each with its name and description.
+    pub const ALL: [(LimitCase, &str, &str); 5] = [
+        (
+            LimitCase::Flat,
+            "flat",
+            "300 workers with short tasks saturate a master that has a small share of a core",
+        ),
+        (
+            LimitCase::Foremen,
+            "foremen",
+            "the same master and workers with four foremen between them",
+        ),
+        (
+            LimitCase::Link,
+            "link",
+            "inputs and outputs fill both directions of a link of 8 Mbit/s",
+        ),
+        (
+            LimitCase::Graph,
+            "graph",
+            "a graph with files runs behind a link of 100 Mbit/s",
+        ),
+        (
+            LimitCase::Replay,
+            "replay",
+            "a graph is simulated from the event log of its run",
+        ),
+    ];
+
+    /// Returns the foremen of [`MANY_WORKERS`], if it has these.
+    pub fn foremen(self) -> Option<u32> {
+        match self {
+            LimitCase::Flat => Some(0),
+            LimitCase::Foremen => Some(4),
+            LimitCase::Link | LimitCase::Graph | LimitCase::Replay => None,
+        }
+    }
+
+    /// Returns the link to its site, unless that is near.
+    pub fn link(self) -> Option<WideAreaLink> {
+        let link = |bytes_per_s| {
+            Some(WideAreaLink {
+                round_trip: Span::millis(50),
+                bytes_per_s,
+            })
+        };
+        match self {
+            LimitCase::Link => link(1_000_000),
+            LimitCase::Graph => link(12_500_000),
+            LimitCase::Flat | LimitCase::Foremen | LimitCase::Replay => None,
+        }
+    }
+
+    /// Draws its tasks in layers. Each task of a later layer reads outputs of the layer before.
+    pub fn layers(self, tasks: Option<u32>, seed: u64) -> Vec<Vec<FoundJob>> {
+        let (usual, depth, mean_ms, bytes) = match self {
+            LimitCase::Flat | LimitCase::Foremen => (6_000, 1, 500, 0),
+            LimitCase::Link => (160, 1, 500, 100_000),
+            LimitCase::Graph | LimitCase::Replay => (200, 5, 1_200, 200_000),
+        };
+        let (count, mut rng) = (
+            u64::from(tasks.unwrap_or(usual)),
+            Rng::new(seed).fork(self as u64),
+        );
+        let width = count.div_ceil(depth);
+        let file = |name: String| NamedFile {
+            name,
+            bytes: Some(bytes),
+        };
+        let all = Vec::from_iter((0..count).map(|number| {
+            let mut inputs = match (number / width).checked_sub(1) {
+                Some(layer) => [number - width, layer * width + rng.below(width)]
+                    .map(|it| file(format!("out{it}")))
+                    .into(),
+                None => vec![file(format!("in{number}"))],
+            };
+            inputs.dedup();
+            let names = TaskNames {
+                inputs,
+                outputs: vec![file(format!("out{number}"))],
+                ..TaskNames::default()
+            };
+            FoundJob {
+                kind: JobKind {
+                    category: "validation".to_owned(),
+                    cores: 1,
+                    ..JobKind::default()
+                },
+                job: ListedTask {
+                    run_time: Span::millis(rng.between(mean_ms / 2, mean_ms * 3 / 2)),
+                    ..ListedTask::default()
+                },
+                names: (bytes > 0).then(|| Box::new(names)),
+            }
+        }));
+        all.chunks(width as usize).map(<[_]>::to_vec).collect()
+    }
+
+    /// Returns its scenario.
+    pub fn to_toml(
+        self,
+        layers: &[Vec<FoundJob>],
+        host: &HostParameters,
+        master: Option<SlowMaster>,
+    ) -> String {
+        let mut jobs = layers.concat();
+        for found in jobs.iter_mut().filter(|it| it.names.is_some()) {
+            found.job.run_time += Span(host.script_us);
+        }
+        let table = |latency_us: u64, bytes_per_s: u64| {
+            format!("{{ latency = \"{latency_us}us\", bandwidth = \"{bytes_per_s}B/s\" }}")
+        };
+        let near = table(host.latency_us, host.bytes_per_s);
+        let far = self.link().map_or_else(
+            || near.clone(),
+            |it| table(it.round_trip.0 / 2, it.bytes_per_s),
+        );
+        let (sites, workers, cores) = self
+            .foremen()
+            .map_or((1, SITE_WORKERS, SITE_WORKER_CORES), |it| {
+                (it, MANY_WORKERS, 1)
+            });
+        let SlowMaster { costs, speed } = master.unwrap_or(SlowMaster {
+            costs: Costs::MEASURED,
+            speed: 1.0,
+        });
+        format!(
+            "about = \"Written by `muster sim validate`.\"\n{}\n[disk]\nfsync = \"{}us\"\n\n\
+             [[master]]\nname = \"{MASTER}\"\nlink = {near}\nprocessor_speed = {speed:.4}\n\n\
+             [[site]]\nname = \"site\"\ncount = {sites}\nlink = {far}\nlan = {near}\n\n\
+             [[pool]]\nname = \"w\"\nsite = \"site\"\ntotal_workers = {workers}\ncores = {cores}\n\n\
+             [[work]]\nat = \"{}us\"\nlist = '''\n{}'''\n",
+            costs.to_toml(),
+            host.fsync_us,
+            10 * SUBMIT_AT.0,
+            write_table(&jobs),
+        )
+    }
+}
+
+/// Returns the tasks of each layer for a new master. `store` takes the contents of each input.
+///
+/// # Errors
+/// Those of `store`.
+pub fn real_tasks<E>(
+    layers: &[Vec<FoundJob>],
+    mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,
+) -> Result<Vec<Vec<TaskBody>>, E> {
+    let (mut writers, mut count) = (BTreeMap::new(), 0);
+    let mut body_of = |found: &FoundJob| {
+        count += 1;
+        let (mut body, mut script) = (TaskBody::default(), "sleep $0".to_owned());
+        let names = found.names.clone().unwrap_or_default();
+        for NamedFile { name, bytes } in names.inputs {
+            if let Some(&task) = writers.get(&name) {
+                body.dependencies.push(Dependency {
+                    first: task,
+                    last: task,
+                    kind: DependencyKind::Output(path(&name)),
+                });
+                continue;
+            }
+            let contents = contents(bytes.unwrap_or(0), count);
+            let file = FileRef {
+                digest: Digest(*blake3::hash(&contents).as_bytes()),
+                bytes: contents.len() as u64,
+            };
+            store(file.digest, &contents)?;
+            body.inputs.push(InputFile {
+                name: path(&name),
+                file,
+                kind: InputKind::Data,
+            });
+        }
+        for NamedFile { name, bytes } in names.outputs {
+            script += &format!("; head -c {} /dev/urandom > {name}", bytes.unwrap_or(0));
+            body.outputs.push(OutputFile {
+                name: path(&name),
+                need: OutputNeed::Required,
+                when: ReturnWhen::Success,
+                location: OutputLocation::Master,
+            });
+            writers.insert(name, TaskId(count));
+        }
+        body.argv = Argv::new(&[
+            "/bin/sh",
+            "-c",
+            &script,
+            &found.job.run_time.as_secs_f64().to_string(),
+        ])
+        .unwrap_or_default();
+        Ok(body)
+    };
+    layers
+        .iter()
+        .map(|layer| layer.iter().map(&mut body_of).collect())
+        .collect()
+}

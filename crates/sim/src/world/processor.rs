@@ -1,0 +1,155 @@
+//! The processors of masters and foremen.
+//!
+//! A process has one event loop. Its inputs take processor time, and what it has decided leaves when
+//! the processor has come to it. A busy process ends its turn later, so its batches grow with its load.
+//! Keep-alives take a share of the processor. The bytes of files pass other threads, and the disk:
+//! both are channels on the path of a transfer.
+
+use muster_proto::wire::Frame;
+use muster_proto::{Span, Time};
+
+use super::World;
+use super::bandwidth::ChannelId;
+use crate::actor::{ActorId, Observer, RoleStateMachine};
+use crate::scenario::Costs;
+
+/// The limits on the transfers of a host, beside its links.
+#[derive(Clone, Copy, Debug)]
+pub struct HostChannels {
+    /// All bytes that it sends or receives.
+    pub transfers: ChannelId,
+    /// The bytes that it stores.
+    pub disk: ChannelId,
+}
+
+/// The event loop of a process.
+#[derive(Debug)]
+pub(super) struct Processor {
+    speed: f64,
+    pub channels: Option<HostChannels>,
+    /// The time until which it handles what has arrived.
+    pub busy_until: Time,
+    /// The share that keep-alives take.
+    keep_alive_share: f64,
+    /// The time that it was busy, in microseconds, with keep-alives until `counted_until`.
+    used_us: f64,
+    counted_until: Time,
+}
+
+impl Processor {
+    fn work(&mut self, now: Time, us: f64) {
+        let left = 1.0 - self.keep_alive_share.min(KEEP_ALIVE_SHARE_MAX);
+        self.used_us += us;
+        self.busy_until = self.busy_until.max(now) + Span((us / left).round() as u64);
+    }
+
+    fn used_us(&self, now: Time) -> f64 {
+        self.used_us
+            + self.keep_alive_share.min(KEEP_ALIVE_SHARE_MAX)
+                * now.since(self.counted_until).0 as f64
+    }
+
+    fn set_keep_alive_share(&mut self, now: Time, share: f64) {
+        (self.used_us, self.counted_until) = (self.used_us(now), now);
+        self.keep_alive_share = share.max(0.0);
+    }
+
+    /// Forgets the work and the connections of a process that was killed.
+    pub fn stop(&mut self, now: Time) {
+        self.set_keep_alive_share(now, 0.0);
+        self.busy_until = now;
+    }
+
+    /// Returns the earliest end of the present turn. Short delays save no frame, and are not simulated.
+    pub fn turn_end(&self, now: Time) -> Time {
+        let is_behind = self.channels.is_some() && self.busy_until > now + Span::millis(1);
+        if is_behind { self.busy_until } else { Time(0) }
+    }
+}
+
+impl<B: RoleStateMachine, O: Observer> World<B, O> {
+    /// Gives a host a processor of this speed. Returns its channels, if the world has costs.
+    pub fn add_processor(&mut self, actor: ActorId, speed: f64) -> Option<HostChannels> {
+        let channels = self.config.costs.map(|costs| HostChannels {
+            transfers: self
+                .bandwidth
+                .add_channel((costs.transfer_bytes_per_s as f64 * speed) as u64),
+            disk: self.bandwidth.add_channel(costs.disk_bytes_per_s),
+        });
+        let processor = Processor {
+            speed,
+            channels,
+            busy_until: Time(0),
+            keep_alive_share: 0.0,
+            used_us: 0.0,
+            counted_until: self.now,
+        };
+        self.actors[actor.0].processor = Some(Box::new(processor));
+        channels
+    }
+
+    /// Counts the time of all processors from now on.
+    pub fn reset_processor_times(&mut self) {
+        for processor in self.actors.iter_mut().flat_map(|it| &mut it.processor) {
+            (processor.used_us, processor.counted_until) = (0.0, self.now);
+        }
+    }
+
+    /// Returns the seconds for which the processor of a host was busy.
+    pub fn processor_seconds(&self, actor: ActorId) -> f64 {
+        self.actors[actor.0]
+            .processor
+            .as_ref()
+            .map_or(0.0, |it| it.used_us(self.now) / 1e6)
+    }
+
+    /// Returns the seconds that a channel needs at its full rate for the bytes that have crossed it.
+    pub fn channel_seconds(&self, channel: ChannelId) -> f64 {
+        self.bandwidth.used_seconds(self.now, channel)
+    }
+
+    /// Keeps a process busy for one of the world's costs.
+    pub(super) fn charge(&mut self, actor: ActorId, cost: impl FnOnce(&Costs) -> Span) {
+        if let (Some(processor), Some(costs)) =
+            (&mut self.actors[actor.0].processor, &self.config.costs)
+        {
+            processor.work(self.now, cost(costs).0 as f64 / processor.speed);
+        }
+    }
+
+    /// Notes that the number of a process's links has changed by this much.
+    pub(super) fn count_links(&mut self, actor: ActorId, change: f64) {
+        if let (Some(processor), Some(costs)) =
+            (&mut self.actors[actor.0].processor, &self.config.costs)
+        {
+            let each = costs.connection.as_secs_f64() / processor.speed;
+            processor.set_keep_alive_share(self.now, processor.keep_alive_share + change * each);
+        }
+    }
+
+    /// Keeps a process busy for a frame that it receives. Half of a task's cost is due when the task
+    /// comes, and half when it has ended.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few frames bring tasks")]
+    pub(super) fn charge_frame(&mut self, actor: ActorId, frame: &Frame) {
+        let host = &mut self.actors[actor.0];
+        let Some(processor) = &mut host.processor else {
+            return;
+        };
+        let tasks = match frame {
+            Frame::Submit(submit) => submit.tasks.len(),
+            Frame::Assign(assign) => assign.tasks.len(),
+            Frame::Reports(reports) => reports.reports.len(),
+            _ => 0,
+        } as u64;
+        let (is_idle, own) = (processor.busy_until < self.now, host.details.spec.task_cost);
+        processor.work(self.now, (own.0 * tasks / 2) as f64);
+        let tasks = if own == Span::ZERO { tasks } else { 0 };
+        self.charge(actor, |it| {
+            it.message
+                + Span(it.task.0.saturating_mul(tasks) / 2 + u64::from(is_idle) * it.wake_up.0)
+        });
+    }
+}
+
+/// A real process would lose connections beyond this. The simulated one goes on, slowly.
+const KEEP_ALIVE_SHARE_MAX: f64 = 0.95;
