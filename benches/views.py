@@ -9,7 +9,6 @@ time that the overview takes, and the processor time of master and foreman in bo
 from __future__ import annotations
 
 import json
-import os
 import socket
 import statistics
 import subprocess
@@ -20,42 +19,11 @@ import time
 import urllib.request
 from pathlib import Path
 
+from federation import Federation
+
 TOKEN = "0123456789abcdef"
 ROUNDS = 5
 ROUND_S = 30.0
-
-
-class Federation:
-    """The processes of one measurement."""
-
-    def __init__(self, program: str, home: Path) -> None:
-        self.program, self.home = program, home
-        self.env = {"PATH": os.environ["PATH"], "HOME": str(home), "MUSTER_WEB_TOKEN": TOKEN}
-        self.processes: list[subprocess.Popen[str]] = []
-
-    def start(self, *words: str, stdout: int = subprocess.DEVNULL) -> subprocess.Popen[str]:
-        line = [self.program, *words]
-        self.processes.append(subprocess.Popen(line, env=self.env, cwd=self.home, stdout=stdout, stderr=subprocess.DEVNULL, text=True))
-        return self.processes[-1]
-
-    def listen(self, *words: str) -> tuple[int, str]:
-        """Starts a daemon, and returns its process id and its address."""
-        file = self.home / f"{words[0]}.port"
-        process = self.start(*words, "--listen", "127.0.0.1:0", "--port-file", str(file))
-        for _ in range(300):
-            if file.exists() and (port := file.read_text().strip()):
-                return process.pid, f"127.0.0.1:{port}"
-            time.sleep(0.1)
-        raise SystemExit(f"the {words[0]} does not listen")
-
-    def call(self, *words: str) -> str:
-        return subprocess.run([self.program, *words], env=self.env, cwd=self.home, check=True, capture_output=True, text=True).stdout
-
-    def stop(self) -> None:
-        for process in reversed(self.processes):
-            process.kill()
-        for process in self.processes:
-            process.wait()
 
 
 def processor_s(pid: int) -> float:
@@ -98,6 +66,7 @@ def measure(federation: Federation, workers: int, task_s: float) -> None:
     federation.call("submit", "--", "sleep", "{}", "::::", "times")
     time.sleep(20)
     print("running:", json.loads(federation.call("status", "--json"))["phases"]["running"])
+    federation.env["MUSTER_WEB_TOKEN"] = TOKEN
     web = federation.start("web", stdout=subprocess.PIPE)
     assert web.stdout is not None
     pages = web.stdout.readline().split("/")[2]

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import muster
+import muster.sim
 import work_queue
 
 PAGES = Path(__file__).resolve().parents[2] / "docs" / "python"
@@ -20,12 +21,14 @@ PAGES = Path(__file__).resolve().parents[2] / "docs" / "python"
 #: Modules and the classes of each that have a page.
 CLASSES = {
     muster: ["Queue", "Federation", "Task", "Result", "Ensemble", "Executor", "Future", "Stats"],
+    muster.sim: [],
     work_queue: ["WorkQueue", "Task", "PythonTask", "Factory", "Stats"],
 }
 
 #: Functions and exceptions that share a page for each module.
 OTHERS = {
     muster: ["connect", "map", "to_pandas", "track", "Handle", "MusterError", "TaskFailed", "WorkerCrashed", "WrongPython", "RemoteError"],
+    muster.sim: ["run"],
     work_queue: [
         "compat", "set_debug_flag", "specify_debug_log", "specify_port_range", "cleanup_staging_directory",
         "Resources", "PythonTaskNoResult", "RemoteTask", "Unsupported",
@@ -36,7 +39,7 @@ OTHERS = {
 def pages() -> dict[str, str]:
     """The pages by their names."""
     made = {}
-    index = ["# The Python packages\n", "Made from the docstrings by `crates/python/manual.py`.\n"]
+    index = ["# The Python packages\n", "This reference is made from the docstrings. Begin with [the guide](../guides/python.md).\n"]
     for module, names in CLASSES.items():
         index.append(f"## `{module.__name__}`\n\n{prose(inspect.getdoc(module) or '')}\n")
         for name in names:

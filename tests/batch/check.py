@@ -18,7 +18,7 @@ from typing import Callable
 import one_command
 from federation import ROOT, Host, Site, batch_system, until
 
-MANUAL = (ROOT / "docs" / "batch-jobs.md").read_text()
+MANUAL = (ROOT / "docs" / "operation" / "batch-jobs.md").read_text()
 TASKS = 12
 
 

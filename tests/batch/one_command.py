@@ -11,7 +11,7 @@ from pathlib import Path
 
 from federation import ROOT, until
 
-MANUAL = (ROOT / "docs" / "batch-jobs.md").read_text()
+MANUAL = (ROOT / "docs" / "operation" / "batch-jobs.md").read_text()
 #: The command that prints a line for each job, and the options of the pool.
 SYSTEMS = {
     "slurm": ("squeue --noheader", "--partition main"),

@@ -10,7 +10,7 @@ use crate::exec::script;
 use crate::fixture::{Fixture, finished};
 use crate::wait::SOON;
 
-const PAGE: &str = include_str!("../../docs/coming-from.md");
+const PAGE: &str = include_str!("../../docs/start/coming-from.md");
 
 /// The pairs of commands in the first table.
 fn pairs() -> Vec<(String, String)> {

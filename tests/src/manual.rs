@@ -104,7 +104,7 @@ fn the_readme_prints_what_it_shows() {
 #[test]
 fn the_first_run_prints_what_its_page_shows() {
     check_answers_or_skip(
-        include_str!("../../docs/first-run.md"),
+        include_str!("../../docs/start/first-run.md"),
         "examples/first-steps",
         3,
     );
@@ -113,7 +113,7 @@ fn the_first_run_prints_what_its_page_shows() {
 #[test]
 fn the_page_about_several_computers_runs_as_typed() {
     run_page_or_skip(
-        include_str!("../../docs/several-computers.md"),
+        include_str!("../../docs/start/several-computers.md"),
         "examples/first-steps",
     );
 }
@@ -122,9 +122,9 @@ fn the_page_about_several_computers_runs_as_typed() {
 #[test]
 fn the_guides_about_local_runs_run_as_typed_twice() {
     let pages = concat!(
-        include_str!("../../docs/run.md"),
-        include_str!("../../docs/task-limits.md"),
-        include_str!("../../docs/failures.md"),
+        include_str!("../../docs/guides/run.md"),
+        include_str!("../../docs/guides/task-limits.md"),
+        include_str!("../../docs/guides/failures.md"),
     );
     run_page_or_skip(&pages.repeat(2), "examples/first-steps");
 }
@@ -132,12 +132,12 @@ fn the_guides_about_local_runs_run_as_typed_twice() {
 /// The later pages use the master that the first one starts.
 #[test]
 fn the_guides_about_a_running_master_run_as_typed() {
-    let submit = include_str!("../../docs/submit.md");
+    let submit = include_str!("../../docs/guides/submit.md");
     let (begin, end) = submit
         .split_once("This ends the processes")
         .expect("its end");
-    let maintenance = include_str!("../../docs/maintenance.md");
-    let jobs = include_str!("../../docs/batch-jobs.md");
+    let maintenance = include_str!("../../docs/operation/maintenance.md");
+    let jobs = include_str!("../../docs/operation/batch-jobs.md");
     run_page_or_skip(
         &[begin, maintenance, jobs, end].concat(),
         "examples/first-steps",
@@ -147,7 +147,7 @@ fn the_guides_about_a_running_master_run_as_typed() {
 #[test]
 fn the_page_about_the_catalog_runs_as_typed() {
     run_page_or_skip(
-        include_str!("../../docs/catalog.md"),
+        include_str!("../../docs/operation/catalog.md"),
         "examples/first-steps",
     );
 }
@@ -155,15 +155,22 @@ fn the_page_about_the_catalog_runs_as_typed() {
 #[test]
 fn the_page_about_workflows_runs_as_typed() {
     run_page_or_skip(
-        include_str!("../../docs/workflows.md"),
+        concat!(include_str!("../../docs/guides/workflows.md"),include_str!("../../docs/guides/makeflow.md"),include_str!("../../docs/guides/all-pairs.md"),include_str!("../../docs/guides/wavefront.md"),include_str!("../../docs/guides/sand.md"),),
         "examples/workflows",
     );
 }
 
 #[test]
+fn the_pages_about_steps_and_repeats_run_as_typed() {
+let pages = concat!(include_str!("../../docs/guides/steps.md"), include_str!("../../docs/guides/run-again.md"));
+let Some(printed) = run_page_or_skip(pages, "examples/first-steps") else { return; };
+assert!(printed.contains("-1.9688\n-1.2500\n-0.5625\n"), "{printed}");
+}
+
+#[test]
 fn the_page_about_the_simulator_runs_as_typed() {
     run_page_or_skip(
-        include_str!("../../docs/simulator.md"),
+        include_str!("../../docs/guides/simulator.md"),
         "examples/first-steps",
     );
 }
@@ -171,5 +178,5 @@ fn the_page_about_the_simulator_runs_as_typed() {
 /// The answers that the page shows are those that its commands give.
 #[test]
 fn the_questions_about_planning_have_the_answers_of_the_page() {
-    check_answers_or_skip(include_str!("../../docs/planning.md"), ".", 4);
+    check_answers_or_skip(include_str!("../../docs/guides/planning.md"), ".", 3);
 }

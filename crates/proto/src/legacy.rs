@@ -32,6 +32,14 @@ pub fn spoken_version(newest: u16) -> u16 {
     }
 }
 
+/// Returns the wire version of a worker that has these capabilities.
+pub fn version_of(capabilities: Capabilities) -> u16 {
+    let mut versions = (LAST_VERSION..=VERSIONS.1).rev();
+    versions
+        .find(|it| capabilities.contains(capabilities_of(*it)))
+        .unwrap_or(FIRST_VERSION)
+}
+
 /// Returns what a peer of this version can do with tasks. Later ones tell it themselves.
 pub fn capabilities_of(version: u16) -> Capabilities {
     match version {

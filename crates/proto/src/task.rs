@@ -191,7 +191,7 @@ pub enum Command {
     Noop,
     /// The words start a *server*, a program that stays in its slot and is handed the words of one task after another.
     /// Cheaper than a program for each, where starting one takes longer than its work; what is said between worker and
-    /// server is in `docs/servers.md`.
+    /// server is in `docs/internals/servers.md`.
     Call(Argv),
 }
 

@@ -35,6 +35,7 @@ struct ChildActivity {
     host: String,
     shape: Resources,
     is_draining: bool,
+    wire_version: u16,
     ends: Option<Time>,
     /// Its last report, and the time at which that came.
     report: Option<(Activity, Time)>,
@@ -57,6 +58,7 @@ impl ActivityTable {
             host: String::new(),
             shape: Resources::default(),
             is_draining: false,
+            wire_version: 0,
             ends: None,
             report: None,
         };
@@ -73,6 +75,7 @@ impl ActivityTable {
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer) {
         if let Some(child) = self.children.get_mut(&link) {
             child.host.clone_from(&offer.host);
+            child.wire_version = muster_proto::legacy::version_of(offer.capabilities);
             child.is_draining = offer.shapes.is_empty();
             child.shape = offer
                 .shapes
@@ -273,6 +276,8 @@ impl ChildActivity {
             other_tasks: others.iter().filter(|task| task.run_time.is_some()).count() as u32,
             is_draining: self.is_draining,
             is_estimate: self.report.is_none(),
+            release: worker.release.clone(),
+            wire_version: self.wire_version,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Helpers for tests: skips, golden files, sample values, small disks, and a directory tree that must not change.
 //!
 //! The tree is outside of all directories that a test uses. It has secrets, programs, links, pipes, files with several names, and
-//! directories with names that Muster removes elsewhere. `docs/hostile.md` lists the cases, and [`assert_listed`] compares the
+//! directories with names that Muster removes elsewhere. `crates/testkit/hostile-cases.md` lists the cases, and [`assert_listed`] compares the
 //! tables of the tests with that page.
 
 mod disk;
@@ -209,7 +209,7 @@ fn leaf(path: &Path) -> Leaf {
 const ATTRIBUTE: &str = "user.muster.test";
 
 /// The page that lists every case.
-const PAGE: &str = include_str!("../../../docs/hostile.md");
+const PAGE: &str = include_str!("../hostile-cases.md");
 
 /// Holds a table of cases to the page: the cases of `area` there, in order, are `names`.
 ///
@@ -224,7 +224,7 @@ pub fn assert_listed<'a>(area: &str, names: impl IntoIterator<Item = &'a str>) {
         .collect();
     assert_eq!(
         names, listed,
-        "the cases of {area} here, and in docs/hostile.md"
+        "the cases of {area} here, and in crates/testkit/hostile-cases.md"
     );
     println!("{} cases of {area}", names.len());
 }

@@ -86,6 +86,7 @@ impl Worker {
             },
             tasks: tasks.collect(),
             batch_job: activity.batch_job.clone(),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
             copies_bytes,
         };
         out.push(send_now(link, Activity::Worker(report)));

@@ -108,6 +108,8 @@ fn worker_json(worker: &WorkerInfo) -> Json {
         "tasks_of_other_projects": worker.other_tasks,
         "is_leaving": worker.is_draining,
         "is_estimate": worker.is_estimate,
+        "release": given(&worker.release),
+        "wire_version": (worker.wire_version != 0).then_some(worker.wire_version),
     })
 }
 

@@ -32,12 +32,14 @@ pub struct WorkerActivity {
     pub batch_job: String,
     /// Bytes of the copies of inputs that its slots keep.
     pub copies_bytes: u64,
+    /// The number of its release; empty before 0.4.0.
+    pub release: String,
 }
 
 tagged_fields!(WorkerActivity {
     fixed: [used, tasks, batch_job],
     required: [],
-    ignorable: [copies_bytes],
+    ignorable: [copies_bytes, release],
 });
 
 /// A task that runs or is staged at a worker.
@@ -175,7 +177,9 @@ impl Activity {
     pub(super) fn is_within(&self) -> bool {
         match self {
             Activity::Worker(worker) => {
-                worker.tasks.len() <= ACTIVE_TASKS_MAX && is_line(&worker.batch_job, NAME_BYTES_MAX)
+                worker.tasks.len() <= ACTIVE_TASKS_MAX
+                    && is_line(&worker.batch_job, NAME_BYTES_MAX)
+                    && is_line(&worker.release, NAME_BYTES_MAX)
             }
             Activity::Sites(sites) => are_within(sites),
         }

@@ -61,6 +61,10 @@ pub struct WorkerInfo {
     pub is_draining: bool,
     /// Whether it is of an earlier release. Its tasks are estimated, and `used` is unknown.
     pub is_estimate: bool,
+    /// The number of its release; empty if it or a process above it is older than 0.4.0.
+    pub release: String,
+    /// The wire version that it speaks; 0 if a process above it is older than 0.4.0.
+    pub wire_version: u16,
 }
 
 tagged_fields!(WorkerInfo {
@@ -77,7 +81,7 @@ tagged_fields!(WorkerInfo {
         is_estimate
     ],
     required: [],
-    ignorable: [],
+    ignorable: [release, wire_version],
 });
 
 /// A task at a worker.
@@ -104,8 +108,9 @@ impl WorkerInfo {
             &key.foreman,
             &self.host,
             &self.batch_job,
+            &self.release,
         ];
-        texts.map(String::len).iter().sum::<usize>() + 96 + 24 * self.tasks.len()
+        texts.map(String::len).iter().sum::<usize>() + 128 + 24 * self.tasks.len()
     }
 }
 
@@ -156,6 +161,7 @@ impl WorkerPage {
                 && is_line(&key.foreman, NAME_BYTES_MAX)
                 && is_line(&worker.host, HOST_BYTES_MAX)
                 && is_line(&worker.batch_job, NAME_BYTES_MAX)
+                && is_line(&worker.release, NAME_BYTES_MAX)
                 && worker.tasks.len() <= ACTIVE_TASKS_MAX
         };
         self.workers.iter().all(is_within) && self.notes.iter().all(Bounded::within)

@@ -104,9 +104,9 @@ fn kinds_are_told_apart_by_number() {
     );
 }
 
-/// The cells of the tables in `docs/wire.md` whose first cell `is_wanted`.
+/// The cells of the tables in `docs/internals/wire.md` whose first cell `is_wanted`.
 fn rows(is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/wire.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/wire.md");
     let page = std::fs::read_to_string(path).expect("the page about the wire");
     let tables = page.lines().filter_map(|line| line.strip_prefix("| "));
     let cells = tables.map(|row| {

@@ -32,6 +32,7 @@ const PHASES: PhaseCounts = PhaseCounts {
 pub fn of(kind: FrameKind) -> Vec<Frame> {
     let worker = WorkerActivity {
         copies_bytes: 0,
+        release: String::new(),
         used: Resources::cores(4),
         tasks: vec![ActiveTask {
             key: TaskKey {
@@ -104,7 +105,7 @@ fn answers() -> [Answer; 7] {
             }],
             other_tasks: 2,
             is_draining: true,
-            is_estimate: false,
+            ..WorkerInfo::default()
         }],
         is_cut: true,
         tasks_at_sites: vec![(TaskId(4), Phase::Staging)],

@@ -24,6 +24,7 @@ from ._stats import Stats
 from ._task import Result, Task, TaskFailed
 
 if TYPE_CHECKING:
+    from . import sim
     from ._calls import Future, RemoteError, WorkerCrashed, WrongPython
     from ._executor import Executor
     from ._handles import Handle
@@ -48,10 +49,11 @@ __all__ = [
     "WrongPython",
     "connect",
     "map",
+    "sim",
     "to_pandas",
     "track",
 ]
-__version__ = "0.1.0"
+__version__ = "0.4.0"
 
 #: What is imported when it is first used: it takes as long as all the rest.
 _LATER = {
@@ -63,6 +65,8 @@ register_with_joblib()
 
 
 def __getattr__(name: str) -> Any:
+    if name == "sim":
+        return importlib.import_module("muster.sim")
     if name not in _LATER:
         raise AttributeError(f"module 'muster' has no attribute {name!r}")
     value = globals()[name] = getattr(importlib.import_module(f"muster.{_LATER[name]}"), name)

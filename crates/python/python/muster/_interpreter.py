@@ -19,7 +19,7 @@ _RUNNER = Path(__file__).with_name("_runner.py")
 
 #: What a refusing server writes to standard error before its version. Workers of earlier releases fail the call with it.
 REFUSAL = "muster: the worker's Python is "
-#: Starts an interpreter, or gives the answer by which a server refuses all calls (docs/servers.md).
+#: Starts an interpreter, or gives the answer by which a server refuses all calls (docs/internals/servers.md).
 _FIND = rf"""command -v "$python" >/dev/null && exec "$python" "$@"
 echo "{REFUSAL}missing" >&2; printf '\0\0\0\0\0\0\0\0\2' >&0; while read -r _; do :; done"""
 #: Chooses the interpreter ``$1`` if it starts and has the right version, else ``$0``. Standard input is the worker's socket.

@@ -3,7 +3,7 @@
 A coprocess is a program of the user's that ``work_queue_worker --coprocess PROGRAM`` names. It writes its name and port to standard
 output, as JSON after the length of that, and answers on that port: a line ``FUNCTION NUMBER LENGTH`` and an event, with a line that has a
 length and a result. The files of the task are in the directory ``t.NUMBER``. The server starts it at its first task, and it stays with
-the server. ``docs/servers.md`` says how a worker talks to a server.
+the server. ``docs/internals/servers.md`` says how a worker talks to a server.
 """
 
 import json

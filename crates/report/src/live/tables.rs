@@ -74,6 +74,7 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
         "time left",
         "running",
         "tasks",
+        "release",
     ];
     let mut table = Table::new("Workers", columns);
     let or_dash = |text: &str| if text.is_empty() { DASH } else { text }.to_owned();
@@ -101,6 +102,7 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
             or_dash(&time_left_of(worker)),
             count(worker.running().count() as u64),
             or_dash(&describe_tasks(worker)),
+            or_dash(&release_of(worker)),
         ]);
     }
     table
@@ -142,6 +144,15 @@ pub fn worker_matches(worker: &WorkerInfo, words: &str) -> bool {
     words
         .split_whitespace()
         .all(|word| texts.iter().any(|text| text.contains(word)))
+}
+
+/// Names the release of a worker. One before 0.4.0 is known only by its wire version.
+fn release_of(worker: &WorkerInfo) -> String {
+    if worker.release.is_empty() && worker.wire_version != 0 {
+        format!("wire version {}", worker.wire_version)
+    } else {
+        worker.release.clone()
+    }
 }
 
 /// Says when a worker ends; nothing if it does not by itself.

@@ -28,7 +28,7 @@ pub struct Costs {
 }
 
 impl Costs {
-    /// The value of `costs = "measured"`. `docs/figures.md` has the method and the machine.
+    /// The value of `costs = "measured"`. `docs/reference/figures.md` has the method and the machine.
     pub const MEASURED: Costs = Costs {
         handshake: Span(2_000),
         connection: Span(40),

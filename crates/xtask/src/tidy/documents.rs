@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{File, Finding};
 
-const DEPENDENCIES: &str = "docs/dependencies.md";
+const DEPENDENCIES: &str = "docs/internals/dependencies.md";
 const README: &str = "README.md";
 const README_LINES_MAX: usize = 120;
 const ERRORS: &str = "docs/errors/";
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_dependency_without_a_reason_is_found() {
-        let why = "docs/dependencies.md: add a row for `left-pad` that says why it is here, or drop the dependency.";
+        let why = "docs/internals/dependencies.md: add a row for `left-pad` that says why it is here, or drop the dependency.";
         assert_eq!(found(&[], &["left-pad", "serde"]), [why]);
         let manifest = "[workspace]\n\n[workspace.dependencies]\nmuster-proto = { path = \"p\" }\nleft-pad = \"1\"\n\n[profile.dev]\nx = 1\n";
         assert_eq!(found(&[("Cargo.toml", manifest)], &["serde"]), [why]);
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn a_reason_without_a_dependency_is_found() {
-        let stale = "docs/dependencies.md:3: delete the row of `serde`: no manifest of the workspace names it.";
+        let stale = "docs/internals/dependencies.md:3: delete the row of `serde`: no manifest of the workspace names it.";
         assert_eq!(found(&[], &[]), [stale]);
     }
 

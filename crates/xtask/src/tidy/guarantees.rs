@@ -1,10 +1,10 @@
-//! Checks `docs/guarantees.md`: the code cites only guarantees that stand there, and the tests that it names exist.
+//! Checks `docs/reference/guarantees.md`: the code cites only guarantees that stand there, and the tests that it names exist.
 
 use std::collections::BTreeSet;
 
 use super::{File, Finding};
 
-const PAGE: &str = "docs/guarantees.md";
+const PAGE: &str = "docs/reference/guarantees.md";
 
 /// Finds citations of unknown guarantees, and guarantees without an existing test.
 pub fn check(files: &[File]) -> Vec<Finding> {
@@ -110,12 +110,12 @@ mod tests {
         let gone = "| M1 | Nothing is lost. | `helper` |";
         assert_eq!(
             found(gone, "tests/src/a.rs", source),
-            ["docs/guarantees.md:3: correct `helper`: there is no such test."]
+            ["docs/reference/guarantees.md:3: correct `helper`: there is no such test."]
         );
         let none = "| M1 | Nothing is lost. | |";
         assert_eq!(
             found(none, "tests/src/a.rs", source),
-            ["docs/guarantees.md:3: name a test of M1."]
+            ["docs/reference/guarantees.md:3: name a test of M1."]
         );
     }
 
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(
             found("", "crates/a/src/b.rs", &source),
             [
-                "crates/a/src/b.rs:1: add M2 to docs/guarantees.md, or cite a guarantee that stands there."
+                "crates/a/src/b.rs:1: add M2 to docs/reference/guarantees.md, or cite a guarantee that stands there."
             ]
         );
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn play_with(text: &str, files: &[(&str, &str)]) -> RunReport {
+pub(super) fn play_with(text: &str, files: &[(&str, &str)]) -> RunReport {
     let mut read = |name: &str| {
         let found = files.iter().find(|(known, _)| *known == name);
         let text = found.map(|(_, text)| (*text).to_owned());

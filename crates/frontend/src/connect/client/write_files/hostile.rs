@@ -1,4 +1,4 @@
-//! Tests what a result may find under its name, beside a protected tree directory that must not change; `docs/hostile.md` lists
+//! Tests what a result may find under its name, beside a protected tree directory that must not change; `crates/testkit/hostile-cases.md` lists
 //! the cases.
 
 use std::fs;

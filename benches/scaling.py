@@ -1,0 +1,128 @@
+"""Makes the pictures and the tables of docs/guides/scaling.md. Usage: scaling.py MUSTER [DIRECTORY]
+
+Needs matplotlib. The directory keeps each result, so that an interrupted study goes on.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import matplotlib
+from matplotlib.figure import Figure
+
+ROOT = Path(__file__).resolve().parents[1]
+WORKERS = [100, 300, 1_000, 3_000, 10_000, 20_000, 100_000]
+#: One parent takes no more workers.
+FLAT_MAX = 20_000
+SHAPES = {0: "flat", 8: "8 foremen", 64: "64 foremen"}
+CAMPUS_FOREMEN = [0, 1, 2, 4, 8, 16]
+
+
+@dataclass(frozen=True)
+class Work:
+    """A kind of tasks, and the numbers of real workers with which a small host can run it."""
+
+    title: str
+    seconds: float
+    output: str = "0"
+    real_workers: tuple[int, ...] = ()
+
+
+KINDS = [
+    Work("tasks of 1 s", 1, real_workers=(100, 1_000)),
+    Work("tasks of 30 s", 30, real_workers=(5_000,)),
+    Work("30 s, 100 kB out", 30, "100kB"),
+    Work("30 s, 10 MB out", 30, "10MB"),
+]
+
+
+@dataclass(frozen=True)
+class Study:
+    """Runs each point once."""
+
+    program: str
+    directory: Path
+
+    def result(self, name: str, *words: str) -> Any:
+        path = self.directory / f"{name}.json"
+        if not path.exists():
+            path.write_bytes(subprocess.check_output([self.program, *words, "--json"]))
+        return json.loads(path.read_bytes())
+
+    def simulated(self, work: Work, foremen: int, workers: int) -> Any:
+        run = f'{{ uniform = {{ low = "{0.9 * work.seconds:g}s", high = "{1.1 * work.seconds:g}s" }} }}'
+        changes = {"run": run, "output": work.output, "site.campus.count": foremen, "total_workers": workers}
+        words = ["sim", "run", str(ROOT / "examples/planning/scaling.toml"), *(f"--set={key}={it}" for key, it in changes.items())]
+        return self.result(f"sim-{work.seconds}-{work.output}-{foremen}-{workers}", *words)
+
+    def curve(self, work: Work, foremen: int) -> dict[int, Any]:
+        """Returns reports by workers, up to the first in which more than four fifths of the slots are idle."""
+        reports = {}
+        for workers in (it for it in WORKERS if it <= FLAT_MAX * max(foremen, 1)):
+            reports[workers] = self.simulated(work, foremen, workers)
+            if reports[workers]["efficiency"] < 0.2:
+                break
+        return reports
+
+    def real(self, work: Work, foremen: int, workers: int) -> dict[str, float]:
+        words = ["bench", "scale", f"--workers={workers}", f"--foremen={foremen}", f"--seconds={work.seconds}"]
+        found = self.result(f"real-{work.seconds}-{foremen}-{workers}", *words)
+        rate, master = found["slots_busy"] * workers / work.seconds, found["master"]
+        return {"throughput_per_s": rate, "master_load": (rate * master["task_us"] + workers * master["connection_us"]) / 1e6}
+
+
+def draw(study: Study, field: str, title: str, name: str) -> None:
+    """Writes a picture of one field of the reports, with a panel for each kind of work."""
+    figure = Figure(figsize=(11, 3.4), layout="constrained")
+    panels = figure.subplots(1, len(KINDS), sharex=True, sharey=True)
+    for panel, work in zip(panels, KINDS):
+        for (foremen, label), style, marker in zip(SHAPES.items(), ["C0-", "C1--", "C2:"], ["C0o", "C1x", None]):
+            curve = study.curve(work, foremen)
+            panel.loglog(list(curve), [it[field] for it in curve.values()], style, linewidth=2, label=f"{label}, simulated")
+            if marker:
+                real = [study.real(work, foremen, it)[field] for it in work.real_workers]
+                panel.loglog(work.real_workers, real, marker, fillstyle="none", markersize=9, label=f"{label}, real")
+        panel.set(title=work.title, xlabel="workers")
+        panel.grid(alpha=0.3)
+    panels[0].set_ylabel(title)
+    figure.legend(*panels[0].get_legend_handles_labels(), loc="outside lower center", ncols=5, frameon=False)
+    with matplotlib.rc_context({"svg.hashsalt": name}):
+        figure.savefig(ROOT / f"docs/images/{name}.svg", metadata={"Date": None})
+
+
+def tables(study: Study) -> list[list[list[str]]]:
+    """Returns where each curve ends, and the efficiency of one campus by its foremen."""
+    limits = [["work", "shape", "most tasks a second", "with workers", "bottleneck at the curve's end"]]
+    for work in KINDS:
+        for foremen, label in SHAPES.items():
+            curve = study.curve(work, foremen)
+            workers, best = max(curve.items(), key=lambda it: it[1]["throughput_per_s"])
+            limits.append([work.title, label, f"{best['throughput_per_s']:.0f}", str(workers), curve[max(curve)]["bottleneck"]])
+    campus = [["foremen", *map(str, CAMPUS_FOREMEN)]]
+    campus += [[work.title, *(f"{study.simulated(work, it, 10_000)['efficiency']:.2f}" for it in CAMPUS_FOREMEN)] for work in KINDS[:2]]
+    return [limits, campus]
+
+
+def markdown(rows: list[list[str]]) -> str:
+    return "".join(f"| {' | '.join(row)} |\n" for row in [rows[0], ["---"] * len(rows[0]), *rows[1:]])
+
+
+def main() -> None:
+    with tempfile.TemporaryDirectory() as temporary:
+        study = Study(sys.argv[1], Path(sys.argv[2] if len(sys.argv) > 2 else temporary))
+        study.directory.mkdir(exist_ok=True)
+        page, texts = ROOT / "docs/guides/scaling.md", map(markdown, tables(study))
+        page.write_text(re.sub(r"(?m)(^\|.*\n)+", lambda _: next(texts), page.read_text()))
+        draw(study, "throughput_per_s", "tasks a second", "scaling")
+        draw(study, "master_load", "master's share of a core", "scaling-load")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,37 @@
+//! Compares a placement policy of one's own with the default, on the same seeds.
+
+use std::sync::Arc;
+
+use muster_sim::run::{Candidate, PlacementPolicy, RunOptions, run};
+use muster_sim::scenario::{InvalidScenario, Scenario};
+
+/// Chooses the child at which a task would end first. A child that has run none is tried.
+#[derive(Debug)]
+struct EarliestEnd;
+
+impl PlacementPolicy for EarliestEnd {
+fn cost(&self, candidate: &Candidate<'_>) -> f64 {
+let run_s = candidate.run_time.map_or(0.0, |it| it.as_secs_f64());
+run_s + candidate.missing_bytes as f64 / 100e6
+}
+}
+
+/// A policy matters only while several children have room, so `jobs` leaves some idle.
+const SCENARIO: &str = r#"
+costs = "measured"
+master = [{ name = "lab" }]
+pool = [{ name = "desktops", total_workers = 40, speed = { mean = 1, sd = 0.4 } }]
+work = [{ category = "fit", tasks = 500, run = "10min", jobs = 10, shared_inputs = ["1GB"] }]
+"#;
+
+fn main() -> Result<(), InvalidScenario> {
+let scenario = Scenario::parse(SCENARIO)?;
+for seed in 0..5 {
+let mut options = RunOptions { seed, ..RunOptions::default() };
+let usual = run(&scenario, &options).makespan_s;
+options.placement = Some(Arc::new(EarliestEnd));
+let own = run(&scenario, &options).makespan_s;
+println!("seed {seed}: {own:.0} s, and {usual:.0} s by default");
+}
+Ok(())
+}
