@@ -155,16 +155,27 @@ fn the_page_about_the_catalog_runs_as_typed() {
 #[test]
 fn the_page_about_workflows_runs_as_typed() {
     run_page_or_skip(
-        concat!(include_str!("../../docs/guides/workflows.md"),include_str!("../../docs/guides/makeflow.md"),include_str!("../../docs/guides/all-pairs.md"),include_str!("../../docs/guides/wavefront.md"),include_str!("../../docs/guides/sand.md"),),
+        concat!(
+            include_str!("../../docs/guides/workflows.md"),
+            include_str!("../../docs/guides/makeflow.md"),
+            include_str!("../../docs/guides/all-pairs.md"),
+            include_str!("../../docs/guides/wavefront.md"),
+            include_str!("../../docs/guides/sand.md"),
+        ),
         "examples/workflows",
     );
 }
 
 #[test]
 fn the_pages_about_steps_and_repeats_run_as_typed() {
-let pages = concat!(include_str!("../../docs/guides/steps.md"), include_str!("../../docs/guides/run-again.md"));
-let Some(printed) = run_page_or_skip(pages, "examples/first-steps") else { return; };
-assert!(printed.contains("-1.9688\n-1.2500\n-0.5625\n"), "{printed}");
+    let pages = concat!(
+        include_str!("../../docs/guides/steps.md"),
+        include_str!("../../docs/guides/run-again.md")
+    );
+    let Some(printed) = run_page_or_skip(pages, "examples/first-steps") else {
+        return;
+    };
+    assert!(printed.contains("-1.9688\n-1.2500\n-0.5625\n"), "{printed}");
 }
 
 #[test]

@@ -93,26 +93,49 @@ fn the_directory_that_a_run_has_kept_is_replayed() {
 
 #[test]
 fn the_scenario_of_a_project_has_its_slots_and_dependencies() {
-let fixture = Fixture::new();
-let master = Daemon::master(&fixture, "p");
-let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
-for line in ["submit p --array 1-4 -- sleep 1", "submit p --after 1-4 -- sleep 1", "wait p 1-5"] {
-fixture.run(line, LONG).ended_with(0);
-}
-let scenario = fixture.run("sim from p", SOON).ended_with(0).stdout;
-std::fs::write(fixture.path("p.toml"), &scenario).expect("a file");
-for (changes, rounds) in [("", 3.0), ("--set at_once=9", 2.0)] {
-let report = fixture.run(format!("sim run p.toml --json {changes}"), SOON).ended_with(0).json();
-assert_eq!(report["received"], 5, "{scenario}");
-assert!(report["makespan_s"].as_f64() >= Some(rounds), "{scenario}");
-}
-assert!(scenario.contains("cores = 2"), "{scenario}");
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
+    for line in [
+        "submit p --array 1-4 -- sleep 1",
+        "submit p --after 1-4 -- sleep 1",
+        "wait p 1-5",
+    ] {
+        fixture.run(line, LONG).ended_with(0);
+    }
+    let scenario = fixture.run("sim from p", SOON).ended_with(0).stdout;
+    std::fs::write(fixture.path("p.toml"), &scenario).expect("a file");
+    for (changes, rounds) in [("", 3.0), ("--set at_once=9", 2.0)] {
+        let report = fixture
+            .run(format!("sim run p.toml --json {changes}"), SOON)
+            .ended_with(0)
+            .json();
+        assert_eq!(report["received"], 5, "{scenario}");
+        assert!(report["makespan_s"].as_f64() >= Some(rounds), "{scenario}");
+    }
+    assert!(scenario.contains("cores = 2"), "{scenario}");
 }
 
 #[test]
 fn the_benchmark_of_scale_measures_each_role_and_both_restarts() {
-let line = Fixture::new().run("bench scale --workers 6 --foremen 2 --seconds 1 --json", LONG).ended_with(0).json();
-for field in ["/slots_busy", "/back_after_foreman_s", "/back_after_master_s", "/master/seconds", "/foreman/seconds", "/worker/seconds"] {
-assert!(line.pointer(field).and_then(|it| it.as_f64()) > Some(0.0), "{field}: {line}");
-}
+    let line = Fixture::new()
+        .run(
+            "bench scale --workers 6 --foremen 2 --seconds 1 --json",
+            LONG,
+        )
+        .ended_with(0)
+        .json();
+    for field in [
+        "/slots_busy",
+        "/back_after_foreman_s",
+        "/back_after_master_s",
+        "/master/seconds",
+        "/foreman/seconds",
+        "/worker/seconds",
+    ] {
+        assert!(
+            line.pointer(field).and_then(|it| it.as_f64()) > Some(0.0),
+            "{field}: {line}"
+        );
+    }
 }

@@ -1,8 +1,7 @@
 """``muster.sim`` returns a row for each setting and seed."""
 
-import pytest
-
 import muster
+import pytest
 
 SCENARIO = {
     "master": [{"name": "m"}],

@@ -10,10 +10,10 @@ use muster_sim::scenario::{InvalidScenario, Scenario};
 struct EarliestEnd;
 
 impl PlacementPolicy for EarliestEnd {
-fn cost(&self, candidate: &Candidate<'_>) -> f64 {
-let run_s = candidate.run_time.map_or(0.0, |it| it.as_secs_f64());
-run_s + candidate.missing_bytes as f64 / 100e6
-}
+    fn cost(&self, candidate: &Candidate<'_>) -> f64 {
+        let run_s = candidate.run_time.map_or(0.0, |it| it.as_secs_f64());
+        run_s + candidate.missing_bytes as f64 / 100e6
+    }
 }
 
 /// A policy matters only while several children have room, so `jobs` leaves some idle.
@@ -25,13 +25,16 @@ work = [{ category = "fit", tasks = 500, run = "10min", jobs = 10, shared_inputs
 "#;
 
 fn main() -> Result<(), InvalidScenario> {
-let scenario = Scenario::parse(SCENARIO)?;
-for seed in 0..5 {
-let mut options = RunOptions { seed, ..RunOptions::default() };
-let usual = run(&scenario, &options).makespan_s;
-options.placement = Some(Arc::new(EarliestEnd));
-let own = run(&scenario, &options).makespan_s;
-println!("seed {seed}: {own:.0} s, and {usual:.0} s by default");
-}
-Ok(())
+    let scenario = Scenario::parse(SCENARIO)?;
+    for seed in 0..5 {
+        let mut options = RunOptions {
+            seed,
+            ..RunOptions::default()
+        };
+        let usual = run(&scenario, &options).makespan_s;
+        options.placement = Some(Arc::new(EarliestEnd));
+        let own = run(&scenario, &options).makespan_s;
+        println!("seed {seed}: {own:.0} s, and {usual:.0} s by default");
+    }
+    Ok(())
 }

@@ -6,8 +6,8 @@ use crate::scenario::Scenario;
 mod costs;
 mod files;
 mod shipped;
-mod work;
 mod traces;
+mod work;
 
 fn play(text: &str, seed: u64) -> RunReport {
     let scenario = match Scenario::parse(text) {
@@ -23,15 +23,24 @@ fn play(text: &str, seed: u64) -> RunReport {
 
 /// Runs a scenario with changes `KEY=VALUE`, which spaces separate, and lists its tasks.
 fn play_changed(text: &str, changes: &str) -> RunReport {
-let pairs = changes.split(' ').filter_map(|it| it.split_once('='));
-let set = Vec::from_iter(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
-let scenario = Scenario::load(text, &set, &mut |_| Err(String::new())).unwrap();
-run(&scenario, &RunOptions { lists_tasks: true, ..RunOptions::default() })
+    let pairs = changes.split(' ').filter_map(|it| it.split_once('='));
+    let set = Vec::from_iter(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let scenario = Scenario::load(text, &set, &mut |_| Err(String::new())).unwrap();
+    run(
+        &scenario,
+        &RunOptions {
+            lists_tasks: true,
+            ..RunOptions::default()
+        },
+    )
 }
 
 #[track_caller]
 fn assert_near(found: f64, wanted: f64, error: f64) {
-assert!((found / wanted - 1.0).abs() <= error, "{found}, not {wanted}");
+    assert!(
+        (found / wanted - 1.0).abs() <= error,
+        "{found}, not {wanted}"
+    );
 }
 
 /// Every attempt has come to one end.

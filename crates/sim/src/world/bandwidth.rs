@@ -58,6 +58,8 @@ pub struct Bandwidth {
     completions: BTreeSet<(Time, usize)>,
     /// Channels whose transfers have changed since the rates were last computed.
     changed: Vec<ChannelId>,
+    /// For each path and size of files, the time at which those in order have left, if nothing else is sent.
+    order_ends: BTreeMap<(Path, u32), Time>,
     /// Counts the computations of rates.
     round: u64,
 }
@@ -149,6 +151,23 @@ impl Bandwidth {
             let channel = &mut self.channels[channel.0 as usize];
             channel.turns_end = start + Span(bytes * 1_000_000 / channel.bytes_per_s);
         }
+        start
+    }
+
+    /// Returns the time, from `ready` on, at which a file starts on the only connection of a path.
+    /// A connection sends its files in order, but much smaller ones overtake.
+    pub fn start_in_order(&mut self, ready: Time, path: Path, bytes: u64) -> Time {
+        let rates = path
+            .channels
+            .iter()
+            .map(|it| self.channels[it.0 as usize].bytes_per_s);
+        let us = bytes as f64 * 1e6 / rates.min().unwrap_or(1) as f64;
+        let end = self
+            .order_ends
+            .entry((path, bytes.max(100_000).ilog10()))
+            .or_default();
+        let start = ready.max(*end);
+        *end = start + Span(us as u64);
         start
     }
 

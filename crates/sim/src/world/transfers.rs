@@ -114,10 +114,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 fetch,
             };
             let mut start = self.now + travel;
-            if self.is_pushed(actor, source, bytes)
+            if self.are_schedulers(actor, source)
                 && let Some(path) = self.path_between(actor, source)
             {
-                start = self.bandwidth.take_turn(start, &path, bytes);
+                if self.config.costs.is_some() {
+                    start = self.bandwidth.start_in_order(start, path, bytes);
+                } else if bytes <= PUSHED_BYTES_MAX {
+                    start = self.bandwidth.take_turn(start, &path, bytes);
+                }
             }
             return self.event_queue.schedule(start, event);
         }
@@ -133,9 +137,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns whether a file is sent with the frame that names it, after those before it.
     fn is_pushed(&self, actor: ActorId, source: ActorId, bytes: u64) -> bool {
+        self.are_schedulers(actor, source) && bytes <= PUSHED_BYTES_MAX
+    }
+
+    fn are_schedulers(&self, actor: ActorId, source: ActorId) -> bool {
         let is_scheduler =
             |actor: ActorId| matches!(self.actors[actor.0].role, Role::Master | Role::Foreman);
-        is_scheduler(actor) && is_scheduler(source) && bytes <= PUSHED_BYTES_MAX
+        is_scheduler(actor) && is_scheduler(source)
     }
 
     /// Returns how long a transfer without a channel takes.

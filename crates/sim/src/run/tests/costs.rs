@@ -17,51 +17,86 @@ site = "s"
 total_workers = 48
 [[work]]
 category = "c"
+at = "10s"
 tasks_per_worker = 30
 run = { uniform = { low = "1s", high = "3s" } }
 "#;
 
 #[test]
 fn the_scarcest_resource_gives_the_throughput_and_is_named() {
-for (changes, per_s, named) in [
-("", 24.0, "slots"),
-("costs.task=400ms", 2.5, "processor"),
-("costs.task=100ms processor_speed=0.25", 2.5, "processor"),
-("costs.task=200ms costs.connection=10ms", 2.6, "processor"),
-("output=1MB costs.disk_rate=5MB/s", 5.0, "disk"),
-("own_input=1MB costs.transfer_rate=5MB/s", 5.0, "transfer rate"),
-("own_input=1MB site.s.link.bandwidth=5MB/s", 4.75, "link"),
-("jobs=6", 3.0, "jobs"),
-] {
-let report = play_changed(CAMPUS, changes).scaling;
-assert!(report.bottleneck.contains(named) && (report.throughput_per_s / per_s - 1.0).abs() < 0.1, "{changes}: {report:?}");
-}
+    for (changes, per_s, named) in [
+        ("", 24.0, "slots"),
+        ("costs.task=400ms", 2.5, "processor"),
+        ("costs.task=100ms processor_speed=0.25", 2.5, "processor"),
+        ("costs.task=200ms costs.connection=10ms", 2.6, "processor"),
+        ("output=1MB costs.disk_rate=5MB/s", 5.0, "disk"),
+        (
+            "own_input=1MB costs.transfer_rate=5MB/s",
+            5.0,
+            "transfer rate",
+        ),
+        ("own_input=1MB site.s.link.bandwidth=5MB/s", 4.75, "link"),
+        ("jobs=6", 3.0, "jobs"),
+    ] {
+        let report = play_changed(CAMPUS, changes).scaling;
+        assert!(
+            report.bottleneck.contains(named)
+                && (report.throughput_per_s / per_s - 1.0).abs() < 0.1,
+            "{changes}: {report:?}"
+        );
+    }
 }
 
 #[test]
 fn foremen_relieve_the_master_and_keep_the_slots_busy() {
-let [flat, below] = [0, 1].map(|it| play_changed(CAMPUS, &format!("costs=measured site.s.count={it}")));
-assert!(below.top.messages * 2 < flat.top.messages, "{:?} {:?}", below.top, flat.top);
-assert!(below.scaling.master_load * 3.0 < flat.scaling.master_load, "{:?} {:?}", below.scaling, flat.scaling);
-assert_near(below.makespan_s, flat.makespan_s, 0.03);
+    let [flat, below] =
+        [0, 1].map(|it| play_changed(CAMPUS, &format!("costs=measured site.s.count={it}")));
+    assert!(
+        below.top.messages * 2 < flat.top.messages,
+        "{:?} {:?}",
+        below.top,
+        flat.top
+    );
+    assert!(
+        below.scaling.master_load * 3.0 < flat.scaling.master_load,
+        "{:?} {:?}",
+        below.scaling,
+        flat.scaling
+    );
+    assert_near(below.makespan_s, flat.makespan_s, 0.03);
 }
 
 #[test]
 fn the_total_of_workers_holds_for_any_number_of_foremen() {
-for count in [0, 1, 5, 7] {
-let report = play_changed(CAMPUS, &format!("site.s.count={count} tasks_per_worker=4"));
-assert_eq!((report.workers, report.received), (48, 192));
-}
+    for count in [0, 1, 5, 7] {
+        let report = play_changed(CAMPUS, &format!("site.s.count={count} tasks_per_worker=4"));
+        assert_eq!((report.workers, report.received), (48, 192));
+    }
 }
 
 #[test]
 fn without_costs_processors_are_free() {
-let report = play_changed(CAMPUS, "costs=none").scaling;
-assert_eq!((report.has_costs, report.master_load), (false, 0.0));
+    let report = play_changed(CAMPUS, "costs=none").scaling;
+    assert_eq!((report.has_costs, report.master_load), (false, 0.0));
 }
 
 #[test]
 fn the_latency_of_a_master_counts_above_a_foreman() {
-let [near, far] = ["1ms", "500ms"].map(|it| play_changed(CAMPUS, &format!("site.s.count=1 tasks_per_worker=1 master.m.link.latency={it}")));
-assert!(far.makespan_s > near.makespan_s + 1.0);
+    let [near, far] = ["1ms", "500ms"].map(|it| {
+        play_changed(
+            CAMPUS,
+            &format!("site.s.count=1 tasks_per_worker=1 master.m.link.latency={it}"),
+        )
+    });
+    assert!(far.makespan_s > near.makespan_s + 1.0);
+}
+
+#[test]
+fn inputs_come_in_order_so_that_outputs_leave_meanwhile() {
+    let changes = "site.s.count=1 site.s.link.bandwidth=100kB/s tasks_per_worker=2 own_input=190kB output=190kB";
+    assert_near(
+        play_changed(CAMPUS, changes).scaling.throughput_per_s,
+        0.5,
+        0.05,
+    );
 }

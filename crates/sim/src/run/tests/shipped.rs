@@ -7,74 +7,102 @@ const HOUR: f64 = 3_600.0;
 
 /// Returns the number that stands before `unit` in the results that a text states.
 fn stated(text: &str, unit: &str) -> f64 {
-let (_, results) = text.split_once("# Results:").unwrap();
-let (before, _) = results.split_once(unit).unwrap();
-before.split_whitespace().last().unwrap().parse().unwrap()
+    let (_, results) = text.split_once("# Results:").unwrap();
+    let (before, _) = results.split_once(unit).unwrap();
+    before.split_whitespace().last().unwrap().parse().unwrap()
 }
 
 #[test]
 fn campuses() {
-let text = shipped("campuses").unwrap();
-let report = play_changed(text, "");
-assert_near(report.makespan_s, stated(text, "days") * 24.0 * HOUR, 0.1);
-for master in ["chemistry", "physics", "biology"] {
-let ends = report.tasks.iter().filter(|it| it.master == master).map(|it| it.ended_s);
-assert_near(ends.fold(0.0, f64::max), report.makespan_s, 0.1);
-}
-let shared = report.files.iter().filter(|it| it.bytes == 200 << 20);
-assert_eq!(Vec::from_iter(shared.map(|it| it.to_foremen)), [4; 3]);
+    let text = shipped("campuses").unwrap();
+    let report = play_changed(text, "");
+    assert_near(report.makespan_s, stated(text, "days") * 24.0 * HOUR, 0.1);
+    for master in ["chemistry", "physics", "biology"] {
+        let ends = report
+            .tasks
+            .iter()
+            .filter(|it| it.master == master)
+            .map(|it| it.ended_s);
+        assert_near(ends.fold(0.0, f64::max), report.makespan_s, 0.1);
+    }
+    let shared = report.files.iter().filter(|it| it.bytes == 200 << 20);
+    assert_eq!(Vec::from_iter(shared.map(|it| it.to_foremen)), [4; 3]);
 }
 
 #[test]
 fn cluster_pools() {
-let report = play_changed(shipped("cluster-pools").unwrap(), "");
-assert!(report.is_complete && report.pool_times.len() == 2);
-assert!(report.pool_times.iter().all(|it| it.used_h > it.idle_h + it.lost_h));
+    let report = play_changed(shipped("cluster-pools").unwrap(), "");
+    assert!(report.is_complete && report.pool_times.len() == 2);
+    assert!(
+        report
+            .pool_times
+            .iter()
+            .all(|it| it.used_h > it.idle_h + it.lost_h)
+    );
 }
 
 #[test]
 fn flat_vs_hierarchy() {
-let text = shipped("flat-vs-hierarchy").unwrap();
-let copies = |report: &RunReport| {
-let sent: u64 = report.links.iter().filter(|it| it.upper == "top").map(|it| it.files_down).sum();
-(sent - report.received * 4_096) >> 26
-};
-let flat = "site.foreman.count=0 pool.node.site=none machines=512 at_once=512";
-for (changes, wanted) in [(flat, 1..=4), ("", 8..=8)] {
-let report = play_changed(text, changes);
-assert_near(report.makespan_s, stated(text, "minutes") * 60.0, 0.02);
-assert!(report.scaling.bottleneck.contains("slots"));
-assert!(wanted.contains(&copies(&report)), "{}", copies(&report));
-}
-let report = play_changed(text, &format!("{flat} tasks=8000 peer_transfers=false"));
-assert_eq!(copies(&report) as f64, stated(text, "copies"));
+    let text = shipped("flat-vs-hierarchy").unwrap();
+    let copies = |report: &RunReport| {
+        let sent: u64 = report
+            .links
+            .iter()
+            .filter(|it| it.upper == "top")
+            .map(|it| it.files_down)
+            .sum();
+        (sent - report.received * 4_096) >> 26
+    };
+    let flat = "site.foreman.count=0 pool.node.site=none machines=512 at_once=512";
+    for (changes, wanted) in [(flat, 1..=4), ("", 8..=8)] {
+        let report = play_changed(text, changes);
+        assert_near(report.makespan_s, stated(text, "minutes") * 60.0, 0.02);
+        assert!(report.scaling.bottleneck.contains("slots"));
+        assert!(wanted.contains(&copies(&report)), "{}", copies(&report));
+    }
+    let report = play_changed(text, &format!("{flat} tasks=8000 peer_transfers=false"));
+    assert_eq!(copies(&report) as f64, stated(text, "copies"));
 }
 
 #[test]
 fn a_tenth_of_folding_wide() {
-let text = shipped("folding-wide").unwrap();
-let report = play_changed(text, "tasks=12214 machines=500 at_once=500");
-assert_near(report.assigned as f64 / 12_214.0, stated(text, "assignments"), 0.1);
-assert_near(report.done.p95_s, stated(text, "days") * 24.0 * HOUR, 0.1);
-assert!(report.makespan_s > report.done.p95_s + 48.0 * HOUR);
+    let text = shipped("folding-wide").unwrap();
+    let report = play_changed(text, "tasks=12214 machines=500 at_once=500");
+    assert_near(
+        report.assigned as f64 / 12_214.0,
+        stated(text, "assignments"),
+        0.1,
+    );
+    assert_near(report.done.p95_s, stated(text, "days") * 24.0 * HOUR, 0.1);
+    assert!(report.makespan_s > report.done.p95_s + 48.0 * HOUR);
 }
 
 #[test]
 fn one_site_of_million() {
-let text = shipped("million").unwrap();
-let report = play_changed(text, "count=1 tasks=10000");
-assert_near(report.done.p95_s, stated(text, "hours") * HOUR, 0.05);
-assert_eq!(report.assigned, report.received);
+    let text = shipped("million").unwrap();
+    let report = play_changed(text, "count=1 tasks=10000");
+    assert_near(report.done.p95_s, stated(text, "hours") * HOUR, 0.05);
+    assert_eq!(report.assigned, report.received);
 }
 
 #[test]
 fn replica_exchange() {
-let text = shipped("replica-exchange").unwrap();
-let report = play_changed(text, "");
-assert_near(report.makespan_s, stated(text, "hours") * HOUR, 0.1);
-assert!(report.goodput > 1.0 - stated(text, "%") / 100.0);
-for (hours, wanted) in [(0.9, 100.0), (1.9, 250.0), (3.4, 400.0), (4.4, 300.0), (5.5, 150.0)] {
-let point = report.timeline.iter().find(|it| it.at_s as f64 >= hours * HOUR).unwrap();
-assert_near(point.workers.iter().sum::<u32>().into(), wanted, 0.05);
-}
+    let text = shipped("replica-exchange").unwrap();
+    let report = play_changed(text, "");
+    assert_near(report.makespan_s, stated(text, "hours") * HOUR, 0.1);
+    assert!(report.goodput > 1.0 - stated(text, "%") / 100.0);
+    for (hours, wanted) in [
+        (0.9, 100.0),
+        (1.9, 250.0),
+        (3.4, 400.0),
+        (4.4, 300.0),
+        (5.5, 150.0),
+    ] {
+        let point = report
+            .timeline
+            .iter()
+            .find(|it| it.at_s as f64 >= hours * HOUR)
+            .unwrap();
+        assert_near(point.workers.iter().sum::<u32>().into(), wanted, 0.05);
+    }
 }

@@ -28,95 +28,137 @@ at = "10s"
 type Step = (u64, Vec<u64>);
 
 fn as_table(steps: &[Step], column: &str) -> String {
-let rows = steps.iter().enumerate().map(|(n, (seconds, before))| {
-let before = Vec::from_iter(before.iter().map(|it| format!("n{it}"))).join(" ");
-format!("n{n},{seconds},{before},n{n}=1kB\n")
-});
-format!("id,run_time,{column},outputs\n") + &rows.rev().collect::<String>()
+    let rows = steps.iter().enumerate().map(|(n, (seconds, before))| {
+        let before = Vec::from_iter(before.iter().map(|it| format!("n{it}"))).join(" ");
+        format!("n{n},{seconds},{before},n{n}=1kB\n")
+    });
+    format!("id,run_time,{column},outputs\n") + &rows.rev().collect::<String>()
 }
 
 fn as_wfformat(steps: &[Step]) -> String {
-let (mut tasks, mut runs) = (Vec::new(), Vec::new());
-for (n, (seconds, before)) in steps.iter().enumerate() {
-let (id, parents) = (n.to_string(), Vec::from_iter(before.iter().map(u64::to_string)));
-tasks.push(json!({"id": id, "name": "step", "parents": parents}));
-runs.push(json!({"id": id, "runtimeInSeconds": seconds}));
-}
-json!({"workflow": {"specification": {"tasks": tasks}, "execution": {"tasks": runs}}}).to_string()
+    let (mut tasks, mut runs) = (Vec::new(), Vec::new());
+    for (n, (seconds, before)) in steps.iter().enumerate() {
+        let (id, parents) = (
+            n.to_string(),
+            Vec::from_iter(before.iter().map(u64::to_string)),
+        );
+        tasks.push(json!({"id": id, "name": "step", "parents": parents}));
+        runs.push(json!({"id": id, "runtimeInSeconds": seconds}));
+    }
+    json!({"workflow": {"specification": {"tasks": tasks}, "execution": {"tasks": runs}}})
+        .to_string()
 }
 
 #[test]
 fn a_graph_takes_its_longest_chain_on_many_workers_and_its_sum_on_one() {
-for seed in 0..12 {
-let (mut rng, mut steps, mut ends) = (Rng::new(seed), Vec::new(), Vec::<u64>::new());
-for n in 0..20 {
-let before = Vec::from_iter((0..n).filter(|_| rng.below(6) == 0));
-let seconds = rng.between(300, 3_000);
-ends.push(seconds + before.iter().map(|it| ends[*it as usize]).max().unwrap_or(0));
-steps.push((seconds, before));
-}
-let (chain, sum) = (ends.into_iter().max().unwrap(), steps.iter().map(|it| it.0).sum());
-let text = format!("{SITES}from = 'graph'\nsite_outputs = {}", seed % 2 == 0);
-for list in [as_table(&steps, "after"), as_table(&steps, "inputs"), as_wfformat(&steps)] {
-for (workers, wanted) in [("40", chain), ("1", sum)] {
-let report = traces::play_with(&text.replace("40", workers), &[("graph", &list)]);
-assert_eq!(report.received, 20, "{list}");
-assert_near(report.makespan_s, wanted as f64, 0.01);
-}
-}
-}
+    for seed in 0..12 {
+        let (mut rng, mut steps, mut ends) = (Rng::new(seed), Vec::new(), Vec::<u64>::new());
+        for n in 0..20 {
+            let before = Vec::from_iter((0..n).filter(|_| rng.below(6) == 0));
+            let seconds = rng.between(300, 3_000);
+            ends.push(
+                seconds
+                    + before
+                        .iter()
+                        .map(|it| ends[*it as usize])
+                        .max()
+                        .unwrap_or(0),
+            );
+            steps.push((seconds, before));
+        }
+        let (chain, sum) = (
+            ends.into_iter().max().unwrap(),
+            steps.iter().map(|it| it.0).sum(),
+        );
+        let text = format!("{SITES}from = 'graph'\nsite_outputs = {}", seed % 2 == 0);
+        for list in [
+            as_table(&steps, "after"),
+            as_table(&steps, "inputs"),
+            as_wfformat(&steps),
+        ] {
+            for (workers, wanted) in [("40", chain), ("1", sum)] {
+                let report = traces::play_with(&text.replace("40", workers), &[("graph", &list)]);
+                assert_eq!(report.received, 20, "{list}");
+                assert_near(report.makespan_s, wanted as f64, 0.01);
+            }
+        }
+    }
 }
 
 #[test]
 fn a_graph_with_a_cycle_or_an_unknown_task_is_refused() {
-for (rows, named) in [("a,1,b\nb,1,a", "`a`"), ("a,1,gone", "`gone`")] {
-let error = Scenario::parse(&format!("{SITES}list = '''\nid,run_time,after\n{rows}'''")).unwrap_err();
-assert!(error.to_string().contains(named), "{error}");
-}
+    for (rows, named) in [
+        ("a,1,b\nb,1,a", "wait for each other"),
+        ("a,1,gone", "gone"),
+    ] {
+        let error = Scenario::parse(&format!("{SITES}list = '''\nid,run_time,after\n{rows}'''"))
+            .unwrap_err();
+        assert!(error.to_string().contains(named), "{error}");
+    }
 }
 
 #[test]
 fn work_waits_for_the_work_that_it_names() {
-let text = format!("{SITES}[[work]]\ncategory = 'd'\nafter = 'c'");
-assert_near(play_changed(&text, "tasks=3 run=1h").makespan_s, 7_200.0, 0.01);
+    let text = format!("{SITES}[[work]]\ncategory = 'd'\nafter = 'c'");
+    assert_near(
+        play_changed(&text, "tasks=3 run=1h").makespan_s,
+        7_200.0,
+        0.01,
+    );
 }
 
 #[test]
 fn only_checkpoints_finish_tasks_that_outlast_their_workers() {
-let long = "tasks=4 run=5h total_workers=4 walltime=2h stays=9d span=1d";
-assert_eq!(play_changed(SITES, long).received, 0);
-for saves in ["checkpoint_every=7min", "checkpoint=1MB notice=5min"] {
-let report = play_changed(SITES, &format!("{long} {saves}"));
-assert_eq!(report.received, 4, "{saves}");
-assert_near(report.done.p99_s, 5.2 * 3_600.0, 0.05);
-sums(&report);
-}
+    let long = "tasks=4 run=5h total_workers=4 walltime=2h stays=9d span=1d";
+    assert_eq!(play_changed(SITES, long).received, 0);
+    for saves in ["checkpoint_every=7min", "checkpoint=1MB notice=5min"] {
+        let report = play_changed(SITES, &format!("{long} {saves}"));
+        assert_eq!(report.received, 4, "{saves}");
+        assert_near(report.done.p99_s, 5.2 * 3_600.0, 0.05);
+        sums(&report);
+    }
 }
 
 #[test]
 fn speculation_replaces_runs_that_hang() {
-let hanging = "tasks=200 run=1min hangs=0.03 span=1h";
-assert!(!play_changed(SITES, hanging).is_complete);
-assert!(play_changed(SITES, &format!("{hanging} speculate=3")).is_complete);
+    let hanging = "tasks=200 run=1min hangs=0.03 span=1h";
+    assert!(!play_changed(SITES, hanging).is_complete);
+    assert!(play_changed(SITES, &format!("{hanging} speculate=3")).is_complete);
 }
 
 fn received_at(report: &RunReport, site: &str) -> u64 {
-report.groups.iter().filter(|it| it.by == "site" && it.name == site).map(|it| it.received).sum()
+    report
+        .groups
+        .iter()
+        .filter(|it| it.by == "site" && it.name == site)
+        .map(|it| it.received)
+        .sum()
 }
 
 #[derive(Debug)]
 struct AtSite(&'static str);
 
 impl PlacementPolicy for AtSite {
-fn cost(&self, candidate: &Candidate<'_>) -> f64 { f64::from(candidate.site != self.0) }
+    fn cost(&self, candidate: &Candidate<'_>) -> f64 {
+        f64::from(candidate.site != self.0)
+    }
 }
 
 #[test]
 fn a_preference_or_a_policy_chooses_the_site() {
-let text = format!("{SITES}tasks = 15\nrun = '1min'");
-for site in ["s1", "s2"] {
-assert_eq!(received_at(&play_changed(&text, &format!("prefer=['{site}']")), site), 15);
-let options = RunOptions { placement: Some(Arc::new(AtSite(site))), ..RunOptions::default() };
-assert_eq!(received_at(&run(&Scenario::parse(&text).unwrap(), &options), site), 15);
-}
+    let text = format!("{SITES}tasks = 15\nrun = '1min'\n[[site]]\nname = 't'\n[[pool]]\nname = 'q'\nsite = 't'\ntotal_workers = 20").replace("count = 2", "");
+    for site in ["s", "t"] {
+        assert_eq!(
+            received_at(&play_changed(&text, &format!("prefer=['{site}']")), site),
+            15
+        );
+        let options = RunOptions {
+            placement: Some(Arc::new(AtSite(site))),
+            ..RunOptions::default()
+        };
+        assert_eq!(
+            received_at(&run(&Scenario::parse(&text).unwrap(), &options), site),
+            15
+        );
+    }
 }
