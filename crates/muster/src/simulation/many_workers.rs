@@ -108,6 +108,7 @@ impl ManyWorkers {
                 );
                 self.worker_processes
                     .push(self.commands.start(&line).map_err(SystemError)?);
+                sleep(START_INTERVAL * each_max.min(parent.workers - first)).await;
             }
         }
         self.parents[0].workers = count;
@@ -273,6 +274,7 @@ pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit).map_err(|it| SystemError(it.into()))?;
+    rustix::process::nice(WORKER_NICENESS).map_err(|it| SystemError(it.into()))?;
     muster_transport::memory::return_large_buffers();
     let authority = Authority::open_or_create(Path::new(KEYS))?;
     let store = ContentStore::open(Path::new(&format!("{}-{}", args.site, args.first)))
@@ -302,9 +304,12 @@ pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
 
 /// The directory of the keys, below that of the commands.
 const KEYS: &str = "keys";
-const WORKERS_PER_PROCESS_MAX: u64 = 5_000;
-/// The time between the starts of two workers of one process. No batch system is faster.
-const START_INTERVAL: Duration = Duration::from_millis(1);
+/// With thousands in one thread, workers would miss their own time-outs when all dial at once.
+const WORKERS_PER_PROCESS_MAX: u64 = 500;
+/// Real workers do not compete for their parent's processor.
+const WORKER_NICENESS: i32 = 10;
+/// The time between the starts of two workers. No batch system is faster.
+const START_INTERVAL: Duration = Duration::from_millis(4);
 const CONNECT_TIME_MAX: Span = Span::secs(300);
 /// Beside one busy thread, this leaves each thread of a process a twentieth of a core.
 const SLOW_NICENESS: i32 = 13;

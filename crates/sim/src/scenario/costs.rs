@@ -30,14 +30,14 @@ pub struct Costs {
 impl Costs {
     /// The value of `costs = "measured"`. `docs/reference/figures.md` has the method and the machine.
     pub const MEASURED: Costs = Costs {
-        handshake: Span(2_000),
-        connection: Span(40),
-        wake_up: Span(200),
-        message: Span(50),
-        task: Span(30),
-        file: Span(200),
-        transfer_bytes_per_s: 200_000_000,
-        disk_bytes_per_s: 300_000_000,
+        handshake: Span(3_431),
+        connection: Span(55),
+        wake_up: Span(307),
+        message: Span(63),
+        task: Span(12),
+        file: Span(218),
+        transfer_bytes_per_s: 310_000_000,
+        disk_bytes_per_s: 251_000_000,
     };
 
     /// The part of a link that files get beside headers and acknowledgements, by `muster bench transfer --rate 20`.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use muster_proto::wire::CloseCode;
@@ -78,6 +79,10 @@ impl AcceptTunnels {
                 sleep(ERROR_WAIT).await;
                 continue;
             };
+            // Peers that get no answer by UDP try TCP as well, which would double the work. They dial again.
+            if self.context.is_crowded.load(Ordering::Relaxed) {
+                continue;
+            }
             let tunnel = Tunnel {
                 context: Arc::clone(&self.context),
                 acceptor: self.acceptor.clone(),
@@ -86,6 +91,8 @@ impl AcceptTunnels {
                 remote,
             };
             tunnels.spawn("tunnel", tunnel.serve(stream, permit));
+            // One task reads the packets of all UDP links. It must not wait behind hundreds of tunnels.
+            tokio::task::yield_now().await;
         }
         tunnels.join().await;
     }

@@ -25,6 +25,11 @@ impl<P> Arrivals<P> {
         self.waiting.is_empty()
     }
 
+    /// Whether so many wait that this process is the cause of their silence.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.waiting.len() > CROWD_MIN
+    }
+
     /// Adds a peer that has arrived now.
     pub(super) fn push(&mut self, now: Time, peer: P) {
         self.waiting.push((now, peer));
@@ -43,6 +48,8 @@ impl<P> Arrivals<P> {
     }
 }
 
+/// About a tenth of a second of handshakes.
+const CROWD_MIN: usize = 32;
 /// A little less than the time after which a daemon dials again.
 const WAIT_MAX: Span = Span::millis(1_500);
 

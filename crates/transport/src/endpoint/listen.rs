@@ -2,6 +2,7 @@
 
 use std::future::ready;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use muster_proto::Role;
@@ -89,6 +90,7 @@ pub fn listen(
         parallel_loopback,
         policy,
         links: sender,
+        is_crowded: AtomicBool::new(false),
     });
     let mut accept_task = Tasks::new();
     accept_task.spawn(
@@ -168,6 +170,8 @@ pub(super) struct HandshakeContext {
     pub(super) links: mpsc::Sender<Link>,
     pub(super) credentials: Credentials,
     certificates: CertificateService,
+    /// Whether many peers wait for their handshake by UDP.
+    pub(super) is_crowded: AtomicBool,
 }
 
 /// What a handshake has led to.
@@ -200,6 +204,9 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
         arrivals
             .remove_stale(clock.now())
             .for_each(Incoming::ignore);
+        context
+            .is_crowded
+            .store(arrivals.is_crowded(), Ordering::Relaxed);
         let Some(incoming) = newest else { continue };
         let context = Arc::clone(&context);
         handshakes.spawn("handshake", async move {
