@@ -42,6 +42,8 @@ pub struct ResultFetches<K> {
     deferred: VecDeque<K>,
     /// The results for which the deferred ones wait.
     admitted: BTreeSet<K>,
+    /// The fetches for which the disk had no space at the last attempt. Each turn asks for them.
+    out_of_space: BTreeSet<(LinkId, Digest)>,
 }
 
 #[derive(Debug)]
@@ -49,8 +51,7 @@ struct ResultFetch<K> {
     bytes: u64,
     urgency: Urgency,
     failures: u8,
-    /// Whether the disk had no space for the file at the last attempt.
-    is_out_of_space: bool,
+
     /// The attempts that have found the disk full since results were last deferred.
     full_disks: u8,
     /// Whether the file is wanted even if no result waits for it.
@@ -78,6 +79,7 @@ impl<K> Default for ResultFetches<K> {
             fetches: BTreeMap::new(),
             deferred: VecDeque::new(),
             admitted: BTreeSet::new(),
+            out_of_space: BTreeSet::new(),
         }
     }
 }
@@ -104,7 +106,6 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 bytes,
                 urgency,
                 failures: 0,
-                is_out_of_space: false,
                 full_disks: 0,
                 is_requested: false,
                 waiting: BTreeSet::new(),
@@ -126,6 +127,7 @@ impl<K: Ord + Copy> ResultFetches<K> {
         let Some(mut fetch) = self.fetches.remove(&(link, digest)) else {
             return ResultFetchEnd::Ignored;
         };
+        self.out_of_space.remove(&(link, digest));
         let bytes = fetch.bytes;
         match result {
             FetchResult::Stored => {
@@ -140,7 +142,9 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 return ResultFetchEnd::Failed(fetch.waiting);
             }
         }
-        fetch.is_out_of_space = result == FetchResult::DiskFull;
+        if result == FetchResult::DiskFull {
+            self.out_of_space.insert((link, digest));
+        }
         out.push(Output::Fetch {
             link,
             digest,
@@ -217,17 +221,17 @@ impl<K: Ord + Copy> ResultFetches<K> {
 
     /// Whether a file or a deferred result waits for space.
     pub fn lacks_space(&self) -> bool {
-        !self.deferred.is_empty() || self.fetches.values().any(|it| it.is_out_of_space)
+        !self.deferred.is_empty() || !self.out_of_space.is_empty()
     }
 
     /// Drops the fetches from a lost link.
     pub fn disconnect(&mut self, link: LinkId) {
         self.fetches.retain(|(from, _), _| *from != link);
+        self.out_of_space.retain(|(from, _)| *from != link);
     }
 
     /// The number of files that wait for space on the disk.
     pub fn out_of_space_count(&self) -> usize {
-        let fetches = self.fetches.values();
-        fetches.filter(|fetch| fetch.is_out_of_space).count()
+        self.out_of_space.len()
     }
 }
