@@ -104,8 +104,8 @@ fn the_scenario_of_a_project_has_its_slots_and_dependencies() {
         fixture.run(line, LONG).ended_with(0);
     }
     let scenario = fixture.run("sim from p", SOON).ended_with(0).stdout;
-    std::fs::write(fixture.path("p.toml"), &scenario).expect("a file");
-    for (changes, rounds) in [("", 3.0), ("--set at_once=9", 2.0)] {
+    std::fs::write(fixture.work().join("p.toml"), &scenario).expect("a file");
+    for (changes, rounds) in [("", 3.0), ("--set total_workers=9", 2.0)] {
         let report = fixture
             .run(format!("sim run p.toml --json {changes}"), SOON)
             .ended_with(0)
@@ -138,4 +138,35 @@ fn the_benchmark_of_scale_measures_each_role_and_both_restarts() {
             "{field}: {line}"
         );
     }
+}
+
+#[test]
+fn the_run_time_of_a_rule_at_a_project_leaves_its_wait_out() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
+    let scenario = "master = [{name = 'm'}]\npool = [{name = 'p', total_workers = 1}]\nwork = [{from = 'Makeflow'}]";
+    for (name, text) in [
+        ("Makeflow", "a:\n\tsleep 2; touch a\n\nb: a\n\ttouch b\n"),
+        ("log.toml", scenario),
+    ] {
+        std::fs::write(fixture.work().join(name), text).expect("a file");
+    }
+    fixture.run("makeflow --on p Makeflow", LONG).ended_with(0);
+    std::fs::write(
+        fixture.work().join("events.toml"),
+        fixture.run("sim from p", SOON).ended_with(0).stdout,
+    )
+    .expect("a file");
+    let [by_log, by_events] = ["log", "events"].map(|it| {
+        let report = fixture
+            .run(format!("sim run {it}.toml --json"), SOON)
+            .ended_with(0)
+            .json();
+        report["busy_cpu_days"].as_f64().expect("a number")
+    });
+    assert!(
+        (by_log / by_events - 1.0).abs() < 0.2,
+        "{by_log} {by_events}"
+    );
 }

@@ -209,6 +209,8 @@ impl WorkSpec {
 /// Foremen of one kind, each with its own site.
 #[derive(Clone, Debug)]
 pub struct SiteSpec {
+    /// Whether its foremen are behind one link, as on one campus.
+    pub shares_link: bool,
     /// The kind's name; if there are several, a number from 1 is appended.
     pub name: String,
     /// The number of sites; at least 1, because kinds without any are dropped.

@@ -165,6 +165,9 @@ impl Engine<'_> {
         };
         let mut lines = stamp.lines(number, fingerprint(self.makeflow, rule));
         lines += &self.note_site_files(number, end);
+        if !self.is_local(number) {
+            lines += &muster_workflow::makeflow::log::run_time_line(number, end.wall.0);
+        }
         for file in unneeded {
             let name = self.makeflow.files.name(file);
             if !self.outputs.has_other_files(name) {

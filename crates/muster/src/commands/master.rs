@@ -96,7 +96,7 @@ pub fn master(args: &MasterArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Returns the state directory that a project's master has without `--state-dir`.
-fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
+pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
     Ok(dirs::state()?.join("masters").join(project))
 }
 

@@ -352,6 +352,8 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
             )
     has_all = any(re.search(r"\{[-+./\d]*\}", text) for text in texts)
     unnamed = [name for name in names if not _is_named(name, texts)]
+    for name in {"dry_run", "resume_failed", "resume_changed"}.intersection(unnamed):
+        raise TypeError(f"{name!r} is an option of muster run, which map() does not have. To use it as a parameter, write {{{name}}}")
     for name in () if has_all else unnamed:
         if name in _SHARED:
             continue

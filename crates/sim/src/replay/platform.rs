@@ -123,7 +123,7 @@ impl Platform {
             let counts = growth.iter().map(|(at, slots)| (*at, slots / logged_cores));
             let counts = choice
                 .workers_per_site
-                .map_or_else(|| counts.collect(), |it| vec![(Span::ZERO, it)]);
+                .map_or_else(|| counts.collect(), |it| vec![(growth[0].0, it)]);
             let workers = counts.last().map_or(1, |it| it.1);
             assumptions.push(format!(
                 "Workers of {name}: {workers}; cores of each: {cores}."
@@ -173,7 +173,7 @@ fn arrivals_toml(pool: &str, counts: &[(Span, u32)]) -> String {
     let first = counts.first().map_or(Span::ZERO, |it| it.0);
     let together = counts.iter().take_while(|it| it.0 <= first + TOGETHER);
     let mut present = together.last().map_or(0, |it| it.1);
-    let mut text = format!("at_once = {present}\n");
+    let mut text = format!("total_workers = {}\n", counts.last().map_or(1, |it| it.1));
     if first > TOGETHER {
         text += &format!("from = \"{}us\"\n", (SUBMIT_AT + first).0);
     }

@@ -197,13 +197,17 @@ impl ScenarioBuilder<'_> {
             Some(under) => self.actors_by_kind.get(under).cloned().unwrap_or_default(),
             None => self.master_channels(),
         };
+        let mut shared_link = None;
         for n in 0..spec.count {
             let name = numbered_name(&spec.name, spec.count, n);
             let parents: Vec<(ActorId, LinkChannels)> = match &spec.parent {
                 Some(_) => vec![above[n as usize % above.len()]],
                 None => above.clone(),
             };
-            let own_link = self.add_link(&spec.link, &format!("link of site {}", spec.name));
+            let own_link = shared_link.unwrap_or_else(|| {
+                self.add_link(&spec.link, &format!("link of site {}", spec.name))
+            });
+            shared_link = spec.shares_link.then_some(own_link);
             let part = RoleConfig::Foreman {
                 site: None,
                 rules: muster_foreman::SiteRules {

@@ -211,6 +211,7 @@ fn site(mut keys: TableReader<'_, '_>) -> Result<SiteSpec, InvalidScenario> {
         count: keys.count("count", 0..=SITES_MAX)?.unwrap_or(1),
         parent: keys.reference("under", ReferenceKind::Above)?,
         link: link(keys.table("link")?, LinkSpec::default())?,
+        shares_link: keys.boolean("shares_link")?.unwrap_or(false),
         lan: link(keys.table("lan")?, LinkSpec::lan())?,
         processor_speed: keys
             .number("processor_speed", SPEED_MIN..=SPEED_MAX)?

@@ -507,7 +507,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
     /// Returns the value from an override, or else from the file.
     fn find_value(&mut self, key: &'static str, reach: OverrideReach) -> Option<FoundValue<'d>> {
         self.known_keys.push(key);
-        let bare = (reach == OverrideReach::Bare).then_some(key);
+        // `workers=10` does not mean a published figure.
+        let bare = (reach == OverrideReach::Bare && self.path != "claims").then_some(key);
         match self
             .reader
             .overrides

@@ -3,7 +3,7 @@
 use muster_proto::limits::CHILDREN_MAX;
 
 use super::parse::{InvalidScenario, SourceLocation, TASKS_MAX};
-use super::{PoolSpec, Scenario};
+use super::{EventAction, EventSpec, PoolSpec, Scenario};
 
 impl Scenario {
     /// Returns the number of workers that its pools start at once.
@@ -38,8 +38,22 @@ impl PoolSpec {
     }
 }
 
-/// Applies `total_workers`, `tasks_per_worker`, and the limit on the children of one parent.
-pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
+/// Returns the workers of a pool's total that no event adds: at least one. Events beyond the total are dropped.
+fn subtract_added(events: &mut Vec<EventSpec>, name: &str, mut total: u32) -> u32 {
+    events.retain_mut(|event| {
+        if let EventAction::Add { pool, workers } = &mut event.action
+            && pool == name
+        {
+            *workers = (*workers).min(total - 1);
+            total -= *workers;
+            return *workers > 0;
+        }
+        true
+    });
+    total
+}
+
+fn apply_total_workers(scenario: &mut Scenario) {
     for pool in &mut scenario.pools {
         let Some(total) = pool.total_workers else {
             continue;
@@ -57,9 +71,11 @@ pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
                 pool.name
             ));
         }
-        pool.initial_workers = total.div_ceil(site.map_or(1, |it| it.count.max(1)));
+        let first = subtract_added(&mut scenario.events, &pool.name, total);
+        let sites = site.map_or(1, |it| it.count.max(1));
+        (pool.total_workers, pool.initial_workers) = (Some(first), first.div_ceil(sites));
         if pool.machines == 0 {
-            pool.machines = pool.initial_workers;
+            pool.machines = total.div_ceil(sites);
         }
     }
     if scenario
@@ -73,6 +89,11 @@ pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
             .notes
             .push("each pool has its own `total_workers`".to_owned());
     }
+}
+
+/// Applies `total_workers`, `tasks_per_worker`, and the limit on the children of one parent.
+pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
+    apply_total_workers(scenario);
     let (workers, masters) = (
         scenario.initial_workers(),
         scenario.masters.iter().map(|it| it.count).sum::<u32>(),

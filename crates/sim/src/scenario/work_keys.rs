@@ -160,6 +160,13 @@ pub(super) fn notes(all: &[WorkSpec]) -> BTreeSet<String> {
             .iter()
             .flat_map(|it| &it.links)
             .flat_map(|it| it.inputs.iter().chain(&it.outputs));
+        if work.own_input_bytes.0.max(work.output_bytes.0) > 0
+            && files.clone().any(|it| it.bytes.is_some())
+        {
+            notes.insert(
+                "listed files keep their sizes; `own_input` and `output` are for those without one",
+            );
+        }
         if files.any(|it| it.bytes.is_none()) {
             notes
                 .insert("files of unknown size have that of `own_input` or `output`, by default 0");

@@ -449,10 +449,23 @@ impl Reader {
     }
 }
 
+/// Returns the line with the run time of a rule at a worker. Its state "running" includes its wait.
+pub fn run_time_line(rule: u32, us: u64) -> String {
+    format!("# RAN {rule} {us}\n")
+}
+
 /// Returns how long each rule ran that has succeeded, in microseconds.
 pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
     let (mut started, mut times) = (BTreeMap::new(), BTreeMap::new());
     for line in text.lines() {
+        if let Some((rule, us)) = line
+            .strip_prefix("# RAN ")
+            .and_then(|it| it.split_once(' '))
+            && let (Ok(rule), Ok(us)) = (rule.parse::<u32>(), us.parse::<u64>())
+        {
+            started.remove(&rule);
+            times.insert(rule, us);
+        }
         let mut words = line.split(' ').map_while(|word| word.parse::<u64>().ok());
         let (Some(at), Some(rule), Some(state)) = (words.next(), words.next(), words.next()) else {
             continue;

@@ -22,6 +22,7 @@ use serde_json::json;
 
 use super::from::{read_log, scenario_of};
 use crate::args::journal_dir;
+use crate::commands::master::default_state_dir;
 use crate::error::RecordError;
 use crate::output::print;
 use crate::simulation::{SimError, Simulation, simulate_all};
@@ -53,7 +54,12 @@ pub struct ReplayArgs {
 
 /// Prints the statistics of the run, and simulates it under each policy.
 pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
-    let (settings, dir) = (settings(args)?, journal_dir(&args.journal));
+    let of_project = default_state_dir(&args.journal.to_string_lossy()).ok();
+    let of_project = of_project.filter(|it| it.is_dir() && !args.journal.exists());
+    let (settings, dir) = (
+        settings(args)?,
+        journal_dir(of_project.as_ref().unwrap_or(&args.journal)),
+    );
     let log = dir.join("../events.jsonl");
     let mut logged = if log.is_file() {
         read_log(&log)?

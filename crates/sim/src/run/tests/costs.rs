@@ -36,6 +36,11 @@ fn the_scarcest_resource_gives_the_throughput_and_is_named() {
             "transfer rate",
         ),
         ("own_input=1MB site.s.link.bandwidth=5MB/s", 4.75, "link"),
+        (
+            "own_input=1MB site.s.link.bandwidth=5MB/s site.s.count=4 shares_link=true",
+            4.75,
+            "link",
+        ),
         ("jobs=6", 3.0, "jobs"),
     ] {
         let report = play_changed(CAMPUS, changes).scaling;
@@ -99,4 +104,21 @@ fn inputs_come_in_order_so_that_outputs_leave_meanwhile() {
         0.5,
         0.05,
     );
+}
+
+#[test]
+fn the_total_includes_the_workers_that_events_add() {
+    let text = format!("{CAMPUS}[[event]]\nat = '11s'\ndo = 'add'\npool = 'p'\nworkers = 3");
+    for total in [1, 2, 9] {
+        assert_eq!(
+            play_changed(&text, &format!("total_workers={total}")).workers,
+            total
+        );
+    }
+}
+
+#[test]
+fn a_bare_key_changes_no_published_figure() {
+    let set = [("workers".to_owned(), "2".to_owned())];
+    assert!(Scenario::load(CAMPUS, &set, &mut |_| Err(String::new())).is_err());
 }
