@@ -97,9 +97,9 @@ fn the_scenario_of_a_project_has_its_slots_and_dependencies() {
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
     for line in [
-        "submit p --array 1-4 -- sleep 1",
-        "submit p --after 1-4 -- sleep 1",
-        "wait p 1-5",
+        "submit --array 1-4 -- sleep 1",
+        "submit --after 1-4 -- sleep 1",
+        "wait 1-5",
     ] {
         fixture.run(line, LONG).ended_with(0);
     }

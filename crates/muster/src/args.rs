@@ -26,7 +26,7 @@ pub use catalog::{CatalogAddressArgs, CatalogClientArgs, CatalogReadArgs, NoCata
 pub use counted::counted_resources;
 pub use daemon::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent, exit_with_parent};
 pub use event_source::{EventSource, LAST_RUN, LogPlace, NoEvents, read_history};
-pub use journal_dir::journal_dir;
+pub use journal_dir::{default_state_dir, journal_dir};
 pub use keys::KeysArgs;
 pub use manager::ManagerListenArgs;
 pub use master::MasterAddressArgs;

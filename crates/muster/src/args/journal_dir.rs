@@ -2,6 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use muster_frontend::records::dirs;
+use muster_proto::diagnostic::CommandError;
+
+/// Returns the state directory that a project's master has without `--state-dir`.
+pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
+    Ok(dirs::state()?.join("masters").join(project))
+}
+
 /// Returns the journal in the state directory `path`, that of the master in a directory which `run --keep` has printed, or `path` itself.
 pub fn journal_dir(path: &Path) -> PathBuf {
     let inner = ["journal", "federation/master/journal"];

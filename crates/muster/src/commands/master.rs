@@ -6,7 +6,7 @@ mod standby;
 use std::env;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use muster_proto::limits::OPEN_TASKS_MAX;
 use muster_proto::wire::QueueSize;
 
 use crate::args::values::{parse_memory, parse_name};
-use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, counted_resources};
+use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, counted_resources, default_state_dir};
 use crate::defaults::MASTER_PORT;
 
 /// Run a master, which owns a project's queue; back it up, restore it, or hand over to its standby
@@ -93,11 +93,6 @@ pub fn master(args: &MasterArgs) -> Result<ExitCode, CommandError> {
             run(args, project).map(|()| ExitCode::Success)
         }
     }
-}
-
-/// Returns the state directory that a project's master has without `--state-dir`.
-pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
-    Ok(dirs::state()?.join("masters").join(project))
 }
 
 /// Runs a master until it is told to exit.

@@ -21,8 +21,7 @@ use muster_store::journal;
 use serde_json::json;
 
 use super::from::{read_log, scenario_of};
-use crate::args::journal_dir;
-use crate::commands::master::default_state_dir;
+use crate::args::{default_state_dir, journal_dir};
 use crate::error::RecordError;
 use crate::output::print;
 use crate::simulation::{SimError, Simulation, simulate_all};
