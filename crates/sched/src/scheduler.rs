@@ -328,7 +328,9 @@ impl Scheduler {
             return true;
         };
         let class = self.tasks.get(task).class;
-        self.children.get_mut(number).excluded.insert(class);
+        if self.children.get_mut(number).excluded.insert(class) {
+            self.count_refusal(class, number);
+        }
         let avoid = self.children.get(number).offering_since;
         self.can_avoid(class, avoid)
     }

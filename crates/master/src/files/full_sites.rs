@@ -52,9 +52,11 @@ impl FullSites {
         };
         let (data, outputs): (Vec<_>, Vec<_>) =
             outputs_at(state, site).partition(|it| state.data_paths.contains_key(&it.digest));
-        // The site reads its own data again when a task needs them.
+        // The site reads its own data again when a task needs them. Those of open tasks go last,
+        // because such a task fails if its input has changed by then.
         let data = data.iter().map(|it| it.digest);
-        let unused = Vec::from_iter(data.filter(|it| !state.is_referenced(*it)));
+        let unused =
+            Vec::from_iter(data.filter(|it| outputs.is_empty() || !state.is_referenced(*it)));
         let has_freed = !unused.is_empty();
         sites.end_retention(state, link, unused);
         let (mut bytes, count) = (0, outputs.len().div_ceil(4).min(MOVING_MAX));

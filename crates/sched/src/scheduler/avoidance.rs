@@ -1,9 +1,10 @@
-//! Ends a task's avoidance of a site.
+//! Ends a task's avoidance of a child.
 //!
 //! A task that was lost or has failed at a child prefers another. A site has other workers, so the
 //! task avoids it only for a short time, and does not wait beside its free slots (S1).
 
 use muster_proto::machine::Deadline;
+use muster_proto::outcome::Loss;
 use muster_proto::{Span, TaskKey};
 
 use super::task_table::SchedulingState;
@@ -13,6 +14,13 @@ impl Scheduler {
     /// Limits the time for which a queued task avoids `child`, if that is a foreman.
     pub(super) fn limit_avoidance(&mut self, key: TaskKey, child: ChildId) {
         if self.is_foreman(child) && self.children.placeable() > 1 {
+            self.avoiding.push_back((self.now + AVOIDED_MAX, key));
+        }
+    }
+
+    /// Limits it at a worker too, if the loss is the worker's. Its quarantine then keeps all tasks away.
+    pub(super) fn limit_avoidance_after(&mut self, key: TaskKey, loss: Loss) {
+        if matches!(loss, Loss::HostFault | Loss::DiskFull) && self.children.placeable() > 1 {
             self.avoiding.push_back((self.now + AVOIDED_MAX, key));
         }
     }

@@ -77,6 +77,8 @@ pub(super) struct HostRecord {
     is_proven: bool,
     exclusions: u32,
     excluded_until: Option<Time>,
+    /// The offers after which it has refused the class, since the class last ran there.
+    refusals: u8,
 }
 
 impl HostRecord {
@@ -141,7 +143,7 @@ enum Prospect {
     Good,
     Untested,
     Doubtful,
-    /// The task has failed on its host.
+    /// The task has failed on its host, or the child keeps refusing its class.
     Tried,
 }
 
@@ -227,6 +229,12 @@ impl Scheduler {
     /// Returns the end of a child's exclusion, if a class fails there.
     pub(super) fn failing_until(class: u32, child: &Child) -> Option<Time> {
         child.host_records.get(class)?.excluded_until
+    }
+
+    /// Notes that a child has refused a class after its last offer.
+    pub(super) fn count_refusal(&mut self, class: u32, child: u32) {
+        let record = self.record(Place { class, child });
+        record.refusals = record.refusals.saturating_add(1);
     }
 
     /// Notes whether the pools of a site would start workers for waiting tasks.
@@ -358,6 +366,7 @@ impl Scheduler {
         let running = self.children.get(place.child).running_count(place.class);
         let record = self.record(place);
         record.failures += 1;
+        record.refusals = 0;
         // Failures come before the first success. On a good host, the other tasks still run.
         record.is_failing |= if symptom == Symptom::CannotStart && !works {
             record.failures >= FAILED_STARTS_MIN
@@ -454,7 +463,7 @@ impl Scheduler {
         let record_of = |child: &Child| child.host_records.get(class).copied().unwrap_or_default();
         let mut others = (self.children.iter())
             .filter(|it| it.host_id != own && !record_of(it).is_failing)
-            .filter(|it| self.could_run(class, it))
+            .filter(|it| self.could_run(class, it) && record_of(it).refusals < REFUSALS_MAX)
             .peekable();
         if others.peek().is_some() {
             return others.any(|other| {
@@ -705,7 +714,8 @@ fn symptom_of_failure(failure: &Failure) -> Symptom {
 
 fn prospect_of(class: u32, child: &Child, moved: &MovedTask) -> Prospect {
     let record = child.host_records.get(class).copied().unwrap_or_default();
-    if moved.left.iter().any(|(_, host)| *host == child.host_id) {
+    if record.refusals >= REFUSALS_MAX || moved.left.iter().any(|(_, host)| *host == child.host_id)
+    {
         Prospect::Tried
     } else if record.works_for.is_some() && !record.is_failing {
         Prospect::Good
@@ -722,6 +732,8 @@ const SURELY_AT_ONCE: Span = Span::secs(2);
 const FAILED_STARTS_MIN: u32 = 3;
 /// The same for other failures, which are more often the tasks' own.
 const FAILURES_MIN: u32 = 5;
+/// Refusals after which no moved task waits for a child, although each new offer gets a try.
+const REFUSALS_MAX: u8 = 3;
 /// The first exclusion without proof. Each further one is four times as long.
 const EXCLUSION_MIN: Span = Span::secs(2);
 /// The exclusion after a proof. A host that was repaired is used again within this time.

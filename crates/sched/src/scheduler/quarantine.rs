@@ -145,6 +145,7 @@ impl Scheduler {
 
     /// Notes that an attempt at `key` was lost at the child that holds it, as [`Scheduler::note_run`] does.
     pub fn note_loss(&mut self, now: Time, key: TaskKey, loss: Loss) -> bool {
+        self.limit_avoidance_after(key, loss);
         let is_too_large = self
             .too_small
             .get(&key)

@@ -136,6 +136,11 @@ impl Scheduler {
             let mut asked: BTreeMap<u32, u32> = BTreeMap::new();
             for task in self.candidates_for_recall(holder) {
                 let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
+                let would_refuse = |it: &u32| *it == holder || self.shuns(task, *it);
+                if self.moves_of(key) > 0 && open.iter().all(would_refuse) {
+                    // It would only come back.
+                    continue;
+                }
                 let free = *(room.entry(class)).or_insert_with(|| self.free_among(class, &open));
                 let own = self.free_among(class, &[holder]);
                 let asked = asked.entry(class).or_default();

@@ -129,11 +129,12 @@ fn told(report: &ChaosReport) -> String {
 }
 
 /// Each has shown a rare fault: a write at a full cache; a lease that a refused report has left
-/// behind; an output that was gone and came back as site data.
+/// behind; an output that was gone and came back as site data; a moved task that waits for a site
+/// which refuses it; a task that avoids a repaired worker; site data of waiting tasks on a full disk.
 #[test]
 fn seeds_that_have_broken_a_promise_hold() {
     let profile = super::Profile::named("default").expect("a profile");
-    for seed in [57, 431, 1_345] {
+    for seed in [57, 431, 1_345, 2_457, 2_587, 2_845] {
         let report = super::run_seeds(seed..seed + 1, &profile);
         assert!(report.failures.is_empty(), "{}", report.failures[0]);
     }
