@@ -6,6 +6,7 @@
 mod logged_run;
 mod platform;
 mod recorded_run;
+mod steps;
 
 pub use logged_run::{LoggedRun, RunScenario};
 pub use platform::WorkerChoice;

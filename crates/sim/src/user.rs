@@ -33,6 +33,8 @@ pub struct Script {
     pub status_interval: Span,
     /// Whether the user also fetches outputs that stay at their site.
     pub fetches_site_outputs: bool,
+    /// Whether results stay at the master while the user submits a graph, whose later tasks read them.
+    pub defers_deliveries: bool,
 }
 
 /// One action.
@@ -140,6 +142,8 @@ pub struct User {
     watches_all: bool,
     fetches_site_outputs: bool,
     has_retries: bool,
+    /// The deliveries that are not confirmed yet, if the user defers them.
+    deferred: Option<Vec<TaskId>>,
     /// Whether it asks on each new link which tasks the master has.
     checks_numbers: bool,
     /// The tasks that a restore has lost.
@@ -161,7 +165,10 @@ type UserOutputs = Vec<Output<Vec<u8>, LocalEffect>>;
 impl User {
     /// Creates a user at the start of its script.
     pub fn new(now: Time, script: &Script) -> Self {
+        let is_graph = |(_, it): &(Time, UserAction)| matches!(it, UserAction::Submit(_, bodies) if bodies.iter().any(|it| !it.dependencies.is_empty()));
         Self {
+            deferred: (script.defers_deliveries && script.actions.iter().any(is_graph))
+                .then(Vec::new),
             session: script.session,
             actions: script.actions.iter().cloned().collect(),
             status_interval: script.status_interval,
@@ -252,6 +259,23 @@ impl User {
                 self.perform(action, out);
             }
         }
+        if self.unanswered.is_none() {
+            let tasks = self
+                .deferred
+                .as_mut()
+                .map(std::mem::take)
+                .unwrap_or_default();
+            for tasks in tasks.chunks(muster_proto::limits::BATCH_MAX).map(Vec::from) {
+                self.send(Delivered { tasks }, out);
+            }
+        }
+    }
+
+    fn confirm_deliveries(&mut self, tasks: Vec<TaskId>, out: &mut UserOutputs) {
+        match &mut self.deferred {
+            Some(deferred) => deferred.extend(tasks),
+            None => self.send(Delivered { tasks }, out),
+        }
     }
 
     /// Requests the live output of one of its tasks, each in turn.
@@ -338,7 +362,7 @@ impl User {
             }
         }
         if !tasks.is_empty() {
-            self.send(Delivered { tasks }, out);
+            self.confirm_deliveries(tasks, out);
         }
     }
 
@@ -377,7 +401,7 @@ impl User {
                     self.delivered.insert(*task);
                 }
                 if !tasks.is_empty() {
-                    self.send(Delivered { tasks }, out);
+                    self.confirm_deliveries(tasks, out);
                 }
             }
         }
@@ -429,10 +453,20 @@ impl Machine for User {
     fn deadline(&self) -> Option<Deadline> {
         let ready = self.link.is_some() && self.unanswered.is_none();
         let action = self.actions.front().filter(|_| ready).map(|(at, _)| *at);
-        let at = [action, self.resubmit_at, Some(self.next_status_at)]
-            .into_iter()
-            .flatten()
-            .min()?;
+        let confirmation = self
+            .deferred
+            .as_ref()
+            .filter(|it| ready && !it.is_empty())
+            .map(|_| Time(0));
+        let at = [
+            action,
+            confirmation,
+            self.resubmit_at,
+            Some(self.next_status_at),
+        ]
+        .into_iter()
+        .flatten()
+        .min()?;
         Some(Deadline {
             at,
             why: "the script",

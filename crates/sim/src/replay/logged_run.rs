@@ -11,6 +11,7 @@ use muster_proto::{Span, TaskId};
 use serde::Deserialize;
 
 use super::platform::{Platform, SUBMIT_AT, WorkerChoice};
+use super::steps::Steps;
 use super::{JournaledRun, NotReplayable};
 use crate::scenario::{
     FoundJob, JobKind, ListedTask, NamedFile, TaskNames, category_name, write_table,
@@ -135,7 +136,8 @@ impl LoggedRun {
         let makespan_s = began_ms
             .zip(ended_ms)
             .map(|(began, ended)| ended.saturating_sub(began) as f64 / 1e3);
-        let mut assumptions = self.assumptions();
+        let jobs = self.jobs(began_ms.unwrap_or(0));
+        let mut assumptions = self.assumptions(&jobs);
         let span_ms = began_ms.unwrap_or(u64::MAX)..ended_ms.unwrap_or(u64::MAX);
         let platform = self
             .platform
@@ -149,7 +151,7 @@ impl LoggedRun {
                 .map(|it| format!("\n[claims]\nmakespan_s = {it}\n"))
                 .unwrap_or_default(),
             SUBMIT_AT.0,
-            write_table(&self.jobs(began_ms.unwrap_or(0))),
+            write_table(&jobs),
         );
         Ok(RunScenario {
             text,
@@ -162,9 +164,15 @@ impl LoggedRun {
         self.submits.range(..=task).next_back().map(|(_, ms)| *ms)
     }
 
-    fn assumptions(&self) -> Vec<String> {
+    fn assumptions(&self, jobs: &[FoundJob]) -> Vec<String> {
         let tasks = || self.tasks.values();
         let counted = [
+            (
+                jobs.iter()
+                    .filter(|it| it.job.at > Span::millis(REACTION_MS))
+                    .count() as u64,
+                "Tasks that are submitted as late as they were, however many workers there are",
+            ),
             (
                 self.submitted_count.saturating_sub(self.tasks.len() as u64),
                 "Tasks that are left out, because they were cancelled or have not run",
@@ -179,7 +187,7 @@ impl LoggedRun {
                 tasks()
                     .filter(|it| it.record.state == TaskState::Failed)
                     .count() as u64,
-                "Failed tasks, which fail at each attempt",
+                "Failed tasks, which fail at each attempt, and for which no --after-end or --after-failure waits",
             ),
             (
                 tasks().filter(|it| it.lacks_files()).count() as u64,
@@ -209,7 +217,7 @@ impl LoggedRun {
             *counts.entry(settings).or_default() += 1;
         }
         assumptions.extend((counts.len() > 1).then(|| {
-            "The submits had different settings. All tasks get the most common ones.".to_owned()
+            "The submits had different --jobs, --retries or policies. All tasks get the most common ones.".to_owned()
         }));
         let (settings, _) = counts.into_iter().max_by_key(|it| it.1).unwrap_or_default();
         let policy = &settings.policy;
@@ -241,11 +249,18 @@ impl LoggedRun {
             let least = least_inputs.entry(&record.category).or_insert(u64::MAX);
             *least = record.input_bytes.min(*least);
         }
-        let mut writers = BTreeMap::new();
+        let (mut writers, steps) = (
+            BTreeMap::new(),
+            Steps::find(
+                self.tasks
+                    .values()
+                    .map(|it| (&*it.record, self.submitted_ms(it.record.task))),
+            ),
+        );
         let job = |task: &LoggedTask| {
             let (record, settings) = (&task.record, task.settings());
             let submitted_ms = self.submitted_ms(record.task).unwrap_or(0);
-            let (mut names, is_reaction) = self.names_of(task, submitted_ms, &mut writers);
+            let (mut names, is_reaction) = self.names_of(task, submitted_ms, &steps, &mut writers);
             if task.lacks_files() {
                 let shared = least_inputs[&record.category];
                 let file = |name, bytes| {
@@ -295,15 +310,13 @@ impl LoggedRun {
         &self,
         task: &LoggedTask,
         submitted_ms: u64,
+        steps: &Steps,
         writers: &mut BTreeMap<LoggedFile, BTreeSet<TaskId>>,
     ) -> (TaskNames, bool) {
         let (id, work) = (task.record.task, &task.work);
         let has_run = !task.record.host.is_empty();
-        let named = work
-            .after
-            .iter()
-            .filter(|it| it.0 <= it.1)
-            .flat_map(|it| self.tasks.range(it.0..=it.1));
+        let ranges = work.after.iter().filter(|it| it.0 <= it.1);
+        let named = ranges.flat_map(|it| self.tasks.range(it.0..=it.1));
         let named = named.filter(|(before, it)| {
             **before < id && !(has_run && it.record.state == TaskState::Failed)
         });
@@ -317,23 +330,28 @@ impl LoggedRun {
                 .or(all.first().filter(|it| since_end(it).is_some()))
                 .copied()
         };
-        let name = |writer: Option<TaskId>, file: &LoggedFile| NamedFile {
-            name: format!(
-                "{}{:x}",
-                writer.map(|it| format!("{it}.")).unwrap_or_default(),
-                file.0
-            ),
-            bytes: Some(file.1),
-        };
-        let mut all_before = work
-            .inputs
-            .iter()
-            .filter_map(writer_of)
-            .chain(after.iter().copied());
-        let is_reaction = all_before.any(|it| since_end(&it).is_some_and(|ms| ms < REACTION_MS));
+        let known = Vec::from_iter(
+            work.inputs
+                .iter()
+                .filter_map(writer_of)
+                .chain(after.iter().copied()),
+        );
+        let is_recent = |it: &TaskId| since_end(it).is_some_and(|ms| ms < REACTION_MS);
+        // The log has no files of a task in place, and only the largest of many.
+        let is_unlisted = after.is_empty() && (3..work.inputs.len()).contains(&known.len());
+        let step = Some(steps.before(id))
+            .filter(|it| {
+                if known.is_empty() {
+                    it.iter().any(is_recent)
+                } else {
+                    is_unlisted
+                }
+            })
+            .unwrap_or_default();
+        let is_reaction = known.iter().chain(step).any(is_recent);
         let names = TaskNames {
             id: id.to_string(),
-            after: after.iter().map(TaskId::to_string).collect(),
+            after: after.iter().chain(step).map(TaskId::to_string).collect(),
             inputs: work
                 .inputs
                 .iter()
@@ -346,12 +364,8 @@ impl LoggedRun {
                 .map(|it| name(Some(id), it))
                 .collect(),
         };
-        for file in work
-            .outputs
-            .iter()
-            .chain(&work.site_outputs)
-            .filter(|_| task.record.state == TaskState::Done)
-        {
+        let written = work.outputs.iter().chain(&work.site_outputs);
+        for file in written.filter(|_| task.record.state == TaskState::Done) {
             writers.entry(*file).or_default().insert(id);
         }
         (names, is_reaction)
@@ -370,6 +384,14 @@ impl LoggedTask {
     /// Whether the log has only the sums of its files.
     fn lacks_files(&self) -> bool {
         self.work.is_empty() && (self.record.input_bytes > 0 || self.record.output_bytes > 0)
+    }
+}
+
+fn name(writer: Option<TaskId>, file: &LoggedFile) -> NamedFile {
+    let prefix = writer.map(|it| format!("{it}.")).unwrap_or_default();
+    NamedFile {
+        name: format!("{prefix}{:x}", file.0),
+        bytes: Some(file.1),
     }
 }
 

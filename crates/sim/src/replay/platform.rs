@@ -139,7 +139,11 @@ impl Platform {
             );
             text += &arrivals_toml(&name, &counts);
         }
-        assumptions.push("Workers come when they came, and never leave. Their memory, GPUs and licences limit no task.".to_owned());
+        assumptions.extend((task_bytes > 1).then(|| "Tasks have asked for memory, and here it limits none. Set the pool's real `memory`.".to_owned()));
+        assumptions.push(
+            "Workers come when they came, and never leave. Their GPUs and licences limit no task."
+                .to_owned(),
+        );
         assumptions.push("The log does not describe links. They have 1 ms and 10 Gbit/s; set link.latency and link.bandwidth.".to_owned());
         text
     }

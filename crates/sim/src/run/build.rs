@@ -322,6 +322,7 @@ impl ScenarioBuilder<'_> {
                     session,
                     actions,
                     status_interval: Span::secs(u64::from(u32::MAX)),
+                    defers_deliveries: true,
                     fetches_site_outputs: false,
                 };
                 let name = format!("user{}", master.0 + 1);

@@ -10,7 +10,7 @@ use muster_proto::task::{
     Algorithm, Command, Dependency, DependencyKind, FileRef, InputFile, InputKind, OutputFile,
     OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody, Template,
 };
-use muster_proto::{RelPath, Resources, TaskId, Time};
+use muster_proto::{RelPath, Resources, Span, TaskId, Time};
 
 use crate::chaos_task::{digest_from_seed, output_name, path};
 use crate::scenario::{LinkedFile, ListedTask, TaskLinks, WorkSpec};
@@ -23,8 +23,8 @@ struct SubmitPlan<'a> {
     session: u64,
     actions: Vec<(Time, UserAction)>,
     task_count: u64,
-    /// The numbers of the tasks of graphs, by table and position.
-    listed: BTreeMap<(usize, usize), TaskId>,
+    /// The numbers and submit times of the tasks of graphs, by table and position.
+    listed: BTreeMap<(usize, usize), (TaskId, Span)>,
     /// The tasks that are in no list, by category.
     generated: BTreeMap<&'a str, Vec<Dependency>>,
 }
@@ -175,8 +175,10 @@ impl<'a> SubmitPlan<'a> {
             });
         }
         if let Some(links) = &job.links {
-            self.listed
-                .insert((work.table, links.number), TaskId(self.task_count));
+            self.listed.insert(
+                (work.table, links.number),
+                (TaskId(self.task_count), job.at),
+            );
             self.add_links(&mut body, work, links);
         }
         body
@@ -184,22 +186,30 @@ impl<'a> SubmitPlan<'a> {
 
     fn add_links(&self, body: &mut TaskBody, work: &WorkSpec, links: &TaskLinks) {
         let on = |number: usize, kind| {
-            let task = self.listed[&(work.table, number)];
+            let (task, _) = self.listed[&(work.table, number)];
             Dependency {
                 first: task,
                 last: task,
                 kind,
             }
         };
+        // The user has received the outputs of earlier submits, and sends them again.
+        let at = |number: usize| self.listed[&(work.table, number)].1;
+        let writer_of = |file: &LinkedFile| {
+            file.writer.filter(|it| {
+                at(*it) == at(links.number)
+                    || location_of(file, work.keeps_intermediates).is_at_site()
+            })
+        };
         for input in &links.inputs {
-            match input.writer {
+            match writer_of(input) {
                 Some(writer) => body
                     .dependencies
                     .push(on(writer, DependencyKind::Output(input.name.clone()))),
                 None => body.inputs.push(named_input(work, input)),
             }
         }
-        let writers = BTreeSet::from_iter(links.inputs.iter().filter_map(|it| it.writer));
+        let writers = BTreeSet::from_iter(links.inputs.iter().filter_map(writer_of));
         body.dependencies.extend(
             links
                 .after

@@ -19,7 +19,7 @@ use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Forecast, Makeflow};
 use serde_json::json;
 
-use crate::output::print;
+use crate::output::{print, print_warnings};
 use crate::simulation::SimError;
 use crate::simulation::makeflow_work::jobs_of;
 
@@ -138,6 +138,11 @@ fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, Comman
                 "--seconds {text}: write SECONDS or CATEGORY=SECONDS; this"
             ))
         };
+        let mut unlogged = (0..)
+            .zip(&makeflow.rules)
+            .filter(|(number, _)| !logged.contains_key(number));
+        let is_used = unlogged.any(|(_, rule)| category.is_empty() || &*rule.category == category);
+        print_warnings((!is_used).then(|| format!("--seconds {text:?} is not used: there is no such rule, or the log has the time of each")));
         given.insert(category, (seconds.ok_or_else(wrong)? * 1e6) as u64);
     }
     // The sum and the number of those that are known.

@@ -8,6 +8,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_frontend::records::dirs;
 use muster_master::MasterEvent;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::machine::Record;
@@ -21,7 +22,7 @@ use muster_store::journal;
 use serde_json::json;
 
 use super::from::{read_log, scenario_of};
-use crate::args::{default_state_dir, journal_dir};
+use crate::args::{LAST_RUN, default_state_dir, journal_dir};
 use crate::error::RecordError;
 use crate::output::print;
 use crate::simulation::{SimError, Simulation, simulate_all};
@@ -29,7 +30,7 @@ use crate::simulation::{SimError, Simulation, simulate_all};
 /// Report a real run from its journal, and simulate it under other policies
 #[derive(Args, Debug)]
 pub struct ReplayArgs {
-    /// State directory of a master, or the directory that `run --keep` has printed
+    /// Project of this host, `last`, state directory of a master, or the directory of `run --keep`
     journal: PathBuf,
     /// Scheduling algorithm to simulate; may be repeated [default: all]
     #[arg(long, value_name = "ALGORITHM")]
@@ -53,26 +54,14 @@ pub struct ReplayArgs {
 
 /// Prints the statistics of the run, and simulates it under each policy.
 pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
-    let of_project = default_state_dir(&args.journal.to_string_lossy()).ok();
-    let of_project = of_project.filter(|it| it.is_dir() && !args.journal.exists());
-    let (settings, dir) = (
-        settings(args)?,
-        journal_dir(of_project.as_ref().unwrap_or(&args.journal)),
-    );
-    let log = dir.join("../events.jsonl");
-    let mut logged = if log.is_file() {
-        read_log(&log)?
-    } else {
-        LoggedRun::default()
-    };
-    let journaled = read_journal(&dir, &logged)?;
-    logged.add_journal(&journaled);
+    let settings = settings(args)?;
+    let (logged, journaled) = read_run(&args.journal)?;
     let choice = WorkerChoice {
         workers_per_site: args.workers_per_site,
         cores: args.cores,
     };
     let (scenario, statistics) = (
-        scenario_of(&logged, &dir, choice)?,
+        scenario_of(&logged, &args.journal, choice)?,
         RunStatistics::of(&journaled),
     );
     print(&if args.json {
@@ -85,7 +74,11 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
         );
         escape_lines(&format!(
             "{}{}\nThe real makespan is {real}.\n\n",
-            statistics.text(),
+            if journaled.starts > 0 {
+                statistics.text()
+            } else {
+                String::new()
+            },
             scenario.assumptions.join("\n")
         ))
     })?;
@@ -108,6 +101,28 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
         print(&escape_lines(&policy_table(&reports.concat()).plain()))?;
     }
     Ok(ExitCode::Success)
+}
+
+/// Reads the event log and the journal that the argument names.
+fn read_run(named: &Path) -> Result<(LoggedRun, JournaledRun), CommandError> {
+    let of_project = default_state_dir(&named.to_string_lossy()).ok();
+    let of_project = of_project.filter(|it| it.is_dir() && !named.exists());
+    let dir = journal_dir(of_project.as_deref().unwrap_or(named));
+    if dir == Path::new("last") && !dir.exists() {
+        return Ok((
+            read_log(&dirs::state()?.join(LAST_RUN))?,
+            JournaledRun::default(),
+        ));
+    }
+    let log = dir.join("../events.jsonl");
+    let mut logged = if log.is_file() {
+        read_log(&log)?
+    } else {
+        LoggedRun::default()
+    };
+    let journaled = read_journal(&dir, &logged)?;
+    logged.add_journal(&journaled);
+    Ok((logged, journaled))
 }
 
 /// Returns the overrides of each simulation. The first has none.

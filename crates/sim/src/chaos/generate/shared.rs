@@ -95,6 +95,7 @@ impl TopologyBuilder {
             session: rng.next(),
             actions: submits.map(|tasks| (begins, submit(tasks))).collect(),
             status_interval: Span::secs(30),
+            defers_deliveries: false,
             fetches_site_outputs: false,
         };
         let latency_us = rng.between(500, 50_000);

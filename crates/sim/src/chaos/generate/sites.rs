@@ -60,6 +60,7 @@ impl TopologyBuilder {
             session: rng.next(),
             actions,
             status_interval: Span::secs(60),
+            defers_deliveries: false,
             fetches_site_outputs: false,
         };
         let latency_us = rng.between(500, 50_000);

@@ -57,6 +57,7 @@ impl TopologyBuilder {
             session: rng.next(),
             actions,
             status_interval: Span::secs(rng.between(5, 60)),
+            defers_deliveries: false,
             fetches_site_outputs: rng.permille(200),
         };
         let latency_us = rng.between(500, 50_000);

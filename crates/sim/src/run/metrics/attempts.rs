@@ -304,7 +304,8 @@ impl AttemptMetrics {
             if let AttemptEnd::Lost(loss) = &report.end
                 && let Some(open) = self.find_attempt(attempt)
             {
-                let is_returned = *loss == Loss::Evicted && open.groups.is_none();
+                let is_returned =
+                    matches!(loss, Loss::Evicted | Loss::Returned) && open.groups.is_none();
                 let cause = if is_returned {
                     LossCause::Returned
                 } else {

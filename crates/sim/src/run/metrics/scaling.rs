@@ -66,7 +66,14 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     loads.truncate(LOADS_MAX);
     let greatest = loads
         .first()
-        .filter(|it| it.load >= LIMITING_LOAD)
+        .filter(|it| {
+            it.load
+                >= if it.name == SLOTS {
+                    LIMITING_SLOT_LOAD
+                } else {
+                    LIMITING_LOAD
+                }
+        })
         .map_or(WAITS, |it| &it.name);
     Scaling {
         has_costs: scenario.costs.is_some(),
@@ -151,5 +158,7 @@ const WAITS: &str = "none: slots wait for round trips, syncs or other tasks";
 const FULL_LOAD: f64 = 0.9;
 /// A resource with less load does not explain the time of a run.
 const LIMITING_LOAD: f64 = 0.5;
+/// The same for slots. They are half busy in many runs that more workers would not shorten.
+const LIMITING_SLOT_LOAD: f64 = 0.7;
 /// Loads in a report.
 const LOADS_MAX: usize = 8;

@@ -116,7 +116,7 @@ fn all_inputs(world: &World<RoleMachine, RunMetrics>) -> u64 {
 
 fn core_days(metrics: &RunMetrics, now: Time) -> CoreDays {
     let attempts = &metrics.attempts;
-    let present = metrics.present_core_us(now);
+    let present = metrics.present_core_us(now) - metrics.early_core_us;
     CoreDays {
         busy: core_days_from(attempts.busy_core_us),
         lost: core_days_from(attempts.run_core_us.saturating_sub(attempts.busy_core_us)),

@@ -98,6 +98,19 @@ fn a_graph_with_a_cycle_or_an_unknown_task_is_refused() {
 }
 
 #[test]
+fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
+    let play = |rows: &str| {
+        traces::play_with(
+            &format!("{SITES}list = '''\nsubmit,run_time,inputs,outputs\n{rows}'''"),
+            &[],
+        )
+    };
+    assert_near(play("0,100,,f=10\n500,100,f,").makespan_s, 600.0, 0.01);
+    let chain = String::from_iter((0..300).map(|n| format!("0,0.001,f0 f{n},f{}=10\n", n + 1)));
+    assert_eq!(play(&format!("0,0.001,,f0=10\n{chain}")).received, 301);
+}
+
+#[test]
 fn work_waits_for_the_work_that_it_names() {
     let text = format!("{SITES}[[work]]\ncategory = 'd'\nafter = 'c'");
     assert_near(

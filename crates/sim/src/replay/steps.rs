@@ -1,0 +1,58 @@
+//! Divides a real run into steps. A step begins with a submit at which all earlier tasks have ended.
+
+use std::collections::BTreeMap;
+
+use muster_proto::TaskId;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
+
+/// For the first task of each step, the successful tasks of the step before that have ended last.
+#[derive(Debug)]
+pub(super) struct Steps(BTreeMap<TaskId, Vec<TaskId>>);
+
+impl Steps {
+    /// Takes the tasks in order, each with the time of its submit.
+    pub fn find<'a>(tasks: impl ExactSizeIterator<Item = (&'a TaskRecord, Option<u64>)>) -> Steps {
+        let awaited_max = (DEPENDENCIES_MAX / tasks.len().max(1)).max(1);
+        let (mut steps, mut ends, mut last_end_ms) = (BTreeMap::new(), Vec::new(), 0);
+        for (record, submitted_ms) in tasks {
+            if submitted_ms.is_some_and(|ms| ms >= last_end_ms) {
+                ends.sort_unstable();
+                let last = ends.drain(..).rev().take(awaited_max);
+                steps.insert(record.task, last.map(|(_, task)| task).collect());
+            }
+            last_end_ms = record.ended_ms.unwrap_or(u64::MAX).max(last_end_ms);
+            ends.extend(
+                (record.state == TaskState::Done).then_some((record.ended_ms, record.task)),
+            );
+        }
+        Steps(steps)
+    }
+
+    /// Returns the tasks that stand for the step before that of `task`.
+    pub fn before(&self, task: TaskId) -> &[TaskId] {
+        self.0.range(..=task).next_back().map_or(&[], |it| it.1)
+    }
+}
+
+/// Dependencies between steps in one scenario. All of them would grow with the square of the tasks.
+const DEPENDENCIES_MAX: usize = 250_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_begins_when_no_task_is_open() {
+        let times = [(10, 50), (10, 20), (30, 40), (55, 70), (55, 60), (90, 95)];
+        let tasks = Vec::from_iter((1..).zip(times).map(|(task, (submitted, ended))| {
+            let mut record =
+                TaskRecord::waiting(TaskId(task), &muster_proto::task::Argv::default());
+            (record.state, record.ended_ms) = (TaskState::Done, Some(ended));
+            (record, Some(submitted))
+        }));
+        let steps = Steps::find(tasks.iter().map(|it| (&it.0, it.1)));
+        assert_eq!(steps.before(TaskId(3)), []);
+        assert_eq!(steps.before(TaskId(5)), [1, 3, 2].map(TaskId));
+        assert_eq!(steps.before(TaskId(6)), [4, 5].map(TaskId));
+    }
+}
