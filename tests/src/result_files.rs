@@ -107,3 +107,31 @@ fn a_link_to_a_directory_that_is_no_output_comes_back_as_its_contents() {
         );
     }
 }
+
+#[test]
+fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
+    let fixture = Fixture::new();
+    let warns = |line: &str, code: i32| {
+        let ran = fixture.run(format!("run -q {line}"), SOON).ended_with(code);
+        ran.stderr
+            .contains("1 input of this command, such as \"out/b\"")
+    };
+    let first = |end: &str| {
+        format!(
+            "--output out/{{}} -- {} ::: a b",
+            sh(&format!("echo part > out/{{}}; {end}"))
+        )
+    };
+    assert!(!warns(&first("test {} = a"), 1));
+
+    for line in [
+        "cat {} ::: out/a out/b",
+        "--in-place cat ./out/{} ::: b",
+        "--input out true",
+    ] {
+        assert!(warns(line, 0), "{line}");
+    }
+    assert!(!warns("cat {} ::: out/a", 0));
+    assert!(!warns(&first("true"), 0));
+    assert!(!warns("cat {} ::: out/a out/b", 0));
+}

@@ -114,7 +114,7 @@ fn a_directory_of_objects_is_an_input_unless_a_task_will_write_there() {
     wait_for_site(&fixture, "a", "no such file");
     let read = || fixture.run("submit --wait --input a:results/in cat in/x in/d/y", LONG);
 
-    assert_eq!(read().ended_with(0).stdout, "12");
+    assert_eq!(read().ended_with(0).stdout.lines().last(), Some("12"));
     fixture
         .run("submit --output-to o=a:results/in/d/z sleep 100", LONG)
         .ended_with(0);
@@ -177,6 +177,10 @@ fn x12_a_write_that_would_lose_a_file_is_refused() {
         .ended_with(0);
     refused(line("nd:results/mine", "x"), "Muster did not write");
     refused(line("nd:results/mine", "x"), "gets o with --input site:");
+    refused(
+        line("nd:results/{/}", "{}") + " ::: a/s b/t c/s",
+        "tasks 1 and 3 would both write",
+    );
     refused(line("nd:result/x", "x"), "no writable data");
     refused(line("dn:results/x", "x"), "no foreman");
     refused(line("nd:results/../x", "x"), "write it as");

@@ -10,6 +10,7 @@
 pub mod deliveries;
 pub mod dirs;
 pub mod earlier_runs;
+pub mod failed_outputs;
 pub mod last_submit;
 pub mod left_results;
 pub mod recorded_tasks;

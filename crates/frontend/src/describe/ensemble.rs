@@ -315,6 +315,7 @@ impl Ensemble {
     /// # Errors
     /// Names the first such output.
     pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
+        self.check_destinations()?;
         if self.task_count() <= 1 || self.settings.in_place.is_some() {
             return Ok(());
         }

@@ -5,6 +5,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -286,6 +287,16 @@ impl RunRecord {
         modified.ok().is_none_or(|modified| modified > since)
     }
 
+    /// Whether its last entry is the exit code 0. This reads no other entry.
+    pub fn has_ended_well(&self) -> bool {
+        const SUCCESS: &[u8] = b"\n{\"exit\":0}\n";
+        let (file, mut end) = (self.rest.get_ref(), [0; SUCCESS.len()]);
+        let at = file
+            .metadata()
+            .map(|it| it.len().saturating_sub(end.len() as u64));
+        at.and_then(|at| file.read_exact_at(&mut end, at)).is_ok() && end == SUCCESS
+    }
+
     /// Returns the next entry.
     ///
     /// # Errors
@@ -370,7 +381,14 @@ mod tests {
             "a running command keeps its record"
         );
         first.file.unlock().unwrap();
-        create();
+        create().add(&[RunEntry::Exit(0)]).unwrap();
+        let has_ended_well = |number| {
+            RunRecord::open(state.path(), number)
+                .unwrap()
+                .unwrap()
+                .has_ended_well()
+        };
+        assert_eq!([2, 3].map(has_ended_well), [false, true]);
         assert_eq!(run_numbers(state.path()), [2, 3]);
     }
 }

@@ -32,6 +32,7 @@ use muster_frontend::receive::download::KeptResults;
 use muster_frontend::receive::notes::{RunNotes, Syntax};
 use muster_frontend::receive::result_places::ResultNotes;
 use muster_frontend::records::dirs;
+use muster_frontend::records::failed_outputs::warn_of_failed_outputs;
 use muster_frontend::records::left_results::{LeftResults, note_job_log};
 use muster_frontend::submit::task_rows::TaskRows;
 use muster_frontend::{Client, MasterUse};
@@ -199,6 +200,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         return Ok(kept.report(ExitCode::Success));
     }
     args.find_earlier_files(&mut ensemble)?;
+    print_warnings(warn_of_failed_outputs(&start, &ensemble));
     let recorder = args.begin_record(start, &ensemble, &output_dir, plan)?;
     let job_log = job_log.open(args.resumed())?;
     let recorder = Arc::new(Mutex::new(recorder));

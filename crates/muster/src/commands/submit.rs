@@ -6,6 +6,7 @@ use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::receive::notes::Syntax;
 use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::records::failed_outputs::warn_of_failed_outputs;
 use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::run_record::RunStart;
@@ -54,6 +55,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     )?;
     ensemble.find_saved_files()?;
     let start = describe_start(None);
+    print_warnings(warn_of_failed_outputs(&start, &ensemble));
     let arguments = start.words[1..].to_vec();
     let submit = NewSubmit {
         submission: Submission::new(args, &spec, &ensemble, &name, context, arguments)?,

@@ -41,8 +41,8 @@ impl MissingPart {
                  or an image that has it"
             ),
             MissingPart::File => {
-                " a task gets only the files that its command names; send others with --input, or \
-                 run in this directory with --in-place"
+                " check that the missing file exists here; a task gets only the files that its command \
+                 names, so send others with --input, or run in this directory with --in-place"
                     .to_owned()
             }
         }

@@ -1,8 +1,10 @@
 //! The outputs of an ensemble that go to sites' storage.
 
+use std::collections::BTreeMap;
+
 use muster_proto::task::SiteDestination;
 
-use super::{Ensemble, EnsembleError, Placeholders, escape_pattern};
+use super::{CHECKED_ROWS_MAX, Ensemble, EnsembleError, Placeholders, escape_pattern};
 use crate::describe::arguments::Row;
 use crate::describe::task_options::{InvalidOption, parse_destinations};
 
@@ -29,6 +31,28 @@ impl Ensemble {
         let mut outputs = self.output_files(row, Placeholders::With)?;
         outputs.extend(self.output_files(row, Placeholders::Without)?);
         Ok(parse_destinations(self.destination_texts(row), &outputs)?)
+    }
+
+    /// Refuses a place to which two tasks would write. The second would fail there, and its repeat
+    /// would replace the result of the first.
+    pub(super) fn check_destinations(&self) -> Result<(), EnsembleError> {
+        let mut writers = BTreeMap::new();
+        let places = (0..CHECKED_ROWS_MAX).take_while(|_| !self.destinations.is_empty());
+        for row in places.map_while(|at| self.sandbox_row(at)) {
+            for SiteDestination { name, place } in self.destinations_of(&row)? {
+                if let Some(first) = writers.insert(place.clone(), row.number)
+                    && !self.is_directory(name.as_str(), &row, ".")
+                {
+                    return Err(InvalidOption::Value {
+                        name: "output_to".to_owned(),
+                        value: place.to_string(),
+                        reason: format!("tasks {first} and {} would both write to this place; put {{#}} into it", row.number),
+                    }
+                    .into());
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Returns the name and the place of each destination of one task.

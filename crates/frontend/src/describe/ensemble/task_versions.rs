@@ -173,7 +173,16 @@ impl TaskVersions {
             || arguments.any(|it| it.is_file() && (it.ctime(), it.ctime_nsec()) > since)
     }
 
-    fn own(&mut self, ensemble: &Ensemble, row: &Row) -> Vec<UsedFile> {
+    /// Returns the paths that all tasks or the first ones read. It opens none of them.
+    pub(crate) fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
+        let rows = (0..super::CHECKED_ROWS_MAX).map_while(|at| ensemble.sources.row(at));
+        let own = rows.flat_map(|row| self.own_sources(ensemble, &row));
+        own.chain(shared_sources(&self.files, ensemble))
+            .map(|(_, (path, _))| path)
+            .collect()
+    }
+
+    fn own_sources(&self, ensemble: &Ensemble, row: &Row) -> Sources {
         let pattern = &ensemble.command_pattern;
         let mut sources = match ensemble.in_place() {
             None => sent(ensemble.own_plan(row)),
@@ -186,6 +195,11 @@ impl TaskVersions {
         };
         let words = pattern.own_words(row).into_iter();
         sources.extend(absolute(words.filter(|it| !row.values.contains(&it.text))));
+        sources
+    }
+
+    fn own(&mut self, ensemble: &Ensemble, row: &Row) -> Vec<UsedFile> {
+        let sources = self.own_sources(ensemble, row);
         if self.known.len() >= KNOWN_MAX {
             self.known.clear();
         }
@@ -205,15 +219,7 @@ impl TaskVersions {
 
     fn shared(&mut self, ensemble: &Ensemble) -> &SharedFiles {
         self.shared.get_or_insert_with(|| {
-            let pattern = &ensemble.command_pattern;
-            let mut sources = match ensemble.in_place() {
-                None => sent(ensemble.shared_plan()),
-                // Only those directories are found that are small enough to go along.
-                Some(_) => find_named(ensemble, |declared| self.files.shared(pattern, declared))
-                    .map(|path| (path.clone(), (path, false)))
-                    .collect(),
-            };
-            sources.extend(absolute(pattern.shared_words().into_iter()));
+            let sources = shared_sources(&self.files, ensemble);
             let to_file = |(name, (path, goes_along)): (String, (String, bool))| {
                 let state = read_state(ensemble, &path);
                 UsedFile {
@@ -253,6 +259,11 @@ impl TaskVersions {
 }
 
 impl Ensemble {
+    /// Returns whether a path is among the declared outputs.
+    pub(crate) fn may_return(&self, path: &str) -> bool {
+        self.declared_outputs().covers(path)
+    }
+
     /// Returns whether an output that the task at `at` must have returned is not in its place.
     pub fn lacks_output(&self, at: u64, output_dir: &PlaceholderText) -> bool {
         self.results_of(at, OutputLocation::Master)
@@ -288,6 +299,19 @@ impl UsedFile {
     fn digest(&self) -> u64 {
         short_digest(&(&self.name, self.state.digest))
     }
+}
+
+fn shared_sources(files: &CommandFiles, ensemble: &Ensemble) -> Sources {
+    let pattern = &ensemble.command_pattern;
+    let mut sources = match ensemble.in_place() {
+        None => sent(ensemble.shared_plan()),
+        // Only those directories are found that are small enough to go along.
+        Some(_) => find_named(ensemble, |declared| files.shared(pattern, declared))
+            .map(|path| (path.clone(), (path, false)))
+            .collect(),
+    };
+    sources.extend(absolute(pattern.shared_words().into_iter()));
+    sources
 }
 
 fn row_at(ensemble: &Ensemble, at: u64) -> Row {
