@@ -465,7 +465,7 @@ impl Worker {
     }
 
     /// Removes an attempt and releases its inputs.
-    fn end_attempt(&mut self, key: TaskKey) -> Option<Box<ActiveAttempt>> {
+    pub(crate) fn end_attempt(&mut self, key: TaskKey) -> Option<Box<ActiveAttempt>> {
         let attempt = self.attempts.remove(&key)?;
         if self.short_of_space.take_if(|short| *short == key).is_some() {
             self.full_disk_retries = 0;
@@ -521,7 +521,7 @@ impl ActiveAttempt {
         self.template.policy.fast_abort_percent.is_some() || self.template.start_interval.is_some()
     }
 
-    fn id(&self, key: TaskKey) -> AttemptId {
+    pub(crate) fn id(&self, key: TaskKey) -> AttemptId {
         AttemptId {
             key,
             attempt_no: self.attempt_no,

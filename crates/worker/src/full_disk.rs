@@ -13,6 +13,8 @@ use crate::{Effect, RunnerCommand, Worker, forget};
 
 /// The pause before the next run when the disk was full although no other run was running.
 const FULL_DISK_PAUSE: Span = Span::secs(1);
+/// The time for which an attempt waits for the space of running ones.
+const PARKED_MAX: Span = Span(muster_proto::limits::IDLE_FIT_MAX.0 / 2);
 /// Runs that end well before one more may run at once after the disk was full.
 const SUCCESSES_PER_STEP: usize = 16;
 
@@ -103,6 +105,27 @@ impl Worker {
         bytes > self.config.shape.disk_bytes
             || space.is_too_small_for(bytes)
             || !empty.is_short() && bytes > empty.free_bytes
+    }
+
+    /// Returns the attempts that wait too long for space. The parent takes them for running, and
+    /// would not give them to a free worker (S1).
+    pub(crate) fn return_parked(&mut self, now: Time) {
+        let first = self
+            .admission
+            .first()
+            .filter(|_| !self.slots.is_empty() && self.link().is_some());
+        self.parked_until = first.map(|first| {
+            self.parked_until
+                .filter(|it| it.0 == first.key)
+                .unwrap_or((first.key, now + PARKED_MAX))
+        });
+        if self.parked_until.take_if(|it| it.1 <= now).is_some() {
+            while let Some(first) = self.admission.first()
+                && let Some(attempt) = self.end_attempt(first.key)
+            {
+                self.report(attempt.id(first.key), AttemptEnd::Lost(Loss::DiskFull));
+            }
+        }
     }
 
     /// Counts a run that ended well: after enough of them, one more may run at once.

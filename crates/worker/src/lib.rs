@@ -94,6 +94,8 @@ pub struct Worker {
     results: BTreeMap<AttemptId, Arc<RunResult>>,
     cache: Cache,
     admission: Admission<StartPosition>,
+    /// The first parked attempt, and the time until which it waits for the space of running ones.
+    parked_until: Option<(TaskKey, Time)>,
     /// The number of runs in a row that found the disk full although no other was running.
     full_disk_retries: u32,
     /// The task whose run has last found the disk full. No run is queued while it is here.
@@ -144,6 +146,7 @@ impl Worker {
             abandoned_inputs: BTreeMap::new(),
             results: BTreeMap::new(),
             admission: Admission::default(),
+            parked_until: None,
             full_disk_retries: 0,
             short_of_space: None,
             copies: BTreeMap::new(),
@@ -214,6 +217,7 @@ impl Worker {
         self.needs_tick = false;
         self.admit_parked(out);
         self.start_runs(now, out);
+        self.return_parked(now);
         let is_busy = !self.slots.is_empty() || !self.waiting.is_empty();
         let may_wait = !std::mem::take(&mut self.has_urgent_report) && is_busy;
         if self.outbox.is_empty() {
@@ -447,6 +451,8 @@ impl Worker {
     fn report(&mut self, attempt: AttemptId, end: AttemptEnd) {
         if let AttemptEnd::Ran(ran) = &end {
             ran.files().for_each(|file| self.cache.insert_pinned(file));
+            // A foreman may lease an attempt again whose first result is still here.
+            self.drop_result(attempt);
             self.results.insert(attempt, ran.clone());
         }
         if let Some(link) = self.link() {
@@ -531,7 +537,11 @@ impl Machine for Worker {
             why: "a full disk may have room again",
         });
         let activity = self.activity.as_ref().and_then(|it| it.debounce.deadline());
-        let deadlines = [tick.or(self.linger.deadline()), pause, activity];
+        let parked = self.parked_until.map(|(_, at)| Deadline {
+            at,
+            why: "attempts without space go back",
+        });
+        let deadlines = [tick.or(self.linger.deadline()), pause, parked, activity];
         deadlines.into_iter().flatten().min()
     }
 

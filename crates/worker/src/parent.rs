@@ -197,7 +197,7 @@ impl Worker {
         }
     }
 
-    fn drop_result(&mut self, attempt: AttemptId) {
+    pub(crate) fn drop_result(&mut self, attempt: AttemptId) {
         if let Some(ran) = self.results.remove(&attempt) {
             ran.files().for_each(|file| self.cache.unpin(file.digest));
         }

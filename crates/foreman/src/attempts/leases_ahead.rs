@@ -314,7 +314,6 @@ fn start_forwarded(
         if !leases.arrivals.has_task_from(key, child) {
             children.release_without_slot(child, key);
         }
-        children.mark_held(child, key);
         leases.sched.adopt(key, class, child);
         leases.counts.add_lease();
     }

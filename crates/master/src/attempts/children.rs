@@ -138,8 +138,11 @@ impl Attempts {
     ) {
         let (key, leases) = (held.attempt.key, &mut self.leases);
         leases.end_speculative_run(key);
-        if let Some(holder) = leases.sched.forget(key) {
-            leases.cancel_at(holder, key);
+        if let Some(holder) = leases.sched.forget(key)
+            && let Some(link) = leases.children.link_of(holder)
+            && let Some((attempt_no, _)) = leases.tasks.lease_of(key.task)
+        {
+            leases.refuse(journal.state(), link, AttemptId { key, attempt_no });
         }
         let event = TaskEvent::Overtaken(held.attempt.attempt_no);
         leases.history.add(now, key.task, event);

@@ -130,11 +130,15 @@ fn told(report: &ChaosReport) -> String {
 
 /// Each has shown a rare fault: a write at a full cache; a lease that a refused report has left
 /// behind; an output that was gone and came back as site data; a moved task that waits for a site
-/// which refuses it; a task that avoids a repaired worker; site data of waiting tasks on a full disk.
+/// which refuses it; a task that avoids a repaired worker; site data of waiting tasks on a full disk;
+/// a lease ahead that a restarted foreman has lost; the files of a replaced result; a cancelled
+/// attempt that a late inventory lists; a task that waits for space behind a long run.
 #[test]
 fn seeds_that_have_broken_a_promise_hold() {
     let profile = super::Profile::named("default").expect("a profile");
-    for seed in [57, 431, 1_345, 2_457, 2_587, 2_845] {
+    for seed in [
+        57, 431, 1_345, 2_457, 2_587, 2_845, 6_087, 6_891, 7_380, 10_009, 15_259, 16_891, 16_915,
+    ] {
         let report = super::run_seeds(seed..seed + 1, &profile);
         assert!(report.failures.is_empty(), "{}", report.failures[0]);
     }

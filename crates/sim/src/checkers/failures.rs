@@ -49,7 +49,8 @@ impl FailureChecker {
             // A user has submitted the same task again while the first one was open.
             WriteFailure::WrittenBy(task) if task != key.task => {
                 let other = facts.book.get(TaskKey { task, ..key });
-                other.is_some_and(|it| {
+                // A restore may have lost the other task, but not its file.
+                other.map_or(facts.book.is_restored(key.master), |it| {
                     it.description
                         .body
                         .destinations

@@ -68,8 +68,8 @@ struct SuspectedConflict {
 
 /// The time within which such a cancellation must be sent: longer than any fsync.
 const CANCEL_SENT_WITHIN: Span = Span::secs(30);
-/// The longest fsync.
-const SYNC_MAX: Span = Span::secs(5);
+/// The longest time until a record is durable: the fsync that is under way, and its own.
+const SYNC_MAX: Span = Span::secs(10);
 
 impl LeaseChecker {
     pub(super) fn new(actors: &ActorsByRole) -> Self {

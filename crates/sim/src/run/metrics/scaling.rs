@@ -66,14 +66,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     loads.truncate(LOADS_MAX);
     let greatest = loads
         .first()
-        .filter(|it| {
-            it.load
-                >= if it.name == SLOTS {
-                    LIMITING_SLOT_LOAD
-                } else {
-                    LIMITING_LOAD
-                }
-        })
+        .filter(|it| is_limiting(it))
         .map_or(WAITS, |it| &it.name);
     Scaling {
         has_costs: scenario.costs.is_some(),
@@ -93,6 +86,10 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         loads,
         notes: scenario.notes.clone(),
     }
+}
+
+fn is_limiting(resource: &ResourceLoad) -> bool {
+    resource.load >= LIMITING_SLOT_LOAD || resource.load >= LIMITING_LOAD && resource.name != SLOTS
 }
 
 /// Returns the seconds that the work needs with any number of workers, for each reason.
