@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
 use crate::wait::SOON;
 
@@ -134,4 +135,27 @@ fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
     assert!(!warns("cat {} ::: out/a", 0));
     assert!(!warns(&first("true"), 0));
     assert!(!warns("cat {} ::: out/a out/b", 0));
+}
+
+#[test]
+fn a_step_with_another_list_gets_each_file_from_its_writer() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    fixture.write("b.mid", "old");
+    let first = format!(
+        "submit --output {{}}.mid {} ::: a b",
+        sh("echo new {} > {}.mid")
+    );
+    fixture.run(first, SOON).ended_with(0);
+
+    let second = fixture
+        .run("submit --after-each last cat {} ::: b.mid", SOON)
+        .ended_with(0);
+
+    assert!(second.stderr.contains("names 2 tasks, and this step has 1"));
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    assert_eq!(
+        fixture.run("wait all", SOON).ended_with(0).stdout,
+        "new b\n"
+    );
 }

@@ -16,7 +16,8 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     // A command whose records cannot be read says so when it writes its own.
     let mut failed = read(&super::dirs::state().ok()?, &start.directory).ok()?;
     failed.retain(|_, (name, _)| !ensemble.may_return(name));
-    if failed.is_empty() {
+    // Predecessors pass their own files.
+    if failed.is_empty() || !ensemble.predecessors().is_empty() {
         return None;
     }
     let mut used = BTreeMap::new();

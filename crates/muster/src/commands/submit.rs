@@ -53,6 +53,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
             .chain(args.after.outputs())
             .collect(),
     )?;
+    print_warnings(ensemble.warn_of_spare_predecessors());
     ensemble.find_saved_files()?;
     let start = describe_start(None);
     print_warnings(warn_of_failed_outputs(&start, &ensemble));

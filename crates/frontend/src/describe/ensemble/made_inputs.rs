@@ -82,6 +82,18 @@ impl Ensemble {
         Ok(())
     }
 
+    /// Returns a warning if some predecessors of `--after-each` get no task.
+    pub fn warn_of_spare_predecessors(&self) -> Option<String> {
+        self.dependencies.iter().find_map(|dependency| {
+            let TaskDependency::Each(ranges) = dependency else { return None };
+            let (named, tasks): (u64, u64) = (ranges.iter().map(|(first, last)| last.0 - first.0 + 1).sum(), self.task_count());
+            (named > tasks).then(|| format!(
+                "--after-each names {named} tasks, and this step has {tasks}; give both steps the same \
+                 list, because a wildcard finds no file that is still to be written"
+            ))
+        })
+    }
+
     /// Lets no task wait for the successes of these, because later runs have delivered their results.
     pub fn skip_predecessors(&mut self, tasks: TaskSet) {
         self.skipped_predecessors = tasks;

@@ -27,7 +27,9 @@ pub(super) struct PassedFiles {
     /// Those of the predecessors of all tasks.
     common: OutputIndex,
     /// Those of the predecessors of single tasks.
-    own: HashMap<TaskId, OutputIndex>,
+    own: BTreeMap<TaskId, OutputIndex>,
+    /// The one among these that writes to each place; none if several do.
+    writers: HashMap<String, Option<TaskId>>,
     /// Those of the tasks that the predecessors wait for, directly or not.
     ancestors: OutputIndex,
     /// The results of earlier runs, if a predecessor declares a pattern.
@@ -100,6 +102,7 @@ impl Ensemble {
                 is_here(&local_path(&it.start.directory))
             })?;
         }
+        passed.index_writers();
         passed.ancestors = self.index_ancestors(client, records, &passed.here)?;
         self.passed_files = passed;
         // A task without files cannot read an old one.
@@ -182,9 +185,7 @@ impl Ensemble {
         let passed = &self.passed_files;
         let own = self.dependencies_of(sandbox_row.number);
         let own = own.filter_map(|it| passed.own.get(&it.last).filter(|_| it.first == it.last));
-        let indexes = Vec::from_iter(own.chain([&passed.common, &passed.ancestors]));
-        self.match_words(&indexes, || {
-            self.warn_of_converted(&indexes, row);
+        let words = || -> Vec<CommandWord> {
             let values = sandbox_row.values.iter().cloned().map(CommandWord::literal);
             let words = self.command_pattern.own_words(sandbox_row).into_iter();
             words
@@ -192,6 +193,27 @@ impl Ensemble {
                 .chain(self.inputs.iter().filter_map(|it| it.as_word(row)))
                 .chain(self.command_pattern.shared_words())
                 .collect()
+        };
+        // The lists of two steps may differ, so that the predecessor of another task writes the file.
+        let named = if passed.writers.is_empty() {
+            Vec::new()
+        } else {
+            words()
+        };
+        let paths = named
+            .iter()
+            .flat_map(|it| [it.text.as_str()].into_iter().chain(parts_of(&it.text)));
+        let writers =
+            BTreeSet::from_iter(paths.filter_map(|it| *passed.writers.get(&normalize(it))?));
+        let others = writers.iter().map(|it| &passed.own[it]);
+        let indexes = Vec::from_iter(
+            own.chain([&passed.common])
+                .chain(others)
+                .chain([&passed.ancestors]),
+        );
+        self.match_words(&indexes, || {
+            self.warn_of_converted(&indexes, row);
+            words()
         })
     }
 
@@ -300,6 +322,19 @@ impl Ensemble {
                 name: name.to_owned(),
             },
         ))
+    }
+}
+
+impl PassedFiles {
+    fn index_writers(&mut self) {
+        for (task, index) in &self.own {
+            for place in index.placed.keys() {
+                self.writers
+                    .entry(place.clone())
+                    .and_modify(|it| *it = None)
+                    .or_insert(Some(*task));
+            }
+        }
     }
 }
 

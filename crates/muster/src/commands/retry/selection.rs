@@ -181,6 +181,14 @@ fn leave_out_superseded(
         "skipped, because a later run has succeeded with the same command or output; name them by \
          their numbers to retry them",
     );
+    note(
+        tasks
+            .keys()
+            .copied()
+            .filter(|it| records.submitted.place_in_run(client, *it).is_none()),
+        "submitted by a program or on another computer, so a later success is not noticed; `wait` \
+         replaces files of its directory by the new outputs",
+    );
     Ok(())
 }
 
