@@ -33,13 +33,15 @@ class Work:
     seconds: float
     output: str = "0"
     real_workers: tuple[int, ...] = ()
+    workers_max: int = WORKERS[-1]
 
 
 KINDS = [
     Work("tasks of 1 s", 1, real_workers=(100, 1_000)),
     Work("tasks of 30 s", 30, real_workers=(5_000,)),
-    Work("30 s, 100 kB out", 30, "100kB"),
-    Work("30 s, 10 MB out", 30, "10MB"),
+    # With files, one point of 100 000 workers takes more than ten minutes.
+    Work("30 s, 100 kB out", 30, "100kB", workers_max=20_000),
+    Work("30 s, 10 MB out", 30, "10MB", workers_max=20_000),
 ]
 
 
@@ -65,7 +67,7 @@ class Study:
     def curve(self, work: Work, foremen: int) -> dict[int, Any]:
         """Returns reports by workers, up to the first in which more than four fifths of the slots are idle."""
         reports = {}
-        for workers in (it for it in WORKERS if it <= FLAT_MAX * max(foremen, 1)):
+        for workers in (it for it in WORKERS if it <= min(work.workers_max, FLAT_MAX * max(foremen, 1))):
             reports[workers] = self.simulated(work, foremen, workers)
             if reports[workers]["efficiency"] < 0.2:
                 break
