@@ -338,6 +338,23 @@ fn a_run_that_finds_the_disk_full_makes_waiting_attempts_release_their_inputs() 
 }
 
 #[test]
+fn s1_an_attempt_without_space_goes_back_before_a_long_run_ends() {
+    let (mut harness, link) = Harness::linked();
+    for n in 1..=2 {
+        harness.assign(link, &template(4, &[n]), &[first(n.into())]);
+        harness.finish_fetch(link, n, FetchResult::Stored);
+    }
+    harness.end_run(RunId(1), AttemptEnd::Lost(Loss::NoSpace));
+    assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);
+
+    harness.now = harness.now + muster_proto::Span::secs(30);
+    harness.tick();
+
+    let lost = summarize_reports(&harness.take_frames(link)).1;
+    assert_eq!(Vec::from_iter(lost.iter().map(|it| it.0)), [first(2)]);
+}
+
+#[test]
 fn an_input_that_finds_the_disk_full_waits_while_a_run_may_free_space() {
     let (mut harness, link) = Harness::linked();
     harness.assign(link, &template(1, &[]), &[first(1)]);

@@ -109,7 +109,11 @@ impl Harness {
     pub fn tick(&mut self) {
         for _ in 0..1_000 {
             self.input(Input::Tick);
-            match self.worker.deadline() {
+            match self
+                .worker
+                .deadline()
+                .filter(|it| it.at < self.now + muster_proto::Span::secs(10))
+            {
                 Some(deadline) => self.now = self.now.max(deadline.at),
                 None => return,
             }
