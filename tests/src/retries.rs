@@ -163,7 +163,10 @@ fn a_second_try_fits_the_worker_with_the_feature() {
         "small",
         format!("worker {address} --name small --memory 75M --feature licence"),
     );
-    let script = sh("dd if=/dev/zero bs=60M count=1 2>/dev/null | sleep 1; echo $MEMORY");
+    // The worker may poll. So the first attempt holds its memory until it is stopped.
+    let script = sh(
+        "dd if=/dev/zero bs=60M count=1 2>/dev/null | sleep $((MEMORY < 60 ? 600 : 1)); echo $MEMORY",
+    );
 
     let ran = fixture.run(
         format!("submit --wait --feature licence --memory 40M -- {script}"),

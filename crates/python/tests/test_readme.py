@@ -27,7 +27,7 @@ def test_the_example_of_the_readme_runs() -> None:
 
 def test_the_examples_of_the_guide_run(tmp_path):
     blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/guides/python.md").read_text(), re.DOTALL)
-    work = shutil.copytree(ROOT / "examples/first-steps", tmp_path / "work")
+    work = shutil.copytree(ROOT / "examples/first-steps", tmp_path / "first-steps")
     ran = subprocess.run([sys.executable, "-c", "\n".join(blocks)], cwd=work, capture_output=True, text=True, check=False)
     assert ran.stdout.splitlines()[6:] == ["[0, 1, 4, 9, 16]"], ran.stderr
     assert (work / "hot.energy").read_text() == "-0.5625\n"
