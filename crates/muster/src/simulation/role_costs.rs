@@ -168,8 +168,8 @@ impl CostMeter {
         Ok(busy_ms as f64 / (workers * last_start.saturating_sub(began_ms).max(1)) as f64)
     }
 
-    /// Gives each worker one task that ends at once, several times. Returns the master's share of a core.
-    pub async fn measure_bursts(&mut self) -> Result<f64, CommandError> {
+    /// Gives each worker one task that ends at once, several times.
+    pub async fn measure_bursts(&mut self) -> Result<(), CommandError> {
         let (phase, rounds) = (self.begin(), BURST_TASKS_MIN.div_ceil(self.workers).min(10));
         for _ in 0..rounds {
             self.run(vec![waiting(Span::ZERO); self.workers as usize])
@@ -178,8 +178,7 @@ impl CostMeter {
         self.end(&phase, (rounds * self.workers).into(), |it, us| {
             it.burst_task_us = us
         });
-        Ok((self.federation.processor_seconds()[0] - phase.1[0])
-            / Span(phase.0.now().0).as_secs_f64())
+        Ok(())
     }
 
     /// Runs a burst whose tasks have a small input each.
@@ -206,8 +205,12 @@ impl CostMeter {
     /// A task of a burst takes three frames: lease, report and acknowledgement. One that ends alone
     /// takes two more for its user, and wakes the master twice.
     pub fn costs(&self) -> Result<Costs, SystemError> {
+        let master = &self.roles[0];
+        self.costs_with(((master.burst_task_us - master.batch_task_us) / 3.0).max(0.0))
+    }
+
+    fn costs_with(&self, message_us: f64) -> Result<Costs, SystemError> {
         let (master, span) = (&self.roles[0], |us: f64| Span(us.round() as u64));
-        let message_us = ((master.burst_task_us - master.batch_task_us) / 3.0).max(0.0);
         Ok(Costs {
             handshake: span(master.handshake_us),
             connection: span(master.connection_us),
@@ -299,18 +302,25 @@ impl CostMeter {
 }
 
 /// Measures a master with few workers, and the share of a core that it gets when it is slowed down.
+///
+/// The cost of a message is measured while the master is saturated. A task then takes two frames, its report
+/// and the next lease. Their cost includes the keep-alives: an idle master pays far more for these.
 pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError> {
     let mut meter = CostMeter::start(dir, 0, 200).await?;
     meter.measure_tasks(Span::secs(3)).await?;
     meter.federation.slow_master_down().map_err(SystemError)?;
-    let speed = meter.measure_bursts().await?.max(0.01);
-    Ok(SlowMaster {
-        costs: Costs {
-            file: Costs::MEASURED.file,
-            ..meter.costs()?
-        },
-        speed,
-    })
+    let Phase(clock, before) = meter.begin();
+    let lengths = (0..SATURATING_TASKS).map(|n| Span::millis(250 + n % 100));
+    meter.run(lengths.map(waiting).collect()).await?;
+    let used_us = 1e6 * (meter.federation.processor_seconds()[0] - before[0]);
+    let speed = (used_us / clock.now().0 as f64).max(0.01);
+    let message_us = (used_us / SATURATING_TASKS as f64 - meter.roles[0].batch_task_us) / 2.0;
+    let costs = Costs {
+        connection: Span::ZERO,
+        file: Costs::MEASURED.file,
+        ..meter.costs_with(message_us)?
+    };
+    Ok(SlowMaster { costs, speed })
 }
 
 fn waiting(length: Span) -> TaskBody {
@@ -338,5 +348,6 @@ const TASK_PHASE_MIN: Span = Span::secs(8);
 const TASKS_MAX: u64 = 40_000;
 const BATCH_TASKS_MAX: u32 = 40_000;
 const BURST_TASKS_MIN: u32 = 4_000;
+const SATURATING_TASKS: u64 = 4_000;
 const LARGE_FILES_MAX: u32 = 16;
 const LARGE_FILE_BYTES: u64 = 16 << 20;
