@@ -265,6 +265,9 @@ pub struct Acceptor {
 pub trait LocalEffects<C> {
     /// Starts `effect` without waiting for it.
     fn perform(&mut self, effect: C);
+
+    /// Starts the effects that have waited for the journal's records up to `lsn`. Is called after each turn.
+    fn release(&mut self, _lsn: Lsn) {}
 }
 
 impl LocalEffects<Never> for () {

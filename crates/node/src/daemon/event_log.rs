@@ -173,10 +173,10 @@ impl EventLog {
         }
     }
 
-    /// Adds an event.
-    pub(super) fn add(&mut self, entry: &LogEntry) -> io::Result<()> {
+    /// Adds an event that took place at `at_ms`.
+    pub(super) fn add(&mut self, entry: &LogEntry, at_ms: u64) -> io::Result<()> {
         self.begin_record(entry.lsn);
-        let (lsn, now_ms) = (entry.lsn.0, (!entry.is_replayed).then(wall_ms));
+        let (lsn, now_ms) = (entry.lsn.0, (!entry.is_replayed).then_some(at_ms));
         match &entry.event {
             LogEvent::Submitted { first, count } => {
                 self.index.add_submit(*first, *count, now_ms);
@@ -432,13 +432,14 @@ const AGE_MAX_MS: u64 = 90 * 24 * 60 * 60 * 1_000;
 mod tests {
     use std::sync::Arc;
 
-    use muster_master::TaskWithOutcome;
+    use muster_master::{LogRequest, TaskWithOutcome};
     use muster_proto::Resources;
     use muster_proto::outcome::{Outcome, OutcomeKind};
     use muster_proto::task::{Argv, Command, Policy, Template};
     use muster_proto::wire::LogPosition;
 
     use super::*;
+    use crate::driver::LocalEffects;
 
     fn ended(lsn: u64, tasks: std::ops::Range<u64>) -> LogEntry {
         let tasks = tasks.map(|task| {
@@ -486,11 +487,27 @@ mod tests {
     }
 
     #[test]
+    fn the_end_of_a_task_is_logged_only_when_its_record_is_durable() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || EventLog::open(dir.path(), BYTES_MAX).expect("a log");
+        let (replies, _receiver) = tokio::sync::mpsc::channel(1);
+        let (mut handle, thread) = EventLogHandle::start(Some(open()), replies).expect("a thread");
+
+        handle.perform(LogRequest::Add(ended(3, 1..3)));
+        handle.perform(LogRequest::Add(ended(4, 3..5)));
+        handle.release(Lsn(3));
+        drop(handle);
+        thread.join().expect("no panic");
+
+        assert_eq!(found(&open()), [1, 2]);
+    }
+
+    #[test]
     fn whole_lines_outlive_a_crash() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
-        log.add(&ended(3, 1..4)).expect("a disk");
-        log.add(&ended(5, 4..6)).expect("a disk");
+        log.add(&ended(3, 1..4), wall_ms()).expect("a disk");
+        log.add(&ended(5, 4..6), wall_ms()).expect("a disk");
         assert_eq!(found(&log), [1, 2, 3, 4, 5]);
         let path = dir.path().join("events.jsonl");
         let mut text = fs::read(&path).expect("the file");
@@ -503,7 +520,7 @@ mod tests {
             is_replayed: true,
             ..ended(5, 4..6)
         };
-        log.add(&replayed).expect("a disk");
+        log.add(&replayed, wall_ms()).expect("a disk");
         assert_eq!(found(&log), [1, 2, 3, 4, 5]);
         let text = fs::read_to_string(path).expect("the file");
         assert_eq!(text.lines().count(), 5);
@@ -521,11 +538,11 @@ mod tests {
         for (lsn, first, count) in [(1, 1, 2), (2, 3, 5)] {
             let first = TaskId(first);
             let submitted = entry(lsn, LogEvent::Submitted { first, count });
-            log.add(&submitted).expect("a disk");
+            log.add(&submitted, wall_ms()).expect("a disk");
         }
-        log.add(&ended(3, 2..9)).expect("a disk");
+        log.add(&ended(3, 2..9), wall_ms()).expect("a disk");
         let retried = LogEvent::Retried(vec![(TaskId(3), TaskId(8))]);
-        log.add(&entry(4, retried)).expect("a disk");
+        log.add(&entry(4, retried), wall_ms()).expect("a disk");
         let records = log.find(TaskId(1), TaskId(99)).expect("lines");
         let reopened = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
         assert_eq!(
@@ -546,11 +563,11 @@ mod tests {
         sample.add_run_time("campus", 700);
         log.append_sample(1, &sample);
         let (mut read, mut position) = (String::new(), LogPosition::default());
-        log.add(&ended(1, 1..2)).expect("a disk");
+        log.add(&ended(1, 1..2), wall_ms()).expect("a disk");
         let early = log.read_lines(position).expect("a file").end;
 
         for task in 2..=400 {
-            log.add(&ended(task, task..task + 1)).expect("a disk");
+            log.add(&ended(task, task..task + 1), wall_ms()).expect("a disk");
             let lines = log.read_lines(position).expect("a file");
             assert!(!lines.is_restart);
             read += &lines.text;
@@ -587,7 +604,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), 4_000).expect("a log");
         for task in 1..=100 {
-            log.add(&ended(task, task..task + 1)).expect("a disk");
+            log.add(&ended(task, task..task + 1), wall_ms()).expect("a disk");
             assert!(log.bytes <= 4_000);
         }
         let tasks = found(&log);

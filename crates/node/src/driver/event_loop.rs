@@ -654,6 +654,11 @@ where
     fn flush(&mut self) -> Result<(), JournalLost> {
         if let Some(journal) = &mut self.journal {
             journal.flush()?;
+            // Users must be able to ask about a process whose journal cannot be written.
+            self.effects.release(match self.journal_error {
+                Some(_) => journal.last(),
+                None => journal.durable(),
+            });
         }
         self.links.flush();
         while let Some(batch) = self.fetch_queue.next_batch() {

@@ -1,25 +1,33 @@
 //! The thread that has the event log: it adds events, and answers users.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
 use muster_master::{LISTED_MAX, LogQuestion, LogReply, LogRequest};
-use muster_proto::TaskId;
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::reason::Sentence;
 use muster_proto::wire::{Answer, ExplainReply, Frame, InspectReply};
+use muster_proto::{Lsn, TaskId};
+use muster_transport::clock::wall_ms;
 
 use super::{EventLog, to_line};
 use crate::driver::LocalEffects;
 
+/// A request, and its time in milliseconds since 1970.
+type TimedRequest = (LogRequest, u64);
+
 /// Hands requests to the thread that has the log.
+///
+/// An event waits until its record is durable: after a crash the task would otherwise end, and be
+/// logged, a second time. A question waits for the events before it.
 #[derive(Debug)]
 pub(in crate::daemon) struct EventLogHandle {
     /// Without a bound: tasks end no faster than the journal, on the same disk, takes their outcomes.
-    requests: Sender<LogRequest>,
+    requests: Sender<TimedRequest>,
+    held: VecDeque<TimedRequest>,
 }
 
 impl EventLogHandle {
@@ -31,28 +39,40 @@ impl EventLogHandle {
         let (requests, receiver) = mpsc::channel();
         let thread = thread::Builder::new().name("event log".to_owned());
         let thread = thread.spawn(move || run(log, &receiver, &replies))?;
-        Ok((EventLogHandle { requests }, thread))
+        let held = VecDeque::new();
+        Ok((EventLogHandle { requests, held }, thread))
     }
 }
 
 impl LocalEffects<LogRequest> for EventLogHandle {
     fn perform(&mut self, request: LogRequest) {
-        // The thread ends only after this handle.
-        self.requests.send(request).ok();
+        self.held.push_back((request, wall_ms()));
+    }
+
+    fn release(&mut self, lsn: Lsn) {
+        let is_due = |(request, _): &&TimedRequest| match request {
+            LogRequest::Add(entry) => entry.lsn <= lsn,
+            LogRequest::List { .. } | LogRequest::Answer { .. } => true,
+        };
+        let count = self.held.iter().take_while(is_due).count();
+        for request in self.held.drain(..count) {
+            // The thread ends only after this handle.
+            self.requests.send(request).ok();
+        }
     }
 }
 
 fn run(
     mut log: Option<EventLog>,
-    requests: &Receiver<LogRequest>,
+    requests: &Receiver<TimedRequest>,
     replies: &tokio::sync::mpsc::Sender<LogReply>,
 ) {
     let mut is_failing = false;
     // Fails when the master has ended.
     let reply = |link, frame: Frame| replies.blocking_send(LogReply { link, frame }).ok();
-    for request in requests {
+    for (request, at_ms) in requests {
         let error = match request {
-            LogRequest::Add(entry) => log.as_mut().and_then(|log| log.add(&entry).err()),
+            LogRequest::Add(entry) => log.as_mut().and_then(|log| log.add(&entry, at_ms).err()),
             LogRequest::List {
                 link,
                 first,
