@@ -62,6 +62,30 @@ fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
 }
 
 #[test]
+fn a_resume_keeps_a_retried_step_unless_its_predecessor_has_run_since() {
+    for (later, is_kept) in [(&[][..], true), (&["retry 3", "wait"], false)] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture);
+        submit_steps(&fixture, "exit 1", "cat");
+        fixture.run("wait", SOON);
+        fixture.write("first", "echo new");
+        succeed(&fixture, "retry");
+        succeed(&fixture, "wait");
+        fixture.write("first", "echo newer");
+        for line in later {
+            succeed(&fixture, line);
+        }
+
+        let resumed = succeed(&fixture, &format!("run --resume-changed {SECOND}"));
+
+        let is_done = resumed.stderr.contains("all tasks are done");
+        assert_eq!(is_done, is_kept, "{resumed:?}");
+        let expected = if is_kept { "new\n" } else { "newer\n" };
+        assert_eq!(fixture.read("a.out"), expected);
+    }
+}
+
+#[test]
 fn a_step_gets_files_of_all_earlier_steps_and_those_that_input_names() {
     for third in ["cat a.mid a.out", "--input a.mid --input 'a.o*' sh third"] {
         let fixture = Fixture::new();

@@ -22,6 +22,8 @@ pub struct EarlierRuns {
     contents: HashMap<u64, LastDelivery>,
     /// The numbers under which tasks have ended.
     numbers: HashSet<u64>,
+    /// For each successful retry, by its run and task, the task that had failed first.
+    retried: HashMap<(usize, TaskId), TaskId>,
     /// The runs, oldest first.
     runs: Vec<EarlierRun>,
 }
@@ -84,6 +86,7 @@ impl EarlierRuns {
                 *task = RecordedTask { run, end: None };
             }
         }
+        let mut failed = HashMap::new();
         while let Some(entry) = record.next_entry()? {
             match entry {
                 RunEntry::Open(identities) => {
@@ -98,6 +101,11 @@ impl EarlierRuns {
                 ),
                 RunEntry::Task(task) => {
                     delivered_ms = task.delivered_ms.max(delivered_ms);
+                    if task.failure.is_some() {
+                        failed.entry(task.number).or_insert(task.task);
+                    } else if let Some(first) = failed.remove(&task.number) {
+                        self.retried.insert((run, task.task), first);
+                    }
                     self.add_task(run, task);
                 }
                 RunEntry::Exit(_) => {}
@@ -182,10 +190,20 @@ impl EarlierRuns {
             .contents
             .get(&short_digest(&path))
             .zip(self.task(task.identity));
-        found.is_some_and(|(delivery, (_, run))| {
+        found.is_some_and(|(delivery, (own, run))| {
+            // A retry reads the result of its predecessor's earlier retry.
+            let follows_retry =
+                self.retried.contains_key(&(own.run, task.task)) && delivery.task < task.task;
+            let failed = self.retried.get(&(delivery.run, delivery.task));
+            let writers = [Some(&delivery.task), failed.filter(|_| follows_retry)];
             let mut predecessors = run.start.predecessors.iter();
             !self.runs[delivery.run].start.is_in_place
-                && predecessors.any(|(first, last)| (*first..=*last).contains(&delivery.task))
+                && predecessors.any(|(first, last)| {
+                    writers
+                        .iter()
+                        .flatten()
+                        .any(|it| (first..=last).contains(it))
+                })
                 && !is_after(changed, delivery.at_ms)
         })
     }
