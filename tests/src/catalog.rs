@@ -96,7 +96,7 @@ impl<'a> Replicas<'a> {
 /// Runs `muster catalog LINE` with the replicas at `addresses`.
 fn ask(fixture: &Fixture, addresses: &[String], line: &str) -> Ran {
     let line = format!("catalog {line} --catalog {}", addresses.join(","));
-    fixture.run(line, Duration::from_secs(60))
+    fixture.run(line, SOON)
 }
 
 /// Clients that work at the same time.

@@ -156,7 +156,7 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
     let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let mark = fixture.work().join("mark");
     let script = format!(
-        "{COUNT}; echo $n; [ $n = 1 ] && exit 85; [ -e {0} ] && exit; trap '' TERM; echo torn > state; touch {0}; sleep 60",
+        "{COUNT}; echo $n; [ $n = 1 ] && exit 85; [ -e {0} ] && exit; trap '' TERM; echo torn > state; touch {0}; sleep 2000",
         mark.display()
     );
     fixture
@@ -438,7 +438,7 @@ fn the_user_gets_the_last_whole_save_and_a_follower_each_line_once() {
     let mut master = Daemon::master(&fixture, "p");
     let up = fixture.work().join("up");
     let script = format!(
-        "{COUNT}; echo $n; [ $n = 3 ] || {{ sleep 0.5; exit 85; }}; trap '' TERM; touch {}; sleep 60",
+        "{COUNT}; echo $n; [ $n = 3 ] || {{ sleep 0.5; exit 85; }}; trap '' TERM; touch {}; sleep 2000",
         up.display()
     );
     fixture
@@ -517,7 +517,7 @@ fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
     let mark = fixture.work().join("mark");
     let program = format!(
         "[ -e state ] && exit; [ -e {0} ] && exec echo line; touch {0}; trap '' PIPE; trap 'touch state; echo line; exit' TERM; \
-         sleep 2; echo $1 -$(cut -d' ' -f5 /proc/$$/stat) > {0}; sleep 60",
+         sleep 2; echo $1 -$(cut -d' ' -f5 /proc/$$/stat) > {0}; sleep 2000",
         mark.display()
     );
     fixture.write("program", program);

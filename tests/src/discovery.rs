@@ -65,7 +65,7 @@ fn weights_in_the_catalog_divide_the_sites() {
             !slots(&fixture, project, &address).is_empty()
         });
         let line =
-            format!("submit --project {project} --catalog {address} --array 1-3 -- sleep 100");
+            format!("submit --project {project} --catalog {address} --array 1-3 -- sleep 2000");
         fixture.run(line, SOON).ended_with(0);
     }
     until_true("it is due three quarters", SOON, || {

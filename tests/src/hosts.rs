@@ -152,7 +152,7 @@ impl<'a> Host<'a> {
 
     /// Runs a command to its end.
     pub fn run(&self, line: impl CommandLine) -> Ran {
-        finished(self.muster(line), 2 * SOON)
+        finished(self.muster(line), SOON)
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -261,7 +261,7 @@ impl Process<'_> {
     /// Waits until it has ended by itself with exit code 1, and returns its log.
     pub fn fails(&mut self) -> String {
         let child = self.child.as_mut().expect("it runs");
-        let status = until(&format!("{} ends", self.name), 2 * SOON, || {
+        let status = until(&format!("{} ends", self.name), SOON, || {
             child.try_wait().unwrap()
         });
         assert_eq!(status.code(), Some(1), "{}", self.name);

@@ -21,7 +21,7 @@ const TABLE: [(&str, f64); 6] = [
 fn month(fixture: &Fixture, seed: &str) -> Value {
     let ran = fixture.run(
         format!("sim run folding-at-work --seed {seed} --json"),
-        2 * LONG,
+        LONG,
     );
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     serde_json::from_str(&ran.stdout).expect("one line of JSON")
@@ -78,29 +78,30 @@ fn an_error_in_a_scenario_is_one_sentence_with_its_line() {
 
 #[test]
 fn chaos_of_all_faults_breaks_no_guarantee() {
-    assert_chaos_passes("default");
+    // The simulator's own tests run the first 500 seeds of this profile.
+    assert_chaos_passes("default", 20);
 }
 
 #[test]
 fn chaos_of_shared_sites_wastes_no_slot() {
-    assert_chaos_passes("sites");
+    assert_chaos_passes("sites", CHAOS_SEEDS);
 }
 
 #[test]
 fn chaos_in_the_catalog_breaks_no_guarantee() {
-    assert_chaos_passes("catalog");
+    assert_chaos_passes("catalog", CHAOS_SEEDS);
 }
 
 #[test]
 fn chaos_of_a_primary_and_its_standbys_breaks_no_guarantee() {
-    assert_chaos_passes("standby");
+    assert_chaos_passes("standby", CHAOS_SEEDS);
 }
 
-/// Runs the chaos tests of `profile` over [`CHAOS_SEEDS`] seeds, in one process for each processor.
-fn assert_chaos_passes(profile: &str) {
+/// Runs the chaos tests of `profile` over `seeds` seeds, in one process for each processor.
+fn assert_chaos_passes(profile: &str, seeds: u64) {
     let fixture = Fixture::new();
     let parts = available_parallelism().map_or(1, |count| count.get() as u64);
-    let seeds = CHAOS_SEEDS.div_ceil(parts);
+    let seeds = seeds.div_ceil(parts);
     let start = |part: u64| {
         let first = part * seeds;
         let line = format!("sim chaos --profile {profile} --first {first} --seeds {seeds}");

@@ -116,7 +116,7 @@ fn a_directory_of_objects_is_an_input_unless_a_task_will_write_there() {
 
     assert_eq!(read().ended_with(0).stdout.lines().last(), Some("12"));
     fixture
-        .run("submit --output-to o=a:results/in/d/z sleep 100", LONG)
+        .run("submit --output-to o=a:results/in/d/z sleep 2000", LONG)
         .ended_with(0);
     assert!(read().stderr.contains("will write this file"));
 }

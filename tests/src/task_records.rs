@@ -3,7 +3,7 @@
 use crate::daemon::Daemon;
 use crate::exec::script;
 use crate::fixture::{Fixture, Ran, finished};
-use crate::wait::SOON;
+use crate::wait::{LONG, SOON};
 
 fn run(fixture: &Fixture, master: &str, text: &str) -> Ran {
     let mut command = script(fixture, text);
@@ -35,7 +35,7 @@ fn a_killed_run_at_a_standing_master_goes_on_without_running_tasks_twice() {
     let text = "set -- run -q --in-place --master $MASTER --joblog log
         task='until test -e gone; do sleep 0.02; done; echo {} >> ran; echo {}'
         $MUSTER \"$@\" \"$task\" ::: 1 2 3 4 5 6 &
-        until $MUSTER status --master $MASTER --tasks | grep -q ' 6 queued'; do :; done
+        until $MUSTER status --master $MASTER --tasks | grep -q ' 6 queued'; do sleep 0.01; done
         kill -9 $!; touch gone
         $MUSTER \"$@\" --resume \"$task\" ::: 1 2 3 4 5 6 | sort
         sort ran; tail -n +2 log | wc -l";
@@ -54,7 +54,7 @@ fn a_killed_run_goes_on_and_at_most_one_task_a_slot_runs_twice() {
         task=\"echo . >> $here/ran/{}; echo {}; echo {} > {}.out\"
         set -- run -q -j 4 --joblog log --output {}.out -a list
         $MUSTER \"$@\" \"$task\" > printed &
-        until test $(ls ran | wc -l) -ge 200; do :; done
+        until test $(ls ran | wc -l) -ge 200; do sleep 0.01; done
         kill -9 $!; wait $! 2> /dev/null
         $MUSTER \"$@\" --resume \"$task\" >> printed
         tail -n +2 log | cut -f 1,7 | sort -u | wc -l; tail -n +2 log | wc -l
@@ -62,7 +62,7 @@ fn a_killed_run_goes_on_and_at_most_one_task_a_slot_runs_twice() {
         cat ran/* | wc -l";
     let mut command = script(&fixture, text);
     command.env("MASTER", "");
-    let ran = finished(command, SOON).ended_with(0);
+    let ran = finished(command, LONG).ended_with(0);
     let counts: Vec<u32> = ran
         .stdout
         .lines()
@@ -101,7 +101,7 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
         $MUSTER wait last --master $MASTER; echo $?
         $MUSTER retry failed --master $MASTER; echo $?
         $MUSTER submit --master $MASTER --output result -- 'echo unwanted > result'
-        until $MUSTER status --master $MASTER --tasks done | grep -q unwanted; do :; done
+        until $MUSTER status --master $MASTER --tasks done | grep -q unwanted; do sleep 0.01; done
         $MUSTER wait --discard 7 --master $MASTER; $MUSTER wait 7 --master $MASTER; ls
         $MUSTER status --master $MASTER --tasks done --csv | cut -d, -f 1-3";
     let ran = run(&fixture, &address, text);

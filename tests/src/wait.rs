@@ -42,9 +42,12 @@ pub fn span(time: Duration) -> Span {
     Span(u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// The time limit for a start, an answer or a small ensemble on a loaded machine.
-pub const SOON: Duration = Duration::from_secs(30);
+/// The time limit for a start, an answer or a small ensemble.
+///
+/// The limits detect hangs, and say nothing about speed: beside seven other tests on two shared
+/// cores, a command can take ten times as long as alone.
+pub const SOON: Duration = Duration::from_secs(120);
 /// The time limit for an ensemble of many tasks.
-pub const LONG: Duration = Duration::from_secs(240);
+pub const LONG: Duration = Duration::from_secs(900);
 /// The time between two polls.
 const PAUSE: Duration = Duration::from_millis(10);

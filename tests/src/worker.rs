@@ -177,7 +177,7 @@ fn a_task_that_takes_too_much_memory_ends_alone_with_both_numbers() {
         sh("sleep 2; echo {}")
     );
     let neighbours = Running::start(fixture.muster(line));
-    let large = "head -c 300000000 /dev/zero | tail -c 300000000 | (read x; sleep 100)";
+    let large = "head -c 300000000 /dev/zero | tail -c 300000000 | (read x; sleep 2000)";
     let line = format!("run --master {address} --memory 50M -- {}", sh(large));
     let ended = fixture.run(line, LONG);
     assert_eq!(ended.code, Some(1), "{ended:?}");
@@ -258,7 +258,7 @@ fn a_slow_task_runs_a_second_time_elsewhere() {
     let _workers = ["a", "b"].map(|name| Daemon::worker(&fixture, name, &address, 1));
     let once = fixture.path("once");
     let script = format!(
-        "test {{}} = 11 && mkdir {} && sleep 60; echo {{}}",
+        "test {{}} = 11 && mkdir {} && sleep 2000; echo {{}}",
         once.display()
     );
     let line = format!(

@@ -192,7 +192,7 @@ impl<'a> Federation<'a> {
     /// Waits until no certificate of a daemon is older than a day, so that the next days may pass.
     fn await_renewals(&self) {
         for project in ["fold", "genome"] {
-            until_true("the certificates are renewed", 2 * SOON, || {
+            until_true("the certificates are renewed", SOON, || {
                 let status = self.owner.status(project).unwrap_or_default();
                 let has_sites = status["sites"]
                     .as_array()

@@ -45,7 +45,7 @@ def federation(home: Path) -> Iterator[muster.Federation]:
         yield made
 
 
-def until(what: str, true_yet: Callable[[], object], seconds: float = 20.0) -> None:
+def until(what: str, true_yet: Callable[[], object], seconds: float = 120.0) -> None:
     """Looks every few milliseconds until it is true."""
     end = time.monotonic() + seconds
     while not true_yet():

@@ -16,7 +16,7 @@ import abc, dataclasses, enum, functools, inspect, typing, muster
 if typing.TYPE_CHECKING:
     from decimal import Decimal
 executor = EXECUTOR
-executor.submit(abs, 1).result(60)
+executor.submit(abs, 1).result(120)
 
 def attempt(function, *args):
     try:
@@ -25,7 +25,7 @@ def attempt(function, *args):
         return repr(error)
 
 def compare(function, *args):
-    there = executor.submit(attempt, function, *args).result(60)
+    there = executor.submit(attempt, function, *args).result(120)
     assert there == attempt(function, *args), (args, there, attempt(function, *args))
 
 def hints(thing): return typing.get_type_hints(thing)
@@ -114,11 +114,11 @@ compare(lambda: (Branch(Tree()), dataclasses.asdict(Priced(3)), Nested.__value__
 compare(lambda: (Box[int]().get(1), Box.__type_params__[0].__bound__, Box.__type_params__[1].__constraints__))
 compare(lambda: dataclasses.fields(Tree)[0].type.evaluate())
 compare(lambda: dataclasses.fields(Priced)[0].default is dataclasses.MISSING)
-assert executor.submit(Branch, Tree()).result(60) == Branch(Tree())
+assert executor.submit(Branch, Tree()).result(120) == Branch(Tree())
 
 evaluated = []
 def lazy(value: evaluated.append(1)): return evaluated
-assert executor.submit(lazy, 1).result(60) == evaluated == []
+assert executor.submit(lazy, 1).result(120) == evaluated == []
 """
 
 QUOTED = """
@@ -127,7 +127,7 @@ lock = threading.Lock()
 class Unsendable:
     def use(self): return lock
 def plain(value: "Unsendable"): return value
-assert executor.submit(plain, 1).result(60) == 1
+assert executor.submit(plain, 1).result(120) == 1
 
 def quoted(value: "typing.List[Later]", lock: "int") -> typing.Optional["Holder"]: pass
 @dataclasses.dataclass

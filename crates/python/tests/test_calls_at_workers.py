@@ -29,7 +29,7 @@ def run(script: str) -> str:
     """What a program prints that has an executor at a worker of a federation, and one at a worker that was started apart."""
     Path("script.py").write_text(textwrap.dedent(script))
     process = python("import runpy; runpy.run_path('script.py', run_name='__main__')")
-    out, err = process.communicate(timeout=60)
+    out, err = process.communicate(timeout=120)
     assert process.returncode == 0, err
     return out
 
@@ -107,19 +107,19 @@ def test_an_initializer_of_the_program_is_called_and_no_call_changes_the_next(ho
 def test_a_function_of_this_host_has_the_surroundings_of_the_program(executor: muster.Executor, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PLACE", "here")
     Path("given").write_text("given")
-    seen = executor.submit(lambda: (os.getcwd(), os.environ["PLACE"], Path("given").read_text())).result(30)
+    seen = executor.submit(lambda: (os.getcwd(), os.environ["PLACE"], Path("given").read_text())).result(120)
     assert seen == (os.getcwd(), "here", "given")
     Path("settings.py").write_text("GRAVITY = 9.81\ndef weight(mass):\n    return mass * GRAVITY\n")
     monkeypatch.syspath_prepend(str(Path.cwd()))
     import settings  # type: ignore[import-not-found]
 
     settings.GRAVITY = 2.0
-    assert executor.submit(settings.weight, 3).result(30) == 6.0
+    assert executor.submit(settings.weight, 3).result(120) == 6.0
     settings.GRAVITY = 3.0
-    assert executor.submit(settings.weight, 3).result(30) == 9.0
+    assert executor.submit(settings.weight, 3).result(120) == 9.0
     with multiprocessing.Manager() as manager:
         queue = manager.Queue()
-        executor.submit(lambda given: given.put(5), queue).result(30)
+        executor.submit(lambda given: given.put(5), queue).result(120)
         assert queue.get() == 5
 
 
@@ -129,7 +129,7 @@ def test_what_a_function_prints_appears_here(executor: muster.Executor, capsys: 
         sys.stderr.write("told\n")
         return 3
 
-    assert executor.submit(speak).result(30) == 3
+    assert executor.submit(speak).result(120) == 3
     assert capsys.readouterr() == ("said\n", "told\n")
 
 
@@ -144,11 +144,11 @@ def test_files_go_along_and_come_back(executor: muster.Executor) -> None:
 
     for which in (executor, muster.Executor(1)):
         own = which.with_files(inputs=["common"], outputs={"result": "kept/result"}, env={"MORE": " and "})
-        assert own.submit(work, name="more").result(30) == ["common", "result"]
+        assert own.submit(work, name="more").result(120) == ["common", "result"]
         assert Path("kept/result").read_text() == "common and more"
         Path("kept/result").unlink()
-        assert which.submit(lambda: "MORE" in os.environ).result(30) is False
-        assert isinstance(own.submit(len, "abc").exception(30), Exception), "there is no result"
+        assert which.submit(lambda: "MORE" in os.environ).result(120) is False
+        assert isinstance(own.submit(len, "abc").exception(120), Exception), "there is no result"
     which.shutdown()
 
 
@@ -163,23 +163,23 @@ def test_modules_registered_by_value_go_along(home: Path, monkeypatch: pytest.Mo
         words = [os.environ["MUSTER_BIN"], "worker", f"127.0.0.1:{queue.port}", "--state-dir", str(home / "worker")]
         with subprocess.Popen(words, stderr=subprocess.DEVNULL) as worker, queue.executor(python=sys.executable) as executor:
             with pytest.raises(ModuleNotFoundError):
-                executor.submit(helper.double, 3).result(30)
-            assert executor.submit(os.getcwd).result(30) != os.getcwd()
+                executor.submit(helper.double, 3).result(120)
+            assert executor.submit(os.getcwd).result(120) != os.getcwd()
             cloudpickle.register_pickle_by_value(helper)
             try:
-                assert executor.submit(helper.double, 3).result(30) == 6
+                assert executor.submit(helper.double, 3).result(120) == 6
             finally:
                 cloudpickle.unregister_pickle_by_value(helper)
                 worker.terminate()
 
 
 def test_calls_that_run_are_killed_and_not_cancelled(executor: muster.Executor) -> None:
-    executor.submit(abs, 1).result(30)
+    executor.submit(abs, 1).result(120)
     running, waiting = executor.submit(time.sleep, 1000), executor.submit(time.sleep, 1000)
     until("it runs", running.running)
     assert not running.cancel() and running.kill() and running.cancelled()
     assert waiting.kill()
-    assert executor.submit(abs, -2).result(30) == 2, "there is room again"
+    assert executor.submit(abs, -2).result(120) == 2, "there is room again"
 
 
 def test_a_program_that_gives_up_on_a_queue_without_workers_ends(home: Path) -> None:
@@ -191,7 +191,7 @@ queue = muster.Queue()
     executor.submit(abs, 1).result(timeout=0.5)
 """
         process = python(script)
-        _, err = process.communicate(timeout=30)
+        _, err = process.communicate(timeout=120)
         assert process.returncode == 1 and "TimeoutError" in err
 
 
@@ -204,12 +204,12 @@ def test_an_initializer_runs_once_in_each_process(executor: muster.Executor) -> 
         assert list(own.map(lambda _: sys.begun, range(3))) == [["yes"]] * 3  # type: ignore[attr-defined]
     with pytest.raises(concurrent.futures.BrokenExecutor):
         with queue.executor(python="/no/such/python") as other:
-            other.submit(abs, 1).result(30)
+            other.submit(abs, 1).result(120)
 
 
 def test_calls_that_need_more_than_a_core_have_workers_that_large(home: Path) -> None:
     with muster.Executor(cores=3, memory="10 MB") as executor:
-        assert executor.submit(abs, -1).result(30) == 1
+        assert executor.submit(abs, -1).result(120) == 1
 
 
 def test_no_more_calls_run_side_by_side_than_was_said(home: Path) -> None:
@@ -250,7 +250,7 @@ def test_what_a_call_prints_appears_line_by_line_while_it_runs(
     until("it is seen", lambda: read() == {"out": "one\n", "err": "WARNING:root:logged\n"})
     assert future.running()
     go.touch()
-    assert future.result(30) == 3
+    assert future.result(120) == 3
     assert read() == {"out": "one\ntwo\nthree\n", "err": "WARNING:root:logged\n"}
 
 

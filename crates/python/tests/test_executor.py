@@ -40,7 +40,7 @@ class Odd(Exception):
 
 def test_values_come_back_in_order(executor: Executor) -> None:
     assert isinstance(executor, concurrent.futures.Executor)
-    assert executor.submit(pow, 2, exp=10).result(30) == 1024
+    assert executor.submit(pow, 2, exp=10).result(120) == 1024
     assert list(executor.map(math.sqrt, range(100))) == [math.sqrt(x) for x in range(100)]
     assert list(executor.map(lambda x, y: x + y, [1, 2, 3], [10, 20, 30], chunksize=2)) == [11, 22, 33]
     factor = 3
@@ -54,27 +54,27 @@ def test_exceptions_come_back_as_themselves(executor: Executor) -> None:
         raise KeyError("here", 5)
 
     future = executor.submit(fail)
-    error = future.exception(30)
+    error = future.exception(120)
     assert isinstance(error, KeyError) and error.args == ("here", 5)
     assert isinstance(error.__cause__, muster.RemoteError) and 'raise KeyError("here", 5)' in str(error.__cause__)
 
     def odd() -> None:
         raise Odd(1, 2)
 
-    error = executor.submit(odd).exception(30)
+    error = executor.submit(odd).exception(120)
     assert type(error) is Odd and error.args == ("odd",) and error.two == 2
     with pytest.raises(SystemExit, match="3"):
-        executor.submit(sys.exit, 3).result(30)
+        executor.submit(sys.exit, 3).result(120)
     with pytest.raises(ZeroDivisionError):
         list(executor.map(lambda x: 1 // x, [1, 0, 2]))
-    assert executor.submit(abs, -1).result(30) == 1
+    assert executor.submit(abs, -1).result(120) == 1
 
 
 def test_long_arguments_functions_and_values_travel_as_files(executor: Executor) -> None:
     block = os.urandom(1 << 20)
-    assert executor.submit(lambda data: data[::-1], block).result(30) == block[::-1]
+    assert executor.submit(lambda data: data[::-1], block).result(120) == block[::-1]
     table = {number: str(number) * 50 for number in range(2000)}
-    assert executor.submit(lambda number: table[number], 1999).result(30) == table[1999]
+    assert executor.submit(lambda number: table[number], 1999).result(120) == table[1999]
 
 
 def test_processes_stay_and_prints_do_not_disturb(executor: Executor) -> None:
@@ -83,9 +83,9 @@ def test_processes_stay_and_prints_do_not_disturb(executor: Executor) -> None:
         os.write(1, b"and this")
         return os.getpid()
 
-    pids = {executor.submit(who).result(30) for _ in range(20)}
+    pids = {executor.submit(who).result(120) for _ in range(20)}
     assert len(pids) <= 2, "each worker has one process"
-    assert executor.submit(os.read, 0, 10).result(30) == b"", "standard input is empty"
+    assert executor.submit(os.read, 0, 10).result(120) == b"", "standard input is empty"
 
 
 def test_what_cannot_be_made_again_harms_no_other_call(executor: Executor) -> None:
@@ -101,10 +101,10 @@ def test_what_cannot_be_made_again_harms_no_other_call(executor: Executor) -> No
             return sys.exit, (3,)
 
     strange, leaving, plain = executor.submit(fail), executor.submit(abs, Leaving()), executor.submit(abs, -1)
-    assert type(strange.exception(30)) is Strange
+    assert type(strange.exception(120)) is Strange
     with pytest.raises(muster.WorkerCrashed, match="could not be unpickled: SystemExit"):
-        leaving.result(30)
-    assert plain.result(30) == 1
+        leaving.result(120)
+    assert plain.result(120) == 1
 
     def fork() -> str:
         child = os.fork()
@@ -113,16 +113,16 @@ def test_what_cannot_be_made_again_harms_no_other_call(executor: Executor) -> No
         os.waitpid(child, 0)
         return "parent"
 
-    assert executor.submit(fork).result(30) == "parent"
+    assert executor.submit(fork).result(120) == "parent"
     with pytest.raises(muster.WorkerCrashed, match="signal 9"):
-        executor.submit(lambda: os.kill(os.getpid(), 9)).result(30)
+        executor.submit(lambda: os.kill(os.getpid(), 9)).result(120)
 
 
 def test_modules_of_the_current_directory_are_found(home: Path) -> None:
     Path("mine.py").write_text("def answer():\n    return 42\n")
     script = "import muster, mine\nwith muster.Executor(workers=1) as executor: print(executor.submit(mine.answer).result())"
     process = python(script)
-    out, err = process.communicate(timeout=30)
+    out, err = process.communicate(timeout=120)
     assert (out, process.returncode) == ("42\n", 0), err
 
 
@@ -134,7 +134,7 @@ for number in range(3):
     executor.submit(lambda number: (time.sleep(0.1), open(f"{here}/{number}", "w").close()), number)
 """
     process = python(script.replace("{here}", str(Path.cwd())))
-    out, err = process.communicate(timeout=30)
+    out, err = process.communicate(timeout=120)
     assert (out, err, process.returncode) == ("", "", 0)
     assert sorted(path.name for path in Path.cwd().iterdir()) == ["0", "1", "2"]
 
@@ -144,19 +144,19 @@ def test_callbacks_may_call_and_cancelled_calls_are_done(executor: Executor) -> 
     first = executor.submit(abs, -1)
     first.add_done_callback(lambda future: second.append(executor.submit(abs, -future.result() - 1)))
     until("the callback has run", lambda: second)
-    assert second[0].result(30) == 2
+    assert second[0].result(120) == 2
     sleeping = [executor.submit(time.sleep, 1000) for _ in range(5)]
     sleeping[0].add_done_callback(lambda _: second.append(executor.submit(abs, -3)))
     assert all(future.kill() for future in reversed(sleeping))
     done, rest = concurrent.futures.wait(sleeping, 10)
-    assert len(done) == 5 and not rest and second[1].result(30) == 3
+    assert len(done) == 5 and not rest and second[1].result(120) == 3
 
 
 def test_a_process_that_dies_fails_its_call_alone(executor: Executor) -> None:
     with pytest.raises(BrokenProcessPool, match="exit code 3"):
-        executor.submit(os._exit, 3).result(30)
+        executor.submit(os._exit, 3).result(120)
     with pytest.raises(muster.WorkerCrashed, match="signal 11"):
-        executor.submit(lambda: os.kill(os.getpid(), 11)).result(30)
+        executor.submit(lambda: os.kill(os.getpid(), 11)).result(120)
     assert list(executor.map(abs, range(-5, 0))) == [5, 4, 3, 2, 1]
 
 
@@ -169,26 +169,26 @@ def test_calls_that_run_are_killed_and_not_cancelled(home: Path) -> None:
         assert running.running() and not running.cancel() and not running.done()
         assert not waiting.running() and waiting.cancel() and waiting.cancelled()
         assert running.kill() and running.cancelled() and not running.running()
-        assert executor.submit(abs, -2).result(30) == 2, "there is room again"
+        assert executor.submit(abs, -2).result(120) == 2, "there is room again"
         with pytest.raises(concurrent.futures.CancelledError):
             running.result()
         with pytest.raises(concurrent.futures.CancelledError):
             running.exception()
         until("the process is gone", lambda: not Path(f"/proc/{pid}").exists())
         done = executor.submit(abs, 1)
-        assert done.result(30) == 1 and not done.cancel() and not done.kill() and done.result() == 1
+        assert done.result(120) == 1 and not done.cancel() and not done.kill() and done.result() == 1
 
 
 def test_what_cannot_be_sent_says_which_name(executor: Executor) -> None:
     with pytest.raises(TypeError, match="not callable"):
         executor.submit(3)  # type: ignore[arg-type]
     with pytest.raises(TypeError, match="argument 1, of type generator, cannot be sent"):
-        executor.submit(abs, (number for number in range(3))).result(30)
+        executor.submit(abs, (number for number in range(3))).result(120)
     with pytest.raises(pickle.PicklingError, match=r"the argument file\['log'\], of type socket"):
-        executor.submit(dict, file={"log": socket.socket()}).result(30)
+        executor.submit(dict, file={"log": socket.socket()}).result(120)
     lock = threading.Lock()
     with pytest.raises(TypeError, match="the variable lock, of type lock"):
-        executor.submit(lambda: lock).result(30)
+        executor.submit(lambda: lock).result(120)
     with pytest.raises(ValueError, match="chunksize"):
         executor.map(abs, [1], chunksize=0)
 
@@ -246,19 +246,19 @@ def test_an_executor_can_be_made_by_a_call(executor: Executor) -> None:
         with muster.Executor(workers=1) as inner:
             return list(inner.map(lambda x: -x, [1, 2]))
 
-    assert executor.submit(nested).result(60) == [-1, -2]
+    assert executor.submit(nested).result(120) == [-1, -2]
 
 
 def test_a_call_without_a_waiting_future_is_cancelled(home: Path) -> None:
     with Executor(workers=1) as executor:
         with pytest.raises(concurrent.futures.TimeoutError):
             list(executor.map(time.sleep, [1, 1000], timeout=0.3))
-        assert executor.submit(abs, -1).result(30) == 1
+        assert executor.submit(abs, -1).result(120) == 1
         values = executor.map(abs, range(50_000))
         assert next(values) == 0
         begun = time.monotonic()
         values.close()
-        assert executor.submit(abs, -1).result(30) == 1
+        assert executor.submit(abs, -1).result(120) == 1
         assert time.monotonic() - begun < 20, "not one after another"
 
 
@@ -285,7 +285,7 @@ with muster.Executor(1) as executor:
     print(executor.submit(lambda: link).exception())
 """
     Path("script.py").write_text(script)
-    process = subprocess.run([sys.executable, "script.py"], capture_output=True, text=True, timeout=30)
+    process = subprocess.run([sys.executable, "script.py"], capture_output=True, text=True, timeout=120)
     assert process.stdout.splitlines() == [
         "2", "60", "True ['new', 'below']",
         "the global link, of type Connection, cannot be sent to a worker: cannot pickle 'sqlite3.Connection' object",
@@ -306,7 +306,7 @@ with muster.Executor(1) as executor:
     print(gone() is None, executor.submit(lambda: len(used.data)).result())
 """
     Path("s.py").write_text(script)
-    process = subprocess.run([sys.executable, "s.py"], capture_output=True, text=True, timeout=30)
+    process = subprocess.run([sys.executable, "s.py"], capture_output=True, text=True, timeout=120)
     assert (process.stdout, process.returncode) == ("1\nTrue 10000000\n", 0), process.stderr
 
 
@@ -325,7 +325,7 @@ executor = muster.Executor(2)
         until("it runs", lambda: Path("begun-0").exists())
         begun = time.monotonic()
         process.send_signal(signal.SIGINT)
-        _, err = process.communicate(timeout=30)
+        _, err = process.communicate(timeout=120)
         assert "KeyboardInterrupt" in err and process.returncode != 0, err
         assert time.monotonic() - begun < 15, count
         Path("begun-0").unlink()
@@ -363,7 +363,7 @@ def test_a_queue_runs_programs_and_functions_together(federation: muster.Federat
         assert list(values) == list(range(50, 0, -1))
         assert federation.empty() and federation.wait(0) is None
     federation.submit("echo after")
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.stdout == "after\n", "the executor was a guest"
 
 
@@ -387,7 +387,7 @@ def test_another_version_of_python_is_refused_before_anything_is_sent(home: Path
         futures = [executor.submit(abs, number) for number in range(3)]
         for future in futures:
             with pytest.raises(muster.WrongPython, match="the worker's is 0.9"):
-                future.result(30)
+                future.result(120)
     version = "%d.%d" % sys.version_info[:2]
     assert seen.read_text() == repr([version]), "no function was sent"
 
@@ -395,14 +395,14 @@ def test_another_version_of_python_is_refused_before_anything_is_sent(home: Path
 def test_a_python_that_is_not_there_says_so(home: Path) -> None:
     with Executor(workers=1, python="/no/such/python") as executor:
         with pytest.raises(muster.WorkerCrashed, match="/no/such/python was not found"):
-            executor.submit(abs, 1).result(30)
+            executor.submit(abs, 1).result(120)
 
 
 def test_a_call_has_its_limits(home: Path) -> None:
     with Executor(workers=1, time_limit=0.5) as executor:
         with pytest.raises(muster.WorkerCrashed, match="ran longer than its time limit"):
-            executor.submit(time.sleep, 100).result(30)
-        assert executor.submit(abs, -3).result(30) == 3
+            executor.submit(time.sleep, 100).result(120)
+        assert executor.submit(abs, -3).result(120) == 3
 
 
 def test_an_initializer_that_fails_is_an_error_of_each_call(home: Path) -> None:

@@ -27,7 +27,7 @@ def test_a_task_gives_the_same_file_through_every_front_end() -> None:
         task.specify_output_file("out")
         queue.submit(task)
         with subprocess.Popen([_binary.find(), "worker", f"127.0.0.1:{queue.port}"]) as worker:
-            assert queue.wait(60).return_status == 0
+            assert queue.wait(120).return_status == 0
             worker.terminate()
 
     Path("Makeflow").write_text("out: make-out\n\tsh make-out\n")
@@ -51,7 +51,7 @@ def test_a_task_gives_the_same_file_through_every_front_end() -> None:
     finally:
         for daemon in daemons:
             daemon.terminate()
-            daemon.wait(30)
+            daemon.wait(120)
 
     assert found == dict.fromkeys(front_ends, found["bash"])
 
@@ -61,4 +61,4 @@ def test_a_result_that_replaces_that_of_another_open_task_is_named(federation: m
         gate = f"until [ -e {Path('go').resolve()} ]; do sleep 0.05; done"
         federation.submit_all(muster.Task(f"{gate}; echo {n} > same", output="same") for n in range(2))
         Path("go").touch()
-        assert all(result.ok for result in federation.as_completed(timeout=60))
+        assert all(result.ok for result in federation.as_completed(timeout=120))

@@ -64,7 +64,7 @@ def test_calls_go_to_the_workers_that_can_run_them(queue, has_foreman):
             stack.enter_context(worker(port, name, interpreter))
         until("they are connected", lambda: queue.stats().workers == 3)
         with queue.executor(python="the-python") as executor:
-            assert list(executor.map(lambda value: 2 * value, range(60), timeout=60)) == list(range(0, 120, 2))
+            assert list(executor.map(lambda value: 2 * value, range(60), timeout=120)) == list(range(0, 120, 2))
         assert 1 <= Path("other/the-python.starts").read_text().count("\n") < 15
 
 
@@ -72,14 +72,14 @@ def test_the_program_is_told_if_no_worker_can_run_its_calls(queue, capsys):
     with worker(queue.port, "other", OTHER_VERSION), queue.executor(python="the-python") as executor:
         for _ in range(2):
             with pytest.raises(muster.WrongPython, match=r"3\.2"):
-                executor.submit(abs, -1).result(60)
+                executor.submit(abs, -1).result(120)
         with worker(queue.port, "bare", BARE):
             until("it is connected", lambda: queue.stats().workers == 2)
-            assert executor.submit(abs, -1).result(60) == 1
+            assert executor.submit(abs, -1).result(120) == 1
         future = executor.submit(abs, -2)
         until("it is said", lambda: "no worker can run them" in capsys.readouterr().err)
         with worker(queue.port, "again", BARE):
-            assert future.result(60) == 2
+            assert future.result(120) == 2
 
 
 @pytest.mark.parametrize(
@@ -94,14 +94,14 @@ def test_a_worker_prefers_the_interpreter_of_the_program(queue, monkeypatch, own
         path.chmod(0o755)
     monkeypatch.setattr(sys, "executable", str(path))
     with worker(queue.port, "w", MARKED.replace("MARK", "worker"), "python3"), queue.executor(python=python) as executor:
-        assert executor.submit(os.getenv, "STARTED_AS").result(60) == expected
+        assert executor.submit(os.getenv, "STARTED_AS").result(120) == expected
 
 
 def test_the_program_is_told_if_neither_interpreter_fits(queue, monkeypatch):
     monkeypatch.setattr(sys, "executable", "/no/such/python")
     with worker(queue.port, "other", OTHER_VERSION, "python3"), queue.executor() as executor:
         with pytest.raises(muster.WrongPython, match=r"3\.2"):
-            executor.submit(abs, -1).result(60)
+            executor.submit(abs, -1).result(120)
 
 
 def test_listings_show_the_name_of_the_function(queue):

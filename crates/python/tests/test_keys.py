@@ -23,7 +23,7 @@ def open_queue(request: pytest.FixtureRequest, home: Path) -> Iterator[Callable[
     yield lambda: muster.connect("p")
     for process in (worker, master):
         process.terminate()
-        process.wait(30)
+        process.wait(120)
 
 
 def chain(queue: muster.Queue, first: int = 0, gated: int = 0) -> list[Task]:
@@ -41,7 +41,7 @@ def chain(queue: muster.Queue, first: int = 0, gated: int = 0) -> list[Task]:
 def finish(queue: muster.Queue, tasks: list[Task]) -> list[int]:
     """Lets the steps end, checks that they continue each other, and returns the master's numbers."""
     Path("go").touch()
-    results = {result.id: result for result in queue.as_completed(timeout=60)}
+    results = {result.id: result for result in queue.as_completed(timeout=120)}
     lines = [Path(f"{step}.txt").read_text().splitlines() for step in range(3)]
     assert len(lines[2]) == 3 and lines[:2] == [lines[2][:1], lines[2][:2]]
     assert queue.empty()
@@ -101,7 +101,7 @@ def test_each_key_gives_one_result_after_a_failure_of_the_program(open_queue: Ca
 
     with open_queue() as queue:
         submit(queue, 4)
-        assert sorted(int(result.stdout) for result in queue.as_completed(timeout=60)) == [0, 1, 2, 3]
+        assert sorted(int(result.stdout) for result in queue.as_completed(timeout=120)) == [0, 1, 2, 3]
         assert queue.wait_for(submit(queue, 1)[0], 60).stdout == "0\n"
     assert len(Path("ran").read_text().split()) == 6
 
@@ -114,7 +114,7 @@ def test_a_program_that_submits_no_key_gets_the_results_that_were_not_taken() ->
 
     with muster.Federation.local(project="p", workers=1) as queue:
         assert len(queue) == 2
-        assert sorted(result.stdout for result in queue.as_completed(timeout=60)) == ["0\n", "2\n"]
+        assert sorted(result.stdout for result in queue.as_completed(timeout=120)) == ["0\n", "2\n"]
 
 
 def test_two_open_tasks_cannot_share_a_key(federation: muster.Federation) -> None:

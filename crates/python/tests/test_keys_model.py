@@ -77,7 +77,7 @@ def test_u3_a_crash_repeats_nothing_and_a_new_run_computes_anew(sequence: int) -
     finally:
         for daemon in daemons:
             daemon.terminate()
-            daemon.wait(30)
+            daemon.wait(120)
 
 
 def start_daemons() -> list[subprocess.Popen[bytes]]:

@@ -34,7 +34,7 @@ print("closed", flush=True)
     process.send_signal(signal.SIGINT)
     assert process.stdout.readline() == "interrupted\n"
     assert time.monotonic() - begun < 2
-    out, err = process.communicate(timeout=20)
+    out, err = process.communicate(timeout=120)
     assert (out, err, process.returncode) == ("closed\n", "", 0)
     assert time.monotonic() - begun < 15
 
@@ -71,7 +71,7 @@ federation = muster.Federation.local(workers=1)
 federation.submit("sleep 1000")
 """
     process = python(script, env={**os.environ, "MARK_OF_TEST": mark})
-    out, err = process.communicate(timeout=20)
+    out, err = process.communicate(timeout=120)
     assert (out, err, process.returncode) == ("", "", 0)
     assert not marked(mark)
     assert not list((home / ".local/state/muster/queues").iterdir()), "its directory is gone"
@@ -87,10 +87,10 @@ queue.flush()
 os.kill(os.getpid(), 9)
 """
     process = python(script)
-    assert process.wait(20) == -9
+    assert process.wait(120) == -9
     with Federation.local(sites=1, workers=2, project="again") as federation:
         assert len(federation) == 10
-        first = federation.wait(20)
+        first = federation.wait(120)
         assert first is not None and first.ok and first.stdout == f"{first.tag}\n"
         rest = list(federation.as_completed())
         assert sorted(result.tag for result in [first, *rest]) == list(range(10))
@@ -98,7 +98,7 @@ os.kill(os.getpid(), 9)
         assert federation.empty()
         fresh = federation.submit("echo fresh")
         assert fresh.id == 11, "numbers go on"
-        result = federation.wait(20)
+        result = federation.wait(120)
         assert result is not None and result.stdout == "fresh\n"
     with Queue("again") as queue:
         assert queue.empty(), "what was taken does not come again"
@@ -108,7 +108,7 @@ def test_what_was_not_taken_comes_again(home: Path) -> None:
     with Federation.local(sites=1, workers=1, project="kept") as federation:
         for number in range(4):
             federation.submit(f"echo {number}", tag=number)
-        result = federation.wait(20)
+        result = federation.wait(120)
         assert result is not None
         taken = result.tag
     with Federation.local(sites=1, workers=1, project="kept") as federation:
@@ -138,14 +138,14 @@ def test_a_standing_master_is_used_by_its_name_and_by_its_address(home: Path, tm
             with muster.connect("standing") as one, muster.connect(address) as other:
                 one.submit("echo one")
                 other.submit("echo other")
-                first, second = one.wait(20), other.wait(20)
+                first, second = one.wait(120), other.wait(120)
                 assert first is not None and second is not None
                 assert (first.stdout, second.stdout) == ("one\n", "other\n")
                 assert one.wait(0) is None and other.wait(0) is None
                 with one.executor(python=sys.executable) as executor:
                     assert list(executor.map(abs, [-1, -2])) == [1, 2]
             worker.terminate()
-            worker.wait(20)
+            worker.wait(120)
         finally:
             master.terminate()
     with pytest.raises(ConnectionError):
@@ -168,14 +168,14 @@ def test_a_project_is_found_by_the_catalog(home: Path, tmp_path: Path, monkeypat
                     [binary, "worker", "--project", "found", "--state-dir", str(tmp_path / "w"), "--cores", "1"],
                     stderr=subprocess.DEVNULL,
                 )
-                result = queue.wait(30)
+                result = queue.wait(120)
                 assert result is not None and result.stdout == "by name\n"
                 with muster.connect("found") as other:
                     other.submit("echo connected")
-                    result = other.wait(30)
+                    result = other.wait(120)
                     assert result is not None and result.stdout == "connected\n"
                 worker.terminate()
-                worker.wait(20)
+                worker.wait(120)
         finally:
             catalog.terminate()
 

@@ -161,7 +161,7 @@ def test_map_starts_workers_that_are_large_enough() -> None:
 
 def test_an_executor_has_the_options_of_scheduling() -> None:
     with muster.Executor(1, feature="gpu", allocation="max", speculate=True, delay="1ms", prefer="home") as executor:
-        assert executor.submit(abs, -1).result(60) == 1
+        assert executor.submit(abs, -1).result(120) == 1
     with pytest.raises(ValueError, match="cannot be used with"):
         muster.Executor(speculate=True, fast_abort=2)
 

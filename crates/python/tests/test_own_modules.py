@@ -24,7 +24,7 @@ def at(*call):
     words = os.environ["MUSTER_BIN"], "worker", f"127.0.0.1:{queue.port}", "--cores", "1", "--state-dir", top / "worker"
     with subprocess.Popen(words, cwd=top, stderr=subprocess.DEVNULL) as worker:
         try:
-            return future.result(60)
+            return future.result(120)
         finally:
             worker.terminate()
             if not IS_SHARED:
@@ -93,7 +93,7 @@ def test_modules_read_their_data_files(is_shared):
         import package, settings
         def read(): return settings.read(), package.read()
         later = executor.submit(read)
-        assert at(read) == later.result(60) == ("beside", "within")
+        assert at(read) == later.result(120) == ("beside", "within")
         assert (at(lambda: package.__file__) == package.__file__) == IS_SHARED
         """)
 
@@ -131,14 +131,14 @@ def test_a_running_process_gets_new_and_reloaded_modules():
         words = os.environ["MUSTER_BIN"], "worker", f"127.0.0.1:{queue.port}", "--cores", "1", "--state-dir", top / "worker"
         worker = subprocess.Popen(words, cwd=top, stderr=subprocess.DEVNULL)
         atexit.register(worker.terminate)
-        assert executor.submit(first.value).result(60) == 1
-        assert isinstance(executor.submit(work).exception(60), ModuleNotFoundError)
+        assert executor.submit(first.value).result(120) == 1
+        assert isinstance(executor.submit(work).exception(120), ModuleNotFoundError)
         pathlib.Path("second.py").write_text("VALUE = 5")
         importlib.invalidate_caches()
-        assert executor.submit(work).result(60) == 5
+        assert executor.submit(work).result(120) == 5
         pathlib.Path("first.py").write_text("def value(): return 22")
         importlib.reload(first)
-        assert executor.submit(first.value).result(60) == 22
+        assert executor.submit(first.value).result(120) == 22
         """)
 
 

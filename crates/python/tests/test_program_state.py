@@ -18,7 +18,7 @@ def run(request):
     """Runs a script in which `at(function, *args)` is the result of a call."""
 
     def run_script(script):
-        start = f"import muster\n{EXECUTORS[request.param]}\nat = lambda *call: executor.submit(*call).result(60)\n"
+        start = f"import muster\n{EXECUTORS[request.param]}\nat = lambda *call: executor.submit(*call).result(120)\n"
         Path("script.py").write_text(start + textwrap.dedent(script))
         ended = subprocess.run([sys.executable, "script.py"], capture_output=True, text=True, timeout=120)
         assert ended.returncode == 0, ended.stderr
@@ -200,7 +200,7 @@ def test_a_sweep_over_a_small_part_of_a_large_global_is_seen_while_calls_are_ope
         model = Model()
         model.grid, model.parameters = numpy.zeros(50_000), {}
         futures = [executor.submit(lambda: model.parameters["T"]) for model.parameters["T"] in range(20)]
-        assert [future.result(60) for future in futures] == list(range(20))
+        assert [future.result(120) for future in futures] == list(range(20))
         """)
 
 
@@ -284,7 +284,7 @@ def test_each_process_has_its_own_random_numbers(run):
                 time.sleep(0.01)
             return random(), rand(), numpy.random.normal()
 
-        assert len({number for numbers in executor.map(draw, range(2), timeout=60) for number in numbers}) == 6
+        assert len({number for numbers in executor.map(draw, range(2), timeout=120) for number in numbers}) == 6
         assert at(lambda given: given.random(), numpy.random.default_rng(5)) == numpy.random.default_rng(5).random()
         """)
 
@@ -323,8 +323,8 @@ def test_only_what_a_call_needs_can_fail_it_and_that_fails_every_time(run):
             def __reduce__(self): return __import__, ("no_such_module",)
         broken = Unloadable()
         for _ in range(4):
-            assert "the global lock" in str(executor.submit(log).exception(60))
-            assert "no_such_module" in str(executor.submit(lambda: bool(broken)).exception(60))
+            assert "the global lock" in str(executor.submit(log).exception(120))
+            assert "no_such_module" in str(executor.submit(lambda: bool(broken)).exception(120))
             assert at(log_likelihood, 1) == 1
         """)
 
@@ -362,7 +362,7 @@ def test_an_object_that_was_put_is_loaded_once_and_its_arrays_are_read_only(run)
 
         future = executor.submit(len, executor.put([1, 2]))
         gc.collect()
-        assert future.result(60) == 2
+        assert future.result(120) == 2
         """)
 
 
@@ -420,4 +420,4 @@ with muster.Executor(2) as executor:
         executor.submit(fill, at).result()
 print(shared.sum())
 """
-    assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60) == "4.0\n"
+    assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=120) == "4.0\n"

@@ -18,7 +18,7 @@ from muster import Federation, Queue, Task
 
 def test_a_task_comes_back_once_with_all_that_is_known(federation: Federation) -> None:
     task = federation.submit("echo out; echo err >&2; exit 3", tag="mine")
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.task is task and task.result is result
     assert (result.ok, result.status, result.exit_code, result.signal) == (False, "exit", 3, None)
     assert (result.stdout, result.stderr, result.tag) == ("out\n", "err\n", "mine")
@@ -37,10 +37,10 @@ def test_words_are_run_as_they_are_and_a_text_by_the_shell(federation: Federatio
 
 
 def test_an_output_stays_at_its_site_for_tasks_to_come(federation: Federation) -> None:
-    made = federation.submit("seq 100000 > large", outputs={"large": muster.AT_SITE}) and federation.wait(20)
+    made = federation.submit("seq 100000 > large", outputs={"large": muster.AT_SITE}) and federation.wait(120)
     assert made is not None and made.ok and not made.outputs and not Path("large").exists()
     task = muster.Task("tail -n 1 in", inputs={"in": made.staying["large"]})
-    used = federation.submit(task) and federation.wait(20)
+    used = federation.submit(task) and federation.wait(120)
     assert used is not None and used.stdout == "100000\n", used
 
 
@@ -66,13 +66,13 @@ def test_files_go_along_and_come_back(federation: Federation) -> None:
         outputs=["sub.txt", "d", "*.log"],
     )
     assert task.result is None
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.ok and result.stdout == "one\ntwo\n"
     result = federation.submit(
         "cat data/one data/two mem > out; mkdir -p d; echo x > d/y; echo z > p.log",
         inputs={"data": "data", "mem": b"333"},
         outputs={"out": "here/result", "d": "here/dir", "*.log": "here"},
-    ) and federation.wait(20)
+    ) and federation.wait(120)
     assert result is not None and result.ok, result and result.stderr
     assert Path("here/result").read_text() == "122333"
     assert Path("here/dir/y").read_text() == "x\n" and Path("here/p.log").read_text() == "z\n"
@@ -89,10 +89,10 @@ def test_a_large_directory_arrives_whole(federation: Federation) -> None:
     Path("many/hollow/deep").mkdir(parents=True)
     Path("none").mkdir()
     federation.submit("ls -d none many/hollow/deep && ls -A none", inputs=["none", "many/hollow"])
-    result = federation.wait(30)
+    result = federation.wait(120)
     assert result is not None and result.stdout == "many/hollow/deep\nnone\n", result and result.stderr
     federation.submit("find many -type f | wc -l; cat many/*/f* | sort -n | tail -1; test -x many/0/f0", inputs=["many"])
-    result = federation.wait(30)
+    result = federation.wait(120)
     assert result is not None and result.ok and result.stdout == "601\n599\n", result and result.stderr
 
 
@@ -103,7 +103,7 @@ def test_inputs_have_their_permissions_times_and_links(federation: Federation) -
     os.utime("d/run", ns=(0, 1_500_000_000_123_456_789))
     Path("d/link").symlink_to("run")
     federation.submit("stat -c '%a %.Y' d/run; readlink d/link; echo more >> d/run", inputs=["d"])
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.stdout == "750 1500000000.123456789\nrun\n", result and result.stderr
 
 
@@ -111,12 +111,12 @@ def test_tasks_run_in_place(federation: Federation, monkeypatch: pytest.MonkeyPa
     monkeypatch.setenv("OWN", "mine")
     Path("in").write_text("1")
     task = {"inputs": ["in"], "outputs": ["out"], "in_place": True}
-    made = federation.submit("pwd; cat in > out; echo $OWN >> out", **task) and federation.wait(20)
+    made = federation.submit("pwd; cat in > out; echo $OWN >> out", **task) and federation.wait(120)
     assert made is not None and made.ok and made.stdout == f"{Path.cwd()}\n", made and made.stderr
     assert made.outputs == {"out": Path("out")} and Path("out").read_text() == "1mine\n"
-    left = federation.submit("true", **task) and federation.wait(20)
+    left = federation.submit("true", **task) and federation.wait(120)
     assert left is not None and left.status == "output_missing"
-    assert (federation.submit("true", allow_unchanged=True, **task) and federation.wait(20)).ok
+    assert (federation.submit("true", allow_unchanged=True, **task) and federation.wait(120)).ok
 
 
 def test_running_leaves_out_a_task_that_waits(federation: Federation) -> None:
@@ -139,7 +139,7 @@ def test_a_cancelled_task_brings_what_it_saves(federation: Federation) -> None:
     federation.submit(script, outputs=["out"], env={"HERE": str(Path.cwd())})
     until("it runs", Path("began").exists)
     assert federation.cancel() == 1 and federation.cancel() == 0
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.status == "cancelled" and Path("out").read_text() == "saved\n"
 
 
@@ -152,34 +152,34 @@ def test_an_interrupted_program_goes_on_with_what_it_has_saved(federation: Feder
 def test_a_program_has_its_grace_time(federation: Federation) -> None:
     script = "trap 'echo saved > out; exit' TERM; while :; do sleep 0.01; done"
     federation.submit(script, outputs=["out"], time_limit=0.3, grace=5)
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.status == "time_limit" and Path("out").read_text() == "saved\n"
     federation.submit("trap '' TERM; while :; do sleep 0.01; done", time_limit=0.2, grace=0.1)
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.status == "time_limit" and result.seconds < 5
 
 
 def test_a_missing_output_is_a_failure_that_says_which(federation: Federation) -> None:
     federation.submit("true", outputs=["nothing"])
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.status == "output_missing" and result.error == "did not leave its output nothing"
     assert result.exit_code == 0
 
 
 def test_fields_reach_the_task(federation: Federation) -> None:
     federation.submit("echo $A $CORES $MEMORY $DISK", env={"A": "b"}, cores=1, memory="512 MiB", disk="1 GB")
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.stdout == "b 1 512 953\n"
-    federation.submit("sleep 60", time_limit=0.3)
-    result = federation.wait(20)
+    federation.submit("sleep 600", time_limit=0.3)
+    result = federation.wait(120)
     assert result is not None and result.status == "time_limit"
     federation.submit("exit 1", retries=2)
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.attempts == 3
 
 
 def test_waiting_takes_the_time_that_it_is_given(federation: Federation) -> None:
-    federation.submit("sleep 60")
+    federation.submit("sleep 600")
     federation.flush()
     begun = time.monotonic()
     for _ in range(100):
@@ -189,7 +189,7 @@ def test_waiting_takes_the_time_that_it_is_given(federation: Federation) -> None
     assert federation.wait(0.1) is None
     assert 0.1 <= time.monotonic() - begun < 2
     assert federation.cancel() == 1
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.status == "cancelled" and result.error == "was cancelled"
 
 
@@ -199,7 +199,7 @@ def test_some_are_waited_for_and_the_others_stay(federation: Federation) -> None
     assert third is not None and third.stdout == "3\n"
     assert {result.tag for result in federation.as_completed(tasks[:2])} == {0, 1}
     assert {result.tag for result in federation.as_completed()} == {2, 4, 5}
-    slow = federation.submit("sleep 60")
+    slow = federation.submit("sleep 600")
     with pytest.raises(TimeoutError):
         list(federation.as_completed([slow], timeout=0.2))
     assert federation.cancel(slow) == 1
@@ -220,10 +220,10 @@ def test_nothing_is_lost_by_who_is_interrupted_while_it_waits(federation: Federa
 
 def test_a_result_is_given_once(federation: Federation) -> None:
     one, other = federation.submit("echo one"), federation.submit("echo other")
-    assert federation.wait_for(other, 20) is other.result
-    assert federation.wait_for(one, 20) is one.result and federation.wait_for(one, 20) is one.result
+    assert federation.wait_for(other, 120) is other.result
+    assert federation.wait_for(one, 120) is one.result and federation.wait_for(one, 120) is one.result
     assert federation.wait(0) is None and federation.empty()
-    slow = federation.submit("sleep 60")
+    slow = federation.submit("sleep 600")
     begun = time.monotonic()
     assert [result.stdout for result in federation.as_completed([one, other])] == ["one\n", "other\n"]
     with pytest.raises(ValueError, match="has not been submitted"):
@@ -235,14 +235,14 @@ def test_a_result_is_given_once(federation: Federation) -> None:
 def test_a_task_can_be_submitted_after_it_could_not_be(federation: Federation) -> None:
     Path("in").write_text("1")
     task = federation.submit("cat in", inputs=["in"])
-    first = federation.wait(20)
+    first = federation.wait(120)
     Path("in").unlink()
     with pytest.raises(FileNotFoundError):
         federation.submit(task)
     assert task.result is first and federation.empty()
     Path("in").write_text("2")
     federation.submit(task)
-    second = federation.wait(20)
+    second = federation.wait(120)
     assert second is not None and second.stdout == "2"
 
 
@@ -307,7 +307,7 @@ def test_coroutines_wait_together(federation: Federation) -> None:
 
 
 def test_how_things_stand(federation: Federation) -> None:
-    tasks = [federation.submit("sleep 60") for _ in range(5)]
+    tasks = [federation.submit("sleep 600") for _ in range(5)]
     federation.flush()
     stats = federation.stats()
     assert stats.submitted == 5 and stats.ended == 0
@@ -326,9 +326,9 @@ def test_a_task_may_be_submitted_again_when_it_has_come_back(federation: Federat
     federation.submit(task)
     with pytest.raises(ValueError, match="has not been returned yet"):
         federation.submit(task)
-    first = federation.wait(20)
+    first = federation.wait(120)
     federation.submit(task)
-    second = federation.wait(20)
+    second = federation.wait(120)
     assert first is not None and second is not None and first.id != second.id
 
 
@@ -404,7 +404,7 @@ def test_a_forked_child_is_told_and_the_parent_goes_on(federation: Federation) -
     os.waitpid(child, 0)
     assert "before a fork" in os.read(read, 1000).decode()
     federation.submit("echo parent")
-    result = federation.wait(20)
+    result = federation.wait(120)
     assert result is not None and result.stdout == "parent\n"
 
 
@@ -412,7 +412,7 @@ def test_many_queues_live_in_one_process(home: Path) -> None:
     with Federation.local(sites=0, workers=1) as one, Federation.local(sites=0, workers=1) as other:
         one.submit("echo one")
         other.submit("echo other")
-        first, second = one.wait(20), other.wait(20)
+        first, second = one.wait(120), other.wait(120)
     assert first is not None and second is not None
     assert (first.stdout, second.stdout) == ("one\n", "other\n")
     with pytest.raises(muster.MusterError, match="closed"):
@@ -441,7 +441,7 @@ def test_a_result_that_an_earlier_release_has_pickled_names_its_failure(federati
 
 def test_results_are_copied_and_pickled_and_everything_says_what_it_is(federation: muster.Federation) -> None:
     task = federation.submit("echo out; echo err >&2; exit 3", tag={"x": 1}, outputs=["none*"])
-    result = federation.wait(30)
+    result = federation.wait(120)
     assert result is not None
     for same in (copy.copy(result), copy.deepcopy(result), pickle.loads(pickle.dumps(result))):
         assert same.row() == result.row() and (same.stdout, same.stderr, same.exit_code) == ("out\n", "err\n", 3)

@@ -28,7 +28,7 @@ def run(program: Path, executor: str) -> dict[str, object]:
     words = [sys.executable, "program.py"]
     # Or lines of several processes would be mixed there.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
-    process = subprocess.run(words, cwd=place, env=environment, capture_output=True, text=True, timeout=60)
+    process = subprocess.run(words, cwd=place, env=environment, capture_output=True, text=True, timeout=120)
     (place / "program.py").unlink()
     files = {str(path.relative_to(place)): path.read_bytes() for path in place.rglob("*") if path.is_file()}
     place.rename(f"{place}-{len(list(Path().iterdir()))}")
@@ -78,7 +78,7 @@ def test_a_notebook_does_the_same(home: Path) -> None:
     for executor in (HERE, THERE):
         notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(cell) for cell in cells])
         notebook.cells[0].source = notebook.cells[0].source.replace("EXECUTOR", executor)
-        nbclient.NotebookClient(notebook, timeout=60).execute()
+        nbclient.NotebookClient(notebook, timeout=120).execute()
         text = json.dumps([cell.outputs for cell in notebook.cells])
         told.append(sorted(re.findall(r"working \d|\[0, 2, 4\]|\"text/plain\": \"1\"", text)))
     assert told[0] == ['"text/plain": "1"', "[0, 2, 4]", "working 0", "working 1", "working 2"]

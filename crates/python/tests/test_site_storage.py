@@ -25,7 +25,7 @@ def results(tmp_path):
         master = listen("master", "--project", "fold")
         foreman = listen("foreman", "--site", "nd", "--parent", master, "--writable-data", f"results={directory}")
         daemons.append(subprocess.Popen([program, "worker", foreman]))
-        subprocess.run([program, "submit", "--wait", "--", "true"], check=True, timeout=60)
+        subprocess.run([program, "submit", "--wait", "--", "true"], check=True, timeout=120)
         yield directory
     finally:
         for daemon in reversed(daemons):

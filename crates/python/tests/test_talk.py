@@ -29,7 +29,7 @@ finally:
     for worker in workers:
         worker.terminate()
     for worker in workers:
-        worker.wait(20)
+        worker.wait(120)
 """
 
 

@@ -35,7 +35,7 @@ def working(queue: WorkQueue) -> Iterator[WorkQueue]:
 
 def ran(queue: WorkQueue, task: Task) -> Task:
     queue.submit(task)
-    back = queue.wait(20)
+    back = queue.wait(120)
     assert back is task
     return task
 
@@ -61,7 +61,7 @@ def test_a_watched_output_comes_while_its_task_runs(working: WorkQueue) -> None:
     log = Path("here/log")
     until("it is seen", lambda: log.exists() and log.read_text() == "one\n")
     go.touch()
-    assert working.wait(20) is task
+    assert working.wait(120) is task
     assert log.read_text() == "one\ntwo\n"
 
 
@@ -107,16 +107,16 @@ def test_results_say_what_happened(working: WorkQueue) -> None:
     task = Task("cat infile")
     task.specify_url(f"file://{Path.cwd()}/nowhere", "infile")
     assert ran(working, task).result == wq.WORK_QUEUE_RESULT_INPUT_MISSING and task.return_status == 1
-    task = Task("sleep 60")
+    task = Task("sleep 600")
     task.specify_end_time((time.time() + 1) * 1e6)
     assert ran(working, task).result == wq.WORK_QUEUE_RESULT_TASK_TIMEOUT and task.return_status == 9
-    task = Task("sleep 60")
+    task = Task("sleep 600")
     task.specify_running_time_max(1)
     assert ran(working, task).result_str == "MAX_WALL_TIME"
-    task = Task("sleep 60")
+    task = Task("sleep 600")
     task.specify_running_time(5e5)
     assert ran(working, task).result == wq.WORK_QUEUE_RESULT_TASK_MAX_RUN_TIME
-    task = Task("dd if=/dev/zero of=big bs=1M count=64 2>/dev/null; sleep 60")
+    task = Task("dd if=/dev/zero of=big bs=1M count=64 2>/dev/null; sleep 600")
     task.specify_disk(8)
     assert ran(working, task).result_str == "RESOURCE_EXHAUSTION"
     assert task.limits_exceeded is not None and task.limits_exceeded.disk == 8 and task.exhausted_attempts == 1
@@ -127,12 +127,12 @@ def test_an_end_time_ends_tasks_that_run_and_tasks_that_wait(queue: WorkQueue) -
     task.specify_end_time((time.time() + 0.3) * 1e6)
     queue.submit(task)
     begun = time.monotonic()
-    assert queue.wait(20) is task, "without workers it is returned"
+    assert queue.wait(120) is task, "without workers it is returned"
     assert task.result == wq.WORK_QUEUE_RESULT_TASK_TIMEOUT and time.monotonic() - begun < 5
     task = Task("true")
     task.specify_end_time(time.time() - 10)
     queue.submit(task)
-    assert queue.wait(20) is task and task.result_str == "END_TIME", "seconds, as version 3 had them"
+    assert queue.wait(120) is task and task.result_str == "END_TIME", "seconds, as version 3 had them"
 
 
 def test_a_task_is_what_it_was_said_to_be(working: WorkQueue) -> None:
@@ -187,7 +187,7 @@ def test_a_finished_task_may_be_submitted_again_and_an_unfinished_one_not(workin
     task = Task("echo again")
     numbers = {ran(working, task).id for _ in range(3)}
     assert len(numbers) == 3
-    slow = Task("sleep 60")
+    slow = Task("sleep 600")
     working.submit(slow)
     with pytest.raises(ValueError, match="has not been returned yet"):
         working.submit(slow)
@@ -198,7 +198,7 @@ def test_a_finished_task_may_be_submitted_again_and_an_unfinished_one_not(workin
 
 def test_wait_takes_the_time_that_it_is_given(working: WorkQueue) -> None:
     assert working.wait() is None and working.wait(5) is None, "there is nothing to wait for"
-    task = Task("sleep 60")
+    task = Task("sleep 600")
     working.submit(task)
     begun = time.monotonic()
     for _ in range(50):
@@ -286,7 +286,7 @@ def test_the_hierarchy_counts_the_workers_of_foremen(home: Path, tmp_path: Path)
             for process in [*workers, foreman]:
                 process.terminate()
             for process in [*workers, foreman]:
-                process.wait(20)
+                process.wait(120)
 
 
 def test_categories_bound_resources_and_numbers(working: WorkQueue) -> None:
@@ -314,7 +314,7 @@ def test_categories_bound_resources_and_numbers(working: WorkQueue) -> None:
     assert working.stats_category("one").tasks_waiting + working.stats_category("one").tasks_running == 3
     statuses = []
     while not working.empty():
-        back = working.wait(20)
+        back = working.wait(120)
         assert back is not None
         statuses.append(back.return_status)
     assert statuses == [0, 0, 0], "never two at a time"
@@ -360,7 +360,7 @@ def test_blocked_hosts_get_no_tasks(working: WorkQueue) -> None:
     working.submit(task)
     assert working.wait(0.3) is None and working.task_state(task.id) == wq.WORK_QUEUE_TASK_READY
     working.unblock_host()
-    assert working.wait(20) is task
+    assert working.wait(120) is task
     wq.work_queue_block_host_with_timeout(working, first, 1)
     wq.work_queue_block_host(working, second)
     assert ran(working, Task("true")).hostname == first, "after a second"
@@ -385,7 +385,7 @@ def test_a_host_stays_blocked_when_the_queue_gets_a_name(home: Path) -> None:
             until("there is one", lambda: queue.stats.workers_connected == 1)
             assert queue.wait(0.3) is None
             queue.unblock_host("factory-1")
-            assert queue.wait(20) is not None
+            assert queue.wait(120) is not None
 
 
 def test_a_queue_has_a_name_and_ports(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -520,7 +520,7 @@ import time, work_queue
 factory = work_queue.Factory(manager_host_port="{address}")
 factory.min_workers = 1
 factory.start()
-time.sleep(60)
+time.sleep(600)
 """)
     until("there is one", lambda: queue.stats.workers_connected == 1)
     program.kill()
@@ -538,10 +538,10 @@ def test_a_factory_waits_for_its_manager_and_ends_no_worker_that_is_busy(home: P
             gate = Path.cwd() / "gate"
             for number in range(3):
                 queue.submit(Task(f"while [ {number} = 0 ] && [ ! -e {gate} ]; do sleep 0.05; done"))
-            assert {task.id for task in (queue.wait(30), queue.wait(30)) if task is not None} == {2, 3}
+            assert {task.id for task in (queue.wait(120), queue.wait(120)) if task is not None} == {2, 3}
             until("the idle ones have gone", lambda: queue.stats.workers_connected == 1)
             gate.touch()
-            task = queue.wait(30)
+            task = queue.wait(120)
             assert task is not None and task.id == 1 and task.total_submissions == 1
 
 
@@ -596,7 +596,7 @@ def test_workers_are_admitted_by_the_password(home: Path, tmp_path: Path, monkey
         friend = subprocess.Popen([*words, "-P", str(right), "-s", str(tmp_path)])
         try:
             queue.submit(Task("echo $HOME"))
-            task = queue.wait(30)
+            task = queue.wait(120)
             assert task is not None and task.output == f"{tmp_path / 'elsewhere'}\n"
             assert queue.stats.workers_connected == 1
             environ = Path(f"/proc/{friend.pid}/environ").read_bytes() + Path(f"/proc/{friend.pid}/cmdline").read_bytes()
@@ -605,7 +605,7 @@ def test_workers_are_admitted_by_the_password(home: Path, tmp_path: Path, monkey
             for process in (stranger, friend):
                 process.terminate()
             for process in (stranger, friend):
-                process.wait(20)
+                process.wait(120)
         keys = next((tmp_path / "elsewhere/.local/state/muster/passwords").iterdir())
         assert (keys / "authority.key").stat().st_mode & 0o777 == 0o600
     with WorkQueue(0) as queue, pytest.raises(ValueError, match="empty"):
@@ -620,7 +620,7 @@ def test_the_commands_that_launchers_call(queue: WorkQueue, tmp_path: Path) -> N
     work = [*command("worker", "-N", "launched", "-t", "10", "--cores", "1", "--memory", "500", "--disk", "500", "-b", "5")]
     with subprocess.Popen(work) as worker:
         queue.submit(Task("echo $MEMORY"))
-        task = queue.wait(30)
+        task = queue.wait(120)
         assert task is not None and task.return_status == 0
         told = subprocess.run(command("status"), capture_output=True, text=True, check=True).stdout.splitlines()
         assert told[0].split() == ["PROJECT", "HOST", "WAITING", "RUNNING", "COMPLETE", "WORKERS"]
@@ -629,12 +629,12 @@ def test_the_commands_that_launchers_call(queue: WorkQueue, tmp_path: Path) -> N
         assert "home" in told.stdout.splitlines()[1]
         told = subprocess.run(command("status", "-l", "-M", "launched"), capture_output=True, text=True)
         assert json.loads(told.stdout)[0]["tasks"]["accounted"] == 1
-        assert worker.wait(30) == 0, "it leaves when there is nothing to do"
+        assert worker.wait(120) == 0, "it leaves when there is nothing to do"
     fewer = command("factory", "-T", "local", "-M", "launched", "-w", "1", "-W", "1", "--factory-timeout", "2")
     with subprocess.Popen(fewer) as factory:
         queue.submit(Task("true"))
-        assert queue.wait(30) is not None
-        assert factory.wait(30) == 0
+        assert queue.wait(120) is not None
+        assert factory.wait(120) == 0
     for words, sentence, code in (
         (command("worker"), "give HOST PORT", 2),
         (command("worker", "-N", "unknown"), "unknown", 3),

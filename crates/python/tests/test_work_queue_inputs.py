@@ -25,7 +25,7 @@ def test_an_input_may_be_reused_or_deleted_after_submit(working: WorkQueue, tmp_
         task.specify_input_file(str(path if digit < "3" else path.parent), "input")
         working.submit(task)
     path.unlink()
-    assert sorted(working.wait(60).output for _ in range(6)) == list("012345")
+    assert sorted(working.wait(120).output for _ in range(6)) == list("012345")
 
 
 def test_an_open_file_in_an_input_directory_is_warned_of(working: WorkQueue, tmp_path: Path, capfd, monkeypatch) -> None:
@@ -37,7 +37,7 @@ def test_an_open_file_in_an_input_directory_is_warned_of(working: WorkQueue, tmp
         late.write("t=300")
         working.submit(task)
     monkeypatch.chdir("/")
-    assert working.wait(60) is task and "parts/late changed after submit" in capfd.readouterr().err
+    assert working.wait(120) is task and "parts/late changed after submit" in capfd.readouterr().err
 
 
 def test_an_input_that_was_still_being_written_is_warned_of(working: WorkQueue, tmp_path: Path, capfd) -> None:
@@ -51,7 +51,7 @@ def test_an_input_that_was_still_being_written_is_warned_of(working: WorkQueue, 
     with open(tmp_path / "late", "w") as late:
         late.write("t=300")
         submit("late")
-    measured = [working.wait(60).resources_measured for _ in range(2)]
+    measured = [working.wait(120).resources_measured for _ in range(2)]
     assert (measured[0].command, measured[0].category) == ("cat input", "default")
     said = capfd.readouterr().err
     assert said.count("changed after submit") == 1 and "late changed" in said

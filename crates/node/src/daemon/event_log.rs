@@ -567,7 +567,8 @@ mod tests {
         let early = log.read_lines(position).expect("a file").end;
 
         for task in 2..=400 {
-            log.add(&ended(task, task..task + 1), wall_ms()).expect("a disk");
+            log.add(&ended(task, task..task + 1), wall_ms())
+                .expect("a disk");
             let lines = log.read_lines(position).expect("a file");
             assert!(!lines.is_restart);
             read += &lines.text;
@@ -604,7 +605,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), 4_000).expect("a log");
         for task in 1..=100 {
-            log.add(&ended(task, task..task + 1), wall_ms()).expect("a disk");
+            log.add(&ended(task, task..task + 1), wall_ms())
+                .expect("a disk");
             assert!(log.bytes <= 4_000);
         }
         let tasks = found(&log);

@@ -13,6 +13,8 @@ const RARE: [Feature; 5] = [
     Feature::Speculation,
     Feature::FastAbort,
 ];
+/// The seeds that always run.
+const SEEDS_MIN: u64 = 500;
 /// The seeds within which every feature is reached. The test stops as soon as it has all.
 const COVERING_SEEDS_MAX: u64 = 2_000;
 
@@ -35,7 +37,9 @@ fn chaos_runs_break_no_promise_and_reach_every_feature_and_pair() {
         missing.extend(report.coverage.missing(Scope::World));
         missing
     };
-    while report.seeds < COVERING_SEEDS_MAX && !missing(&report).is_empty() {
+    while report.seeds < SEEDS_MIN
+        || (report.seeds < COVERING_SEEDS_MAX && !missing(&report).is_empty())
+    {
         report.merge(run_seeds(
             report.seeds..report.seeds + 1,
             &Profile::default(),
