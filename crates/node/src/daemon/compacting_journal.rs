@@ -189,11 +189,15 @@ fn compact<S: RecordedState>(
         record.encode(&mut bytes);
         bytes
     };
+    // This second copy of the state must not take memory while the disk is awaited.
+    let records = state.to_records();
+    drop(state);
+    let records = records.into_iter().map(encode).collect();
     if let Some(file) = synced_first {
         // Its entries for these records were written while the records were read.
         File::open(file)?.sync_data()?;
     }
-    compaction.write(state.to_records().into_iter().map(encode).collect())
+    compaction.write(records)
 }
 
 /// A journal shorter than this is left alone: it is read in a few milliseconds.
