@@ -10,7 +10,7 @@
 //! ```
 //!
 //! They append to the file that `MUSTER_SKIP_LOG` names. `cargo xtask test` reads it, lists the
-//! skipped cases, and decides whether they are failures. See `docs/internals/testing.md`.
+//! skipped cases, and decides whether they are failures. See `tests/README.md`.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;

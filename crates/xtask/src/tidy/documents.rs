@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{File, Finding};
 
-const DEPENDENCIES: &str = "docs/internals/dependencies.md";
+const DEPENDENCIES: &str = "DEPENDENCIES.md";
 const README: &str = "README.md";
 const README_LINES_MAX: usize = 120;
 const ERRORS: &str = "docs/errors/";
@@ -96,7 +96,7 @@ fn dependencies(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
     missing.chain(stale).collect()
 }
 
-/// Reads the name in the first cell of a row such as ``| `serde` | 1 | ...``.
+/// Reads the name in the first cell of a row such as ``| `serde` | ...``.
 fn row(line: &str) -> Option<&str> {
     line.strip_prefix("| `")?.split('`').next()
 }
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn a_dependency_without_a_reason_is_found() {
-        let why = "docs/internals/dependencies.md: add a row for `left-pad` that says why it is here, or drop the dependency.";
+        let why = "DEPENDENCIES.md: add a row for `left-pad` that says why it is here, or drop the dependency.";
         assert_eq!(found(&[], &["left-pad", "serde"]), [why]);
         let manifest = "[workspace]\n\n[workspace.dependencies]\nmuster-proto = { path = \"p\" }\nleft-pad = \"1\"\n\n[profile.dev]\nx = 1\n";
         assert_eq!(found(&[("Cargo.toml", manifest)], &["serde"]), [why]);
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn a_reason_without_a_dependency_is_found() {
-        let stale = "docs/internals/dependencies.md:3: delete the row of `serde`: no manifest of the workspace names it.";
+        let stale = "DEPENDENCIES.md:3: delete the row of `serde`: no manifest of the workspace names it.";
         assert_eq!(found(&[], &[]), [stale]);
     }
 

@@ -36,7 +36,7 @@ pub fn check(file: &File) -> Vec<Finding> {
         } else if test_end.is_some() && leaves_test(code) {
             let condition = lines[index.saturating_sub(CONDITION_LINES)..=index].concat();
             if !RECORDING_CALLS.iter().any(|call| condition.contains(call)) {
-                let what = "this ends a test early: record the skip with muster_testkit (docs/internals/testing.md).";
+                let what = "this ends a test early: record the skip with muster_testkit (tests/README.md).";
                 findings.push(Finding::at(file, index + 1, what));
             }
         }
