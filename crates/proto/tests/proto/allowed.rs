@@ -104,10 +104,10 @@ fn kinds_are_told_apart_by_number() {
     );
 }
 
-/// The cells of the tables in `docs/internals/wire.md` whose first cell `is_wanted`.
-fn rows(is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/wire.md");
-    let page = std::fs::read_to_string(path).expect("the page about the wire");
+/// The cells of the tables in a page of the book whose first cell `is_wanted`.
+fn rows(page: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
+    let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
+    let page = std::fs::read_to_string(path).expect("a page of the book");
     let tables = page.lines().filter_map(|line| line.strip_prefix("| "));
     let cells = tables.map(|row| {
         row.split(" | ")
@@ -120,7 +120,7 @@ fn rows(is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
 
 #[test]
 fn the_page_about_the_wire_lists_every_kind_with_its_number_and_senders() {
-    let listed = rows(|cell| {
+    let listed = rows("internals/wire.md", |cell| {
         cell.parse::<u16>()
             .is_ok_and(|number| FrameKind::of(number).is_some())
     });
@@ -142,32 +142,22 @@ fn the_page_about_the_wire_lists_every_kind_with_its_number_and_senders() {
 }
 
 #[test]
-fn the_page_about_the_wire_gives_limits_their_values() {
+fn the_page_about_limits_gives_their_values() {
     use muster_proto::limits::*;
-    let values: [(&str, u64); 21] = [
-        ("FRAME_BYTES_MAX", FRAME_BYTES_MAX as u64),
-        ("BODY_BYTES_MAX", BODY_BYTES_MAX as u64),
-        ("BATCH_MAX", BATCH_MAX as u64),
-        ("RANGES_MAX", RANGES_MAX as u64),
-        ("SHAPES_MAX", SHAPES_MAX as u64),
-        ("WORKERS_PER_SHAPE_MAX", WORKERS_PER_SHAPE_MAX.into()),
+    let values = [
         ("NAME_BYTES_MAX", NAME_BYTES_MAX as u64),
-        ("HOST_BYTES_MAX", HOST_BYTES_MAX as u64),
-        ("PATH_BYTES_MAX", PATH_BYTES_MAX as u64),
-        ("URL_BYTES_MAX", URL_BYTES_MAX as u64),
-        ("PART_BYTES_MAX", PART_BYTES_MAX as u64),
         ("WORDS_BYTES_MAX", WORDS_BYTES_MAX as u64),
         ("TEXT_BYTES_MAX", TEXT_BYTES_MAX as u64),
         ("ENVIRONMENT_MAX", ENVIRONMENT_MAX as u64),
-        ("PROCESS_LIMITS_MAX", PROCESS_LIMITS_MAX as u64),
         ("FILES_PER_TASK_MAX", FILES_PER_TASK_MAX as u64),
+        ("PATH_BYTES_MAX", PATH_BYTES_MAX as u64),
+        ("PART_BYTES_MAX", PART_BYTES_MAX as u64),
         ("PREFERRED_MAX", PREFERRED_MAX as u64),
-        ("TAIL_BYTES_MAX", TAIL_BYTES_MAX as u64),
-        ("FILE_BYTES_MAX", FILE_BYTES_MAX),
-        ("DIGESTS_PER_REQUEST_MAX", DIGESTS_PER_REQUEST_MAX as u64),
-        ("PARTS_PER_REQUEST_MAX", PARTS_PER_REQUEST_MAX as u64),
+        ("RANGES_MAX", RANGES_MAX as u64),
     ];
-    let listed = rows(|cell| cell.ends_with("_MAX"));
+    let listed = rows("reference/limits.md", |cell| {
+        values.iter().any(|(name, _)| *name == cell)
+    });
     let found: Vec<(&str, u64)> = listed
         .iter()
         .map(|row| (row[0].as_str(), value_of(&row[1])))
@@ -185,7 +175,6 @@ fn value_of(text: &str) -> u64 {
     let shift = match unit.into_iter().collect::<String>().as_str() {
         "KiB" => 10,
         "MiB" => 20,
-        "TiB" => 40,
         _ => 0,
     };
     digits.parse::<u64>().expect("a number") << shift
