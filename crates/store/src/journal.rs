@@ -1,7 +1,7 @@
 //! A journal: records appended in order, durable when [`Journal::commit`] returns, and read back after any crash.
 //!
 //! It is a directory of segments, each a file of framed records. A manifest names the valid segments. Masters, foremen
-//! and the catalog use this format; `docs/internals/journal.md` specifies it byte by byte.
+//! and the catalog use this format; `crates/store/README.md` specifies it byte by byte.
 //!
 //! Nothing is acknowledged before its record is durable. After a failed write or fsync the descriptor is never used
 //! again; the batch stays in memory and goes to a new segment. A torn tail is truncated and reported. Damage before it
