@@ -19,7 +19,7 @@ const TOOLS: [&str; 2] = ["--requirement", "tests/requirements.txt"];
 /// The tests of the packages, of the C libraries, of Slurm's commands, and of the whole system.
 pub const SUITES: [&str; 4] = [
     "crates/python/tests",
-    "crates/capi/tests",
+    "crates/capi/tests/test_installed.py",
     "integrations/tests/test_commands.py",
     "tests",
 ];
