@@ -241,7 +241,8 @@ mod tests {
 
     #[test]
     fn a_reason_without_a_dependency_is_found() {
-        let stale = "DEPENDENCIES.md:3: delete the row of `serde`: no manifest of the workspace names it.";
+        let stale =
+            "DEPENDENCIES.md:3: delete the row of `serde`: no manifest of the workspace names it.";
         assert_eq!(found(&[], &[]), [stale]);
     }
 
