@@ -49,7 +49,7 @@ pub use new_task::{
     InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,
     parse_command, parse_name, plain_words, shell_words,
 };
-pub use outcome::EndedTask;
+pub use outcome::{EndedTask, StoredOutput};
 pub use own_master::{MasterSettings, PortRange, catalog_addresses, queues_dir};
 pub use remote_master::RemoteMaster;
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};

@@ -172,6 +172,15 @@ impl Outcome {
         self.0.downloaded.site_outputs.clone()
     }
 
+    /// Outputs in sites' storage: name, place, bytes and digest.
+    #[getter]
+    fn stored(&self) -> Vec<(String, String, u64, String)> {
+        let stored = self.0.stored_outputs();
+        stored
+            .map(|it| (it.name, it.place, it.bytes, it.digest))
+            .collect()
+    }
+
     /// Declared outputs that were not returned.
     #[getter]
     fn missing(&self) -> Vec<String> {

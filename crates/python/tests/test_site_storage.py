@@ -1,6 +1,7 @@
 """Places in a site's storage as outputs and inputs."""
 
 import os
+import pickle
 import subprocess
 
 import muster
@@ -36,7 +37,9 @@ def results(tmp_path):
 def test_a_later_task_reads_what_an_earlier_one_has_stored(results):
     with muster.connect("fold") as queue:
         writer = queue.submit(muster.Task("echo stored > o", output_to={"o": "nd:results/a/b.txt"}))
-        assert queue.wait_for(writer, 60).ok
+        result = queue.wait_for(writer, 60)
+        stored = pickle.loads(pickle.dumps(result)).stored["o"]
+        assert (result.ok, stored["place"], stored["bytes"]) == (True, "nd:results/a/b.txt", 7)
         assert (results / "a/b.txt").read_text() == "stored\n"
         assert not os.path.exists("o")
 

@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use super::{Error, TaskNumber};
 use muster_frontend::StreamContents;
-use muster_frontend::queue::{EndedTask, TaskError};
+use muster_frontend::queue::{EndedTask, StoredOutput, TaskError};
 use muster_proto::outcome::Failure;
 use muster_proto::wire::JobEndCause;
 
@@ -119,6 +119,11 @@ impl FinishedTask {
         let mut outputs = self.ended.downloaded.site_outputs.iter();
         let (_, reference) = outputs.find(|(output, _)| output == name)?;
         Some(reference)
+    }
+
+    /// Returns the files that [`Task::output_to_site`](crate::Task::output_to_site) has written.
+    pub fn stored(&self) -> impl Iterator<Item = StoredOutput> {
+        self.ended.stored_outputs()
     }
 
     /// Returns the site that ran it; empty if it did not run.

@@ -85,7 +85,32 @@ pub struct ReturnedOutput {
     pub bytes: u64,
 }
 
+/// An output that was written to the storage of a site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredOutput {
+    /// Its name in the sandbox.
+    pub name: String,
+    /// Its place as `SITE:DATA/PATH`, by which later tasks get it as an input.
+    pub place: String,
+    /// Its size.
+    pub bytes: u64,
+    /// The BLAKE3 digest of its contents.
+    pub digest: String,
+}
+
 impl EndedTask {
+    /// Returns the outputs that were written to sites' storage.
+    pub fn stored_outputs(&self) -> impl Iterator<Item = StoredOutput> {
+        let stored = self.ran.iter().flat_map(|ran| ran.stored());
+        stored.map(|(output, place)| StoredOutput {
+            name: output.name.as_str().to_owned(),
+            place: place.to_string(),
+            bytes: output.file.bytes,
+            digest: output.file.digest.to_string(),
+        })
+    }
+
     /// Whether an earlier process submitted the task.
     pub fn is_earlier(&self) -> bool {
         self.record.submitted_ms == 0

@@ -55,6 +55,7 @@ class Outcome:
     finished_ms: int
     outputs: list[tuple[str, PathLike[str] | None, int]]
     staying: list[tuple[str, str]]
+    stored: list[tuple[str, str, int, str]]
     missing: list[str]
     unmatched: list[str]
     warning: str | None

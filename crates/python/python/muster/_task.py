@@ -315,6 +315,13 @@ class Result:
         self.staying: dict[str, str] = dict(outcome.staying)
 
     @property
+    def stored(self) -> dict[str, dict[str, Any]]:
+        """The files of ``output_to``, by their names in the sandbox. Each has its ``place``, ``bytes`` and BLAKE3 ``digest``."""
+        # A result that an earlier release has pickled has none.
+        files = getattr(self._outcome, "stored", ())
+        return {name: {"place": place, "bytes": size, "digest": digest} for name, place, size, digest in files}
+
+    @property
     def ok(self) -> bool:
         """Whether the task succeeded: exit code 0, and all declared outputs."""
         return self._outcome.kind == "done"
@@ -430,7 +437,7 @@ class Result:
         return f"<Result {self.id}{what}: {self.error or f'done in {self.seconds:.3f} s'}{where}>"
 
     def __getstate__(self) -> tuple[Any, ...]:
-        outcome = SimpleNamespace(**{name: getattr(self._outcome, name) for name in _RECORDED})
+        outcome = SimpleNamespace(**{name: getattr(self._outcome, name) for name in _RECORDED if hasattr(self._outcome, name)})
         return self.task, self.id, outcome, self.outputs, self.staying
 
     def __setstate__(self, state: Any) -> None:
@@ -445,7 +452,7 @@ class Result:
 #: What an outcome consists of.
 _RECORDED = (
     "number", "task", "kind", "code", "error", "worker", "site", "attempts", "seconds", "cpu_seconds", "rss_bytes", "submitted_ms",
-    "finished_ms", "outputs", "staying", "missing", "note", "stdout", "stderr",
+    "finished_ms", "outputs", "staying", "stored", "missing", "note", "stdout", "stderr",
 )  # fmt: skip
 
 
