@@ -95,6 +95,86 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
 }
 
 #[test]
+fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut nd = writable_site(&fixture, &master.address());
+    let _worker = worker(&fixture, "nd", &nd.address());
+    let run = |option: &str, text: &str, names: &str| {
+        let script = sh(&format!("echo {text} > o; echo {{}}"));
+        let line =
+            format!("run --on p -k {option} --output-to o=nd:results/{{}}/o {script} ::: {names}");
+        fixture.run(line, LONG).ended_with(0)
+    };
+    let resume = |option: &str| run(option, "first", "kept deleted replaced edited");
+    resume("");
+
+    fs::remove_dir_all(fixture.work().join("results/deleted")).unwrap();
+    run("", "second", "replaced");
+    fixture.write("results/edited/o", "by hand\n");
+
+    let kept = resume("--resume");
+    assert!(
+        kept.stderr
+            .contains("2 tasks that succeeded before had an output"),
+        "{}",
+        kept.stderr
+    );
+    assert!(!fixture.work().join("results/deleted").exists());
+    assert_eq!(resume("--resume-changed").stdout, "deleted\nreplaced\n");
+    assert_eq!(
+        ["deleted", "replaced", "edited"].map(|it| fixture.read(&format!("results/{it}/o"))),
+        ["first\n", "first\n", "by hand\n"]
+    );
+    assert_eq!(resume("--resume-changed").stdout, "");
+}
+
+#[test]
+fn an_empty_directory_is_an_output_and_a_missing_one_is_not() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut nd = writable_site(&fixture, &master.address());
+    let _worker = worker(&fixture, "nd", &nd.address());
+    let run = |command: &str| {
+        fixture.run(
+            format!("submit --wait --output-to d=nd:results/d {command}"),
+            LONG,
+        )
+    };
+
+    run("mkdir d").ended_with(0);
+    run("mkdir e").ended_with(1);
+}
+
+#[test]
+fn a_submit_is_refused_if_the_object_store_refuses_the_key_of_the_site() {
+    if !require_program("object store", "rclone") {
+        return;
+    }
+    let mut fixture = Fixture::new();
+    let _server = serve_bucket(&mut fixture);
+    fixture.write("s3/bucket/in/x", "1");
+    let mut master = Daemon::master(&fixture, "p");
+    let options = "--remote-data results=test:bucket --writable-data results";
+    let _site = site(&fixture, "a", &master.address(), options);
+    wait_for_site(&fixture, "a", "no such file");
+    let submit = || fixture.run("submit --output-to d=a:results/in true", LONG);
+    submit().ended_with(0);
+
+    let configuration = fixture.path("rclone.conf");
+    let settings = fs::read_to_string(&configuration).unwrap();
+    fs::write(configuration, settings.replace(SECRET, "another")).unwrap();
+
+    let refused = submit();
+    assert!(
+        refused.stderr.contains("refuses access"),
+        "{}",
+        refused.stderr
+    );
+    assert_ne!(refused.code, Some(0));
+}
+
+#[test]
 fn a_directory_of_objects_is_an_input_unless_a_task_will_write_there() {
     if !require_program("object store", "rclone") {
         return;

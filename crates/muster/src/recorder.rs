@@ -255,6 +255,8 @@ impl EndRecorder {
             (entry.wall_ms, entry.cpu_ms) =
                 (ran.measured.wall.0 / 1_000, ran.measured.cpu.0 / 1_000);
             entry.memory_bytes = ran.measured.rss_bytes_max;
+            let stored = ran.stored().map(|(output, place)| (place, output.file));
+            entry.stored = stored.take(DELIVERED_MAX).collect();
         }
         entry.failure = failure;
         (!entry.is_cancelled || entry.streams.is_some() || !entry.delivered.is_empty())

@@ -21,7 +21,9 @@ use std::{fmt, io};
 
 use muster_foreman::WriteRequest;
 use muster_proto::task::{DataPlace, FileRef};
-use muster_proto::wire::{DataUnavailable, FileVersion, FileWrite, StorageKind, WriteFailure};
+use muster_proto::wire::{
+    DataUnavailable, FileVersion, FileWrite, StorageCheck, StorageKind, WriteFailure,
+};
 use muster_proto::{Digest, RelPath};
 use muster_store::ContentStore;
 use muster_store::content::FileUse;
@@ -209,7 +211,18 @@ impl SiteStorage {
         let (offer, below) = located.ok_or(WriteFailure::NotWritable)?;
         let kind = offer.backend.kind();
         match &request.frame.write {
-            None => Ok(kind),
+            None => request.frame.check.map_or(Ok(kind), |check| {
+                let below = below.ok_or(WriteFailure::BadPath)?;
+                let path = &request.frame.place.path;
+                let existing = offer.backend.find(&below, abort);
+                let existing = existing.map_err(|error| failure_of(path, &error))?;
+                match check {
+                    StorageCheck::HasOutput(file) if !self.has_output(path, existing, file) => {
+                        Err(WriteFailure::NoContents)
+                    }
+                    StorageCheck::HasOutput(_) | StorageCheck::Access => Ok(kind),
+                }
+            }),
             Some(write)
                 if write
                     .bucket
@@ -229,6 +242,19 @@ impl SiteStorage {
         }
     }
 
+    /// Whether the `existing` file is this output, or one that no task may replace.
+    fn has_output(&self, path: &RelPath, existing: Option<ExistingFile>, file: FileRef) -> bool {
+        existing.is_some_and(|existing| {
+            let mark = self.mark_of(path, &existing);
+            mark.is_none_or(|it| it.version.file == file)
+        })
+    }
+
+    fn mark_of(&self, path: &RelPath, existing: &ExistingFile) -> Option<Mark> {
+        let mark = existing.mark.clone();
+        mark.or_else(|| self.ledger.find(path, &existing.stamp))
+    }
+
     fn write_file(
         &self,
         backend: &dyn Backend,
@@ -246,11 +272,7 @@ impl SiteStorage {
         };
         let existing = backend.find(below, abort).map_err(failed)?;
         if let Some(existing) = &existing {
-            let is_needed = match existing
-                .mark
-                .clone()
-                .or_else(|| self.ledger.find(path, &existing.stamp))
-            {
+            let is_needed = match self.mark_of(path, existing) {
                 Some(earlier)
                     if (&earlier.project, &earlier.person) == (&mark.project, &mark.person) =>
                 {
@@ -318,7 +340,7 @@ impl SiteStorage {
 /// Logs an error, and returns what the master is told. After a file has appeared during a write,
 /// the next try finds out whose it is.
 fn failure_of(path: &RelPath, error: &io::Error) -> WriteFailure {
-    tracing::warn!(%path, %error, "cannot write an output to the site's storage");
+    tracing::warn!(%path, %error, "cannot use the place of an output in the site's storage");
     if muster_store::is_full(error) {
         WriteFailure::NoRoom
     } else if matches!(

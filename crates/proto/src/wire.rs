@@ -44,7 +44,9 @@ pub use catalog::{
     CatalogCancel, CatalogOperation, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };
 pub use codec::{HEADER_BYTES, Header, WireError};
-pub use data_writes::{DataWritten, FileVersion, FileWrite, StorageKind, WriteData, WriteFailure};
+pub use data_writes::{
+    DataWritten, FileVersion, FileWrite, StorageCheck, StorageKind, WriteData, WriteFailure,
+};
 pub use demand::{Demand, PoolCapacity, WaitingTasks};
 pub use drains::{DrainChange, DrainWindow, Drains};
 pub use frames::{

@@ -10,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::{Digest, TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
@@ -150,6 +151,9 @@ pub struct TaskEntry {
     /// The lengths of the first of these: those that Muster has written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered_bytes: Vec<u64>,
+    /// Its first outputs in sites' storage.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stored: Vec<(DataPlace, FileRef)>,
 }
 
 /// Returns the part of a file's digest that records keep.

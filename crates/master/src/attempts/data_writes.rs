@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{WRITE_TRIES_MAX, WRITING_TASKS_MAX};
 use muster_proto::machine::{Deadline, Urgency};
-use muster_proto::outcome::{Failure, RunResult};
+use muster_proto::outcome::{Failure, ReturnedFile, RunResult};
 use muster_proto::task::{DataPlace, FileRef, SiteDestination};
 use muster_proto::wire::{
     DataWritten, FileVersion, FileWrite, StorageKind, WriteData, WriteFailure,
@@ -288,10 +288,12 @@ fn complete_result(state: &DurableState, task: TaskId, files: &[OutputWrite], ra
         };
         Some(Failure::NotStored(Box::new(file.place.clone()), why))
     });
-    let empty = destinations
+    // An output without files is an empty directory or a link, and these travel in an archive.
+    let has_archive = ran.outputs.iter().any(ReturnedFile::is_archive);
+    let missing = destinations
         .iter()
-        .find(|it| it.files_of(ran).next().is_none());
-    match failed.or_else(|| empty.map(|it| Failure::OutputMissing(it.name.clone()))) {
+        .find(|it| !has_archive && it.files_of(ran).next().is_none());
+    match failed.or_else(|| missing.map(|it| Failure::OutputMissing(it.name.clone()))) {
         Some(failure) => ran.result = Err(failure),
         None => ran.stored_at = destinations.into(),
     }
@@ -347,6 +349,7 @@ impl OutputWrite {
                 path: self.place.path.clone(),
             },
             write: write.map(Box::new),
+            check: None,
         };
         Some((link, request))
     }

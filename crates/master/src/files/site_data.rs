@@ -90,17 +90,19 @@ impl DataRequests {
         out.push(send_now(link, FoundData { ask, found }));
     }
 
-    /// Asks a foreman whether a user may write to a place. A user cannot have a file written.
+    /// Passes a user's question about a place on to a foreman. A user cannot have a file written.
     pub fn check_writable(
         &mut self,
         state: &DurableState,
         children: &ChildRegistry,
         user: LinkId,
         person: Option<&str>,
-        check: WriteData,
+        question: WriteData,
         out: &mut Vec<Effect>,
     ) {
-        let WriteData { ask, place, .. } = check;
+        let WriteData {
+            ask, place, check, ..
+        } = question;
         let Some(foreman) = children.link_to_site(&place.site) else {
             return out.push(send_now(
                 user,
@@ -122,6 +124,7 @@ impl DataRequests {
                 person,
                 place,
                 write: None,
+                check,
             },
         ));
     }

@@ -12,11 +12,13 @@ mod progress;
 mod result_files;
 mod resume;
 mod spilled_streams;
+mod stored_outputs;
 mod streams;
 mod window;
 
 use crate::args::ReceiveArgs;
 use crate::submission::SubmitArgs;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -427,6 +429,7 @@ impl RunArgs {
             last_start: None,
             takes_up: false,
             kept: KeptTasks::default(),
+            lost_at_sites: BTreeSet::new(),
         };
         if self.resumed() == Resumed::Nothing {
             return Ok(plan);
@@ -434,6 +437,9 @@ impl RunArgs {
         let earlier = EarlierRuns::read(&dirs::state()?, &start.directory)?;
         if !self.is_embedded() && earlier.task_count() > 0 && ensemble.has_site_inputs(0) {
             plan::find_site_inputs(&self.running_master(), ensemble)?;
+        }
+        if !self.is_embedded() && ensemble.has_destinations() {
+            plan.check_stored_outputs(&self.running_master(), ensemble, &earlier)?;
         }
         plan.leave_out_kept(ensemble, output_dir, &earlier, job_log, self.resumed())?;
         // Results that embedded workers have left are recognised by their commands alone.

@@ -104,7 +104,7 @@ impl OfferedData {
         );
         let abort = Arc::clone(lock(&shared.aborts).entry(ask).or_default());
         self.tasks.spawn("written data", async move {
-            let result = if request.frame.write.is_none() {
+            let result = if request.frame.write.is_none() && request.frame.check.is_none() {
                 shared.storage.write(&request, &abort)
             } else {
                 let hash = blake3::hash(request.frame.place.path.as_str().as_bytes());

@@ -64,8 +64,11 @@ impl Backend for Directory {
     }
 
     fn find(&self, path: &Path, _: &AtomicBool) -> io::Result<Option<ExistingFile>> {
-        let (dir, name) = self.open_parent(path)?;
-        let found = find_in(&dir, name)?;
+        let (dir, missing) = self.open_ancestor(path)?;
+        if !missing.is_empty() {
+            return Ok(None);
+        }
+        let found = find_in(&dir, name_of(path)?)?;
         if found.is_some() {
             // A foreman may have ended between its rename and its sync.
             publish::sync(&dir)?;
@@ -144,21 +147,29 @@ impl Directory {
 
     /// Opens the directory of a file, and creates it if it is missing. Returns the file's name too.
     fn open_parent<'a>(&self, path: &'a Path) -> io::Result<(File, &'a OsStr)> {
-        let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
+        let (mut dir, missing) = self.open_ancestor(path)?;
+        for part in missing {
+            match rustix::fs::mkdirat(&dir, part, Mode::from_raw_mode(0o777)) {
+                Ok(()) | Err(Errno::EXIST) => publish::sync(&dir)?,
+                Err(errno) => return Err(errno.into()),
+            }
+            dir = open_in(&dir, part, OFlags::DIRECTORY)?;
+        }
+        Ok((dir, name_of(path)?))
+    }
+
+    /// Opens the last directory above a file that exists. Returns the names of the missing ones too.
+    fn open_ancestor<'a>(&self, path: &'a Path) -> io::Result<(File, Vec<&'a OsStr>)> {
         let mut dir = File::open(&self.root)?;
-        for part in path.parent().into_iter().flatten() {
+        let mut parts = path.parent().into_iter().flatten().peekable();
+        while let Some(part) = parts.peek() {
             dir = match open_in(&dir, part, OFlags::DIRECTORY) {
-                Err(Errno::NOENT) => {
-                    match rustix::fs::mkdirat(&dir, part, Mode::from_raw_mode(0o777)) {
-                        Ok(()) | Err(Errno::EXIST) => publish::sync(&dir)?,
-                        Err(errno) => return Err(errno.into()),
-                    }
-                    open_in(&dir, part, OFlags::DIRECTORY)?
-                }
+                Err(Errno::NOENT) => break,
                 opened => opened?,
             };
+            parts.next();
         }
-        Ok((dir, name))
+        Ok((dir, parts.collect()))
     }
 }
 
@@ -201,6 +212,10 @@ impl Drop for OutputDraft<'_> {
     fn drop(&mut self) {
         rustix::fs::unlinkat(&self.directory, &self.temporary, AtFlags::empty()).ok();
     }
+}
+
+fn name_of(path: &Path) -> io::Result<&OsStr> {
+    Ok(path.file_name().ok_or(io::ErrorKind::InvalidFilename)?)
 }
 
 fn find_in(dir: &File, name: &OsStr) -> io::Result<Option<ExistingFile>> {

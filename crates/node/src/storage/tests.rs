@@ -144,6 +144,7 @@ impl Site {
                 sender_has_file: true,
                 bucket: None,
             })),
+            check: None,
         };
         self.storage.write(
             &WriteRequest {

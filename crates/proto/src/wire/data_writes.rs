@@ -20,6 +20,18 @@ pub struct WriteData {
     pub place: DataPlace,
     /// The file; none asks whether the person may write there.
     pub write: Option<Box<FileWrite>>,
+    /// What the site also looks up in its storage for a request without a file.
+    pub check: Option<StorageCheck>,
+}
+
+/// A user's question about a place. The site reads no contents for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StorageCheck {
+    /// Whether the storage answers, and accepts the site's credentials.
+    Access,
+    /// Whether this output is still there. The answer is [`WriteFailure::NoContents`] if it is gone,
+    /// or if Muster has written other contents. A file that somebody has edited counts as present.
+    HasOutput(FileRef),
 }
 
 /// A file to write.

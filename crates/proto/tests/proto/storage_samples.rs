@@ -2,7 +2,8 @@
 
 use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::wire::{
-    DataPaths, DataWritten, FileVersion, FileWrite, Frame, StorageKind, WriteData, WriteFailure,
+    DataPaths, DataWritten, FileVersion, FileWrite, Frame, StorageCheck, StorageKind, WriteData,
+    WriteFailure,
 };
 use muster_proto::{Digest, Epoch, MasterId, TaskId};
 
@@ -39,17 +40,23 @@ pub fn write_data() -> Vec<Frame> {
         sender_has_file: true,
         bucket: Some(DIGEST),
     };
-    let frame = |write| {
+    let frame = |write, check| {
         WriteData {
             ask: 1,
             master: MasterId(7),
             person: Some("guest".to_owned()),
             place: place(),
             write,
+            check,
         }
         .into()
     };
-    vec![frame(None), frame(Some(Box::new(write)))]
+    vec![
+        frame(None, None),
+        frame(Some(Box::new(write)), None),
+        frame(None, Some(StorageCheck::Access)),
+        frame(None, Some(StorageCheck::HasOutput(version.file))),
+    ]
 }
 
 pub fn data_written() -> Vec<Frame> {

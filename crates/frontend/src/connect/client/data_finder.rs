@@ -5,7 +5,9 @@ use std::io;
 
 use muster_proto::MasterId;
 use muster_proto::task::{DataPlace, FileRef, InputKind, SiteDestination};
-use muster_proto::wire::{DataUnavailable, FindData, Frame, VERSIONS, WriteData};
+use muster_proto::wire::{
+    DataUnavailable, FindData, Frame, StorageCheck, VERSIONS, WriteData, WriteFailure,
+};
 use muster_proto::{Peer, RelPath};
 use tokio::sync::{mpsc, oneshot};
 
@@ -96,22 +98,36 @@ impl super::Client {
             if writable.contains(&storage) || self.identity.version() < VERSIONS.1 {
                 continue;
             }
-            let ask = RandomState::new().hash_one(&storage);
-            let frame = WriteData {
-                ask,
-                master: MasterId(0),
-                person: None,
-                place: place.clone(),
-                write: None,
-            };
-            let answer = self
-                .request(frame.into(), |reply| ReplySender::Writable(ask, reply))
-                .await?;
-            if let Err(why) = answer.result {
+            if let Err(why) = self.check_storage(place, StorageCheck::Access).await? {
                 return Err(ClientError::NotWritable { storage, why });
             }
             writable.insert(storage);
         }
         Ok(())
+    }
+
+    /// Asks a site about a place in its storage, and returns its answer.
+    ///
+    /// # Errors
+    /// The connection to the master is lost.
+    pub async fn check_storage(
+        &self,
+        place: &DataPlace,
+        check: StorageCheck,
+    ) -> Result<Result<(), WriteFailure>, ClientError> {
+        if self.identity.version() < VERSIONS.1 {
+            return Ok(Err(WriteFailure::NotWritable));
+        }
+        let ask = RandomState::new().hash_one(0);
+        let frame = WriteData {
+            ask,
+            master: MasterId(0),
+            person: None,
+            place: place.clone(),
+            write: None,
+            check: Some(check),
+        };
+        let answer = self.request(frame.into(), |reply| ReplySender::Writable(ask, reply));
+        Ok(answer.await?.result.map(drop))
     }
 }

@@ -16,6 +16,7 @@ use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
 use super::job_log::{JobLogPath, LoggedEnds};
+use super::stored_outputs::find_lost_outputs;
 use crate::args::MasterAddressArgs;
 use crate::output::print_warnings;
 use crate::recorder::recorded_command;
@@ -31,6 +32,8 @@ pub struct RunPlan {
     pub takes_up: bool,
     /// The tasks that do not run.
     pub kept: KeptTasks,
+    /// The identities of earlier tasks whose outputs in a site's storage are gone or replaced.
+    pub lost_at_sites: BTreeSet<u64>,
 }
 
 /// The numbers of tasks that do not run again, although they are not simply done.
@@ -73,7 +76,10 @@ impl RunPlan {
                         );
                         state
                     }
-                    KnownEnd::Success(entry) if earlier.has_lost_output(entry) => {
+                    KnownEnd::Success(entry)
+                        if earlier.has_lost_output(entry)
+                            || self.lost_at_sites.contains(&entry.identity) =>
+                    {
                         EarlierTask::LostOutput
                     }
                     // A later command has recorded it, which does not know what it has read at a site.
@@ -114,10 +120,23 @@ impl RunPlan {
                     )
                 }),
         );
-        print_warnings(
-            (ensemble.has_destinations() && !kept.is_empty()).then(|| STORED_UNCHECKED.to_owned()),
-        );
         ensemble.skip(kept);
+        Ok(())
+    }
+
+    /// Asks sites whether the outputs that earlier tasks have written there still exist.
+    ///
+    /// # Errors
+    /// The master cannot be reached, or another command is running some of the tasks.
+    pub fn check_stored_outputs(
+        &mut self,
+        master: &MasterAddressArgs,
+        ensemble: &Ensemble,
+        earlier: &EarlierRuns,
+    ) -> Result<(), CommandError> {
+        let recorded = self.find_recorded(ensemble, earlier)?;
+        let entries = Vec::from_iter(recorded.into_values().flatten());
+        self.lost_at_sites = find_lost_outputs(master, &entries)?;
         Ok(())
     }
 
@@ -174,9 +193,6 @@ pub fn find_site_inputs(
         })
     })
 }
-
-const STORED_UNCHECKED: &str = "the files that earlier tasks have written by --output-to are not checked; \
-    if you have deleted some, run their tasks without a resume option";
 
 /// The recorded end of tasks, by their places. An open task has none.
 type RecordedEnds<'a> = BTreeMap<u64, Option<&'a TaskEntry>>;

@@ -1,0 +1,56 @@
+//! Finds the earlier tasks whose outputs are no longer in a site's storage (U2).
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt as _, stream};
+use muster_frontend::records::run_record::TaskEntry;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::text::quantity::counted;
+use muster_proto::wire::{StorageCheck, WriteFailure};
+
+use crate::args::MasterAddressArgs;
+use crate::output::print_warnings;
+
+/// Returns the identities of the tasks with an output that is gone or replaced. Warns of outputs
+/// whose site cannot tell; their tasks count as done.
+///
+/// # Errors
+/// The master cannot be reached.
+pub fn find_lost_outputs(
+    master: &MasterAddressArgs,
+    tasks: &[&TaskEntry],
+) -> Result<BTreeSet<u64>, CommandError> {
+    if tasks.iter().all(|task| task.stored.is_empty()) {
+        return Ok(BTreeSet::new());
+    }
+    master.with_client(async |client| {
+        let outputs = tasks
+            .iter()
+            .flat_map(|task| task.stored.iter().map(|output| (task.identity, output)));
+        let checks = outputs.map(|(identity, (place, file))| async move {
+            let answer = client
+                .check_storage(place, StorageCheck::HasOutput(*file))
+                .await;
+            (identity, place, answer)
+        });
+        let mut answers = stream::iter(checks).buffered(OPEN_CHECKS_MAX);
+        let (mut lost, mut unchecked) = (BTreeSet::new(), Vec::new());
+        while let Some((identity, place, answer)) = answers.next().await {
+            match answer? {
+                Ok(()) => {}
+                Err(WriteFailure::NoContents) => drop(lost.insert(identity)),
+                Err(why) => unchecked.push((place, why)),
+            }
+        }
+        print_warnings(unchecked.first().map(|(place, why)| {
+            format!(
+                "{} of earlier tasks could not be checked, such as {place}: {why}",
+                counted(unchecked.len(), "output")
+            )
+        }));
+        Ok(lost)
+    })
+}
+
+/// Questions that are on their way at once. They hide the round trip to a distant site.
+const OPEN_CHECKS_MAX: usize = 32;
