@@ -106,12 +106,13 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
             format!("run --on p -k {option} --output-to o=nd:results/{{}}/o {script} ::: {names}");
         fixture.run(line, LONG).ended_with(0)
     };
-    let resume = |option: &str| run(option, "first", "kept deleted replaced edited");
+    let resume = |option: &str| run(option, "first", "kept deleted replaced edited copied");
     resume("");
 
     fs::remove_dir_all(fixture.work().join("results/deleted")).unwrap();
     run("", "second", "replaced");
-    fixture.write("results/edited/o", "by hand\n");
+    fixture.write("results/edited/o", "other\n");
+    fixture.write("results/copied/o", "first\n");
 
     let kept = resume("--resume");
     assert!(
@@ -120,11 +121,19 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
         "{}",
         kept.stderr
     );
+    let is_named = |name| {
+        kept.stderr
+            .contains(&format!("nd:results/{name}/o was changed"))
+    };
+    assert_eq!(
+        ["edited", "copied", "kept"].map(is_named),
+        [true, false, false]
+    );
     assert!(!fixture.work().join("results/deleted").exists());
     assert_eq!(resume("--resume-changed").stdout, "deleted\nreplaced\n");
     assert_eq!(
         ["deleted", "replaced", "edited"].map(|it| fixture.read(&format!("results/{it}/o"))),
-        ["first\n", "first\n", "by hand\n"]
+        ["first\n", "first\n", "other\n"]
     );
     assert_eq!(resume("--resume-changed").stdout, "");
 }

@@ -213,15 +213,14 @@ impl SiteStorage {
         match &request.frame.write {
             None => request.frame.check.map_or(Ok(kind), |check| {
                 let below = below.ok_or(WriteFailure::BadPath)?;
-                let path = &request.frame.place.path;
-                let existing = offer.backend.find(&below, abort);
-                let existing = existing.map_err(|error| failure_of(path, &error))?;
-                match check {
-                    StorageCheck::HasOutput(file) if !self.has_output(path, existing, file) => {
-                        Err(WriteFailure::NoContents)
-                    }
-                    StorageCheck::HasOutput(_) | StorageCheck::Access => Ok(kind),
-                }
+                self.check(
+                    &*offer.backend,
+                    &below,
+                    &request.frame.place.path,
+                    check,
+                    abort,
+                )
+                .map(|()| kind)
             }),
             Some(write)
                 if write
@@ -242,12 +241,30 @@ impl SiteStorage {
         }
     }
 
-    /// Whether the `existing` file is this output, or one that no task may replace.
-    fn has_output(&self, path: &RelPath, existing: Option<ExistingFile>, file: FileRef) -> bool {
-        existing.is_some_and(|existing| {
-            let mark = self.mark_of(path, &existing);
-            mark.is_none_or(|it| it.version.file == file)
-        })
+    fn check(
+        &self,
+        backend: &dyn Backend,
+        below: &Path,
+        path: &RelPath,
+        check: StorageCheck,
+        abort: &AtomicBool,
+    ) -> Result<(), WriteFailure> {
+        let failed = |error| failure_of(path, &error);
+        let existing = backend.find(below, abort).map_err(failed)?;
+        let StorageCheck::HasOutput(file) = check else {
+            return Ok(());
+        };
+        let existing = existing.ok_or(WriteFailure::NoContents)?;
+        match self.mark_of(path, &existing) {
+            Some(mark) if mark.version.file == file => Ok(()),
+            Some(_) => Err(WriteFailure::NoContents),
+            None if existing.bytes == file.bytes
+                && backend.hash(below, abort).map_err(failed)? == file.digest =>
+            {
+                Ok(())
+            }
+            None => Err(WriteFailure::ForeignFile),
+        }
     }
 
     fn mark_of(&self, path: &RelPath, existing: &ExistingFile) -> Option<Mark> {

@@ -24,13 +24,13 @@ pub struct WriteData {
     pub check: Option<StorageCheck>,
 }
 
-/// A user's question about a place. The site reads no contents for it.
+/// A user's question about a place. The site reads only a file that has lost its mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageCheck {
     /// Whether the storage answers, and accepts the site's credentials.
     Access,
-    /// Whether this output is still there. The answer is [`WriteFailure::NoContents`] if it is gone,
-    /// or if Muster has written other contents. A file that somebody has edited counts as present.
+    /// Whether this output is still there. The answer is [`WriteFailure::NoContents`] if it is gone or
+    /// Muster has replaced it, and [`WriteFailure::ForeignFile`] if another program has changed it.
     HasOutput(FileRef),
 }
 

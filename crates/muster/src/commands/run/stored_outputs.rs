@@ -12,7 +12,7 @@ use crate::args::MasterAddressArgs;
 use crate::output::print_warnings;
 
 /// Returns the identities of the tasks with an output that is gone or replaced. Warns of outputs
-/// whose site cannot tell; their tasks count as done.
+/// that another program has changed, which no task may replace, and of those that cannot be checked.
 ///
 /// # Errors
 /// The master cannot be reached.
@@ -34,14 +34,25 @@ pub fn find_lost_outputs(
             (identity, place, answer)
         });
         let mut answers = stream::iter(checks).buffered(OPEN_CHECKS_MAX);
-        let (mut lost, mut unchecked) = (BTreeSet::new(), Vec::new());
+        let (mut lost, mut changed, mut unchecked) = (BTreeSet::new(), Vec::new(), Vec::new());
         while let Some((identity, place, answer)) = answers.next().await {
             match answer? {
                 Ok(()) => {}
                 Err(WriteFailure::NoContents) => drop(lost.insert(identity)),
+                Err(WriteFailure::ForeignFile) => changed.push(place),
                 Err(why) => unchecked.push((place, why)),
             }
         }
+        print_warnings(changed.iter().take(NAMED_MAX).map(|place| {
+            format!(
+                "{place} was changed after its task had written it; to compute it again, \
+                 remove it and use --resume-changed"
+            )
+        }));
+        print_warnings(
+            (changed.len() > NAMED_MAX)
+                .then(|| format!("{} stored outputs were changed in all", changed.len())),
+        );
         print_warnings(unchecked.first().map(|(place, why)| {
             format!(
                 "{} of earlier tasks could not be checked, such as {place}: {why}",
@@ -52,5 +63,7 @@ pub fn find_lost_outputs(
     })
 }
 
+/// Changed outputs that are named.
+const NAMED_MAX: usize = 10;
 /// Questions that are on their way at once. They hide the round trip to a distant site.
 const OPEN_CHECKS_MAX: usize = 32;
