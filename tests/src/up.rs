@@ -5,6 +5,7 @@ use std::net::{TcpListener, UdpSocket};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::fixture::Running;
 use crate::proc::with_mark;
 use crate::scripted_host::{CRONTAB, Host};
 use crate::wait::{SOON, until_true};
@@ -90,6 +91,50 @@ fn up_again_starts_only_what_has_ended() {
     assert!(after[0] != before[0] && after[1] == before[1], "{after:?}");
     host.run("run --on lab true").ended_with(0);
     host.run("down").ended_with(0);
+}
+
+#[test]
+fn up_offers_data_until_other_data_are_given() {
+    let host = host(&[]);
+    let write = |storage: &str| {
+        host.run(format!("run --on lab --output-to o=lab:{storage}/o touch o").as_str())
+    };
+    let [first, second] = ["first", "second"].map(|name| host.fixture.path(name));
+    for dir in [&first, &second] {
+        fs::create_dir(dir).expect("a directory");
+    }
+    host.run("up lab --pool local").ended_with(0);
+
+    host.run(format!("up lab --writable-data a={}", first.display()).as_str())
+        .ended_with(0);
+    let before = processes(&host);
+    host.run("up lab").ended_with(0);
+    assert_eq!(processes(&host), before);
+    write("a").ended_with(0);
+    host.run(format!("up lab --writable-data b={}", second.display()).as_str())
+        .ended_with(0);
+    write("b").ended_with(0);
+
+    assert!(first.join("o").exists() && second.join("o").exists());
+    assert!(write("a").stderr.contains("no writable data"));
+    host.run("down").ended_with(0);
+}
+
+#[test]
+fn up_refuses_a_foreman_that_was_started_by_hand() {
+    let host = host(&[]);
+    let port = host.fixture.path("port");
+    let line = format!(
+        "foreman --site lab --parent 127.0.0.1:9 --listen 127.0.0.1:0 --port-file {}",
+        port.display()
+    );
+    let _foreman = Running::start(host.fixture.muster(line));
+    until_true("the foreman listens", SOON, || port.exists());
+
+    let refused = host.run("up lab --pool local").ended_with(2);
+
+    assert!(refused.stderr.contains("started by hand"), "{refused:?}");
+    assert_eq!(processes(&host), []);
 }
 
 #[test]

@@ -46,6 +46,29 @@ impl Diagnostic for InvalidOffer {
 }
 
 impl OfferedDataArgs {
+    /// Returns the options as one word each, with absolute paths.
+    pub fn words(&self) -> Vec<String> {
+        let data = self
+            .data
+            .iter()
+            .map(|(name, dir)| format!("--data={name}={}", dir.display()));
+        let writable = self.writable_data.iter().map(|(name, dir)| match dir {
+            Some(dir) => format!("--writable-data={name}={}", dir.display()),
+            None => format!("--writable-data={name}"),
+        });
+        let remote = self
+            .remote_data
+            .iter()
+            .map(|(name, it)| format!("--remote-data={name}={it}"));
+        data.chain(writable).chain(remote).collect()
+    }
+
+    /// Whether [`OfferedDataArgs::words`] could have returned this word.
+    pub fn is_word(word: &str) -> bool {
+        let option = word.split_once('=').map(|(option, _)| option);
+        matches!(option, Some("--data" | "--writable-data" | "--remote-data"))
+    }
+
     /// Returns the offers by their names, and hides rclone's configuration from tasks.
     ///
     /// # Errors

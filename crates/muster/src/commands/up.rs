@@ -21,6 +21,7 @@ use muster_store::FileSystem;
 use self::batch_system::SystemName;
 use self::daemons::Daemons;
 use self::pool_change::PoolChange;
+use crate::args::offered_data::OfferedDataArgs;
 use crate::args::values::parse_name;
 use crate::args::{OverlayName, PoolOptions};
 use crate::output::print;
@@ -41,6 +42,8 @@ pub struct UpArgs {
     #[arg(long = "pool", value_name = "SYSTEM", value_enum)]
     system: Option<SystemName>,
     #[command(flatten)]
+    data: OfferedDataArgs,
+    #[command(flatten)]
     pool: PoolOptions,
 }
 
@@ -48,7 +51,8 @@ pub struct UpArgs {
 pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let name = &args.name;
     let site = Site::named(name)?;
-    let daemons = Daemons::find(&site)?;
+    args.data.offers()?;
+    let daemons = Daemons::find(&site, args.data.words())?;
     let dir = PoolDir::new(&site.pools(), name);
     let earlier = dir.exists().then(|| dir.definition()).transpose()?;
     let system = args.system(earlier.as_ref())?;
@@ -163,6 +167,11 @@ enum UpError {
         name: String,
         holder: String,
     },
+    #[error(
+        "the service {0} has options of your own, which `muster up` does not change: give the \
+         data to `muster service install`, or remove the service first"
+    )]
+    OwnService(String),
 }
 
 impl Diagnostic for UpError {
@@ -172,7 +181,9 @@ impl Diagnostic for UpError {
 
     fn exit_code(&self) -> ExitCode {
         match self {
-            UpError::NoBatchSystem | UpError::StartedByHand { .. } => ExitCode::Usage,
+            UpError::NoBatchSystem | UpError::StartedByHand { .. } | UpError::OwnService(_) => {
+                ExitCode::Usage
+            }
             UpError::SilentBatchSystem { .. } => ExitCode::Unreachable,
         }
     }

@@ -14,6 +14,7 @@ use muster_proto::wire::StatusReply;
 use muster_store::{DirLock, LockError};
 
 use super::UpError;
+use crate::args::offered_data::OfferedDataArgs;
 use crate::defaults::{FOREMAN_PORT, MASTER_PORT};
 use crate::pool_link::connect;
 use crate::pool_site::Site;
@@ -27,6 +28,8 @@ pub struct Daemons {
     name: String,
     master: Daemon,
     foreman: Daemon,
+    /// The foreman's options that offer data.
+    data: Vec<String>,
 }
 
 struct Daemon {
@@ -40,7 +43,8 @@ struct Daemon {
 
 impl Daemons {
     /// Looks at what there is. Fails if a daemon runs on another host, or not as a service.
-    pub fn find(site: &Site) -> Result<Daemons, CommandError> {
+    /// Without `data`, the foreman goes on offering what it has offered.
+    pub fn find(site: &Site, mut data: Vec<String>) -> Result<Daemons, CommandError> {
         let name = site.name.clone();
         let (master, foreman) = (services::master_name(&name), services::foreman_name(&name));
         let usual_dir = dirs::state()?.join("masters").join(&name);
@@ -59,17 +63,33 @@ impl Daemons {
             default_port: FOREMAN_PORT,
         };
         for daemon in [&master, &foreman] {
-            if daemon.installed.is_none()
-                && let Err(holder @ LockError::Held { .. }) = DirLock::acquire(&daemon.state_dir)
+            let service = daemon
+                .installed
+                .as_ref()
+                .map(ServiceDefinition::whereabouts);
+            if service
+                .transpose()?
+                .is_none_or(|it| it == Whereabouts::Stopped)
+                && let Err(holder @ LockError::Held { .. }) =
+                    DirLock::acquire(&daemon.state_dir.join("journal"))
             {
                 let (role, holder) = (daemon.role, holder.to_string());
                 return Err(UpError::StartedByHand { role, name, holder }.into());
+            }
+        }
+        if let Some(installed) = &foreman.installed {
+            if data.is_empty() {
+                let words = installed.words().iter();
+                data.extend(words.filter(|it| OfferedDataArgs::is_word(it)).cloned());
+            } else if has_own_options(installed, &foreman_words(&name, "127.0.0.1:0", &data)) {
+                return Err(UpError::OwnService(foreman.service).into());
             }
         }
         Ok(Daemons {
             name,
             master,
             foreman,
+            data,
         })
     }
 
@@ -78,7 +98,7 @@ impl Daemons {
         let (name, keys) = (self.name.as_str(), dirs::keys()?);
         // Port 0 is the port of the last time, or else a free one.
         let listen = any_address(0).to_string();
-        let words = ["master", "--project", name, "--listen", &listen];
+        let words = ["master", "--project", name, "--listen", &listen].map(str::to_owned);
         let mut master = self.master.start(manager, &words)?;
         let primary = MasterLocation {
             project: Some(name.to_owned()),
@@ -94,9 +114,7 @@ impl Daemons {
         let parent = own
             .unwrap_or(SocketAddr::from((Ipv4Addr::LOCALHOST, own_port)))
             .to_string();
-        let words = [
-            "foreman", "--site", name, "--listen", &listen, "--parent", &parent,
-        ];
+        let words = foreman_words(name, &parent, &self.data);
         let mut foreman = self.foreman.start(manager, &words)?;
         let port = foreman.launch.wait(|| {
             // Only a foreman that runs answers, while a link may be that of its predecessor.
@@ -111,18 +129,10 @@ impl Daemons {
 impl Daemon {
     /// Starts the service unless it runs. `usual` is its command; one that the user has installed
     /// keeps its own.
-    fn start(&self, manager: Manager, usual: &[&str]) -> Result<Service, CommandError> {
-        let usual = Vec::from_iter(usual.iter().map(|word| (*word).to_owned()));
-        let all_but_parent = |words: &[String]| {
-            let is_address = |word: &&String| {
-                word.parse::<SocketAddr>()
-                    .is_ok_and(|it| it.ip().is_loopback())
-            };
-            Vec::from_iter(words.iter().filter(|word| !is_address(word)).cloned())
-        };
-        let mut definition = ServiceDefinition::new(&self.service, &usual)?.without_directory();
+    fn start(&self, manager: Manager, usual: &[String]) -> Result<Service, CommandError> {
+        let mut definition = ServiceDefinition::new(&self.service, usual)?.without_directory();
         if let Some(installed) = &self.installed {
-            let is_users = all_but_parent(installed.words()) != all_but_parent(&usual);
+            let is_users = has_own_options(installed, usual);
             let is_current = is_users || installed.words() == usual;
             if is_current && installed.whereabouts()? != Whereabouts::Stopped {
                 return Ok(Service {
@@ -134,7 +144,7 @@ impl Daemon {
             if is_users {
                 definition = installed.clone();
             }
-            // The master may have got another port.
+            // The master may have got another port, or the site other data.
             if !is_current {
                 services::remove(installed)?;
             }
@@ -163,6 +173,27 @@ impl Daemon {
             .and_then(|()| fs::write(&path, format!("{}\n", self.default_port)))
             .map_err(|source| FileError::new(&path, source))
     }
+}
+
+/// Returns the command of the foreman.
+fn foreman_words(site: &str, parent: &str, data: &[String]) -> Vec<String> {
+    let listen = any_address(0).to_string();
+    let words = [
+        "foreman", "--site", site, "--listen", &listen, "--parent", parent,
+    ];
+    [&words.map(str::to_owned), data].concat()
+}
+
+/// Whether a service differs from the `usual` command by more than its parent and its data.
+fn has_own_options(installed: &ServiceDefinition, usual: &[String]) -> bool {
+    let is_fixed = |word: &&String| {
+        let is_parent = word
+            .parse::<SocketAddr>()
+            .is_ok_and(|it| it.ip().is_loopback());
+        !is_parent && !OfferedDataArgs::is_word(word)
+    };
+    let installed = installed.words().iter().filter(is_fixed);
+    installed.ne(usual.iter().filter(is_fixed))
 }
 
 /// A service that runs, or is starting.
