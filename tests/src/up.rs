@@ -117,7 +117,8 @@ fn up_offers_data_until_other_data_are_given() {
 
     assert!(first.join("o").exists() && second.join("o").exists());
     assert!(write("a").stderr.contains("no writable data"));
-    host.run("down").ended_with(0);
+    let down = host.run("down").ended_with(0);
+    assert!(down.stdout.contains("--writable-data=b="), "{down:?}");
 }
 
 #[test]

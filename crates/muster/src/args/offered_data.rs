@@ -63,6 +63,15 @@ impl OfferedDataArgs {
         data.chain(writable).chain(remote).collect()
     }
 
+    /// Returns those of a command's words that [`OfferedDataArgs::words`] has made.
+    pub fn words_among(command: &[String]) -> Vec<String> {
+        command
+            .iter()
+            .filter(|it| Self::is_word(it))
+            .cloned()
+            .collect()
+    }
+
     /// Whether [`OfferedDataArgs::words`] could have returned this word.
     pub fn is_word(word: &str) -> bool {
         let option = word.split_once('=').map(|(option, _)| option);

@@ -12,8 +12,9 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::StandbyState;
 
+use crate::args::offered_data::OfferedDataArgs;
 use crate::args::values::parse_name;
-use crate::output::print;
+use crate::output::{print, shell_quote};
 use crate::pool_site::{Site, wait_for_removal};
 use crate::runtime::runtime;
 use crate::services;
@@ -65,8 +66,10 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
             counted(queue.undelivered, "result")
         )
     });
+    let data = foreman.map(|it| OfferedDataArgs::words_among(it.words()));
+    let words = shell_quote(&[vec![name.clone()], data.unwrap_or_default()].concat());
     print(&format!(
-        "{name} is down{kept}; `muster up {name}` starts it again\n"
+        "{name} is down{kept}; `muster up {words}` starts it again\n"
     ))
 }
 

@@ -16,6 +16,7 @@ use muster_store::{DirLock, LockError};
 use super::UpError;
 use crate::args::offered_data::OfferedDataArgs;
 use crate::defaults::{FOREMAN_PORT, MASTER_PORT};
+use crate::output::shell_quote;
 use crate::pool_link::connect;
 use crate::pool_site::Site;
 use crate::runtime::runtime;
@@ -79,8 +80,7 @@ impl Daemons {
         }
         if let Some(installed) = &foreman.installed {
             if data.is_empty() {
-                let words = installed.words().iter();
-                data.extend(words.filter(|it| OfferedDataArgs::is_word(it)).cloned());
+                data = OfferedDataArgs::words_among(installed.words());
             } else if has_own_options(installed, &foreman_words(&name, "127.0.0.1:0", &data)) {
                 return Err(UpError::OwnService(foreman.service).into());
             }
@@ -122,7 +122,11 @@ impl Daemons {
             sites.iter().find(|it| it.peer.site == name)?;
             self.foreman.port()
         })?;
-        Ok(master.describe(own_port) + &foreman.describe(port))
+        let mut text = master.describe(own_port) + &foreman.describe(port);
+        if !self.data.is_empty() {
+            text += &format!("data     {}\n", shell_quote(&self.data));
+        }
+        Ok(text)
     }
 }
 
