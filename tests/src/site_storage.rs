@@ -72,15 +72,16 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     for name in ["a", "b", "all/x"] {
         fixture.write(&format!("results/{name}"), "1");
     }
-    let run = |option: &str| {
+    let line = |option: &str| {
         let inputs = "--input nd:results/{}=in --input nd:results/all/";
-        let line = format!(
+        format!(
             "run --on p -k {option} {inputs} {} ::: a b",
             sh("echo {}$(cat in all/*)")
-        );
-        fixture.run(line, LONG).ended_with(0)
+        )
     };
+    let run = |option: &str| fixture.run(line(option), LONG).ended_with(0);
 
+    assert_eq!(run("--dry-run").stdout.lines().count(), 2);
     assert_eq!(run("").stdout, "a11\nb11\n");
     assert_eq!(run("--resume-changed").stdout, "");
     fixture.write("results/b", "2");
@@ -92,6 +93,19 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     assert_eq!(run("--resume-changed").stdout, "b21\n");
     fixture.write("results/all/y", "3");
     assert_eq!(run("--resume-changed").stdout, "a113\nb213\n");
+
+    // A site that is away makes no task fail.
+    nd.leave();
+    let away = fixture.run(line("--resume-changed"), LONG);
+    assert_ne!(away.code, Some(0));
+    let _back = site(
+        &fixture,
+        "nd",
+        &master.address(),
+        "--writable-data results=results",
+    );
+    wait_for_site(&fixture, "nd", "no such file");
+    assert_eq!(run("--resume-changed --dry-run").stdout, "");
 }
 
 #[test]
@@ -104,17 +118,17 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
         let script = sh(&format!("echo {text} > o; echo {{}}"));
         let line =
             format!("run --on p -k {option} --output-to o=nd:results/{{}}/o {script} ::: {names}");
-        fixture.run(line, LONG).ended_with(0)
+        fixture.run(line, LONG)
     };
     let resume = |option: &str| run(option, "first", "kept deleted replaced edited copied");
-    resume("");
+    resume("").ended_with(0);
 
     fs::remove_dir_all(fixture.work().join("results/deleted")).unwrap();
-    run("", "second", "replaced");
+    run("", "second", "replaced").ended_with(0);
     fixture.write("results/edited/o", "other\n");
     fixture.write("results/copied/o", "first\n");
 
-    let kept = resume("--resume");
+    let kept = resume("--resume").ended_with(0);
     assert!(
         kept.stderr
             .contains("2 tasks that succeeded before had an output"),
@@ -130,12 +144,17 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
         [true, false, false]
     );
     assert!(!fixture.work().join("results/deleted").exists());
-    assert_eq!(resume("--resume-changed").stdout, "deleted\nreplaced\n");
+    assert_eq!(
+        resume("--resume-changed").ended_with(1).stdout,
+        "deleted\nreplaced\n"
+    );
     assert_eq!(
         ["deleted", "replaced", "edited"].map(|it| fixture.read(&format!("results/{it}/o"))),
         ["first\n", "first\n", "other\n"]
     );
-    assert_eq!(resume("--resume-changed").stdout, "");
+    fs::remove_file(fixture.work().join("results/edited/o")).unwrap();
+    assert_eq!(resume("--resume-changed").ended_with(0).stdout, "edited\n");
+    assert_eq!(resume("--resume-changed").ended_with(0).stdout, "");
 }
 
 #[test]

@@ -17,8 +17,8 @@ pub mod submit;
 pub mod work_queue;
 
 pub use connect::client::{
-    Client, ClientError, ClientOptions, DownloadTarget, NewTasks, OutcomeStream, OutcomeWatch,
-    Relocation, ResultFile, ShareDir, TaskRange, WatchedOutcomes, to_ranges,
+    Client, ClientError, ClientOptions, DataFinder, DownloadTarget, NewTasks, OutcomeStream,
+    OutcomeWatch, Relocation, ResultFile, ShareDir, TaskRange, WatchedOutcomes, to_ranges,
 };
 pub use connect::master_use::MasterUse;
 pub use connect::user_credentials::{issue_user_credentials, user_credentials};

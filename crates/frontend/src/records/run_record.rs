@@ -74,6 +74,7 @@ impl RunStart {
 /// Something that a run has done.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "most entries are ends of tasks")]
 pub enum RunEntry {
     /// It is going to run the tasks with these identities.
     Open(Vec<u64>),

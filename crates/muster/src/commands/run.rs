@@ -11,8 +11,8 @@ mod plan;
 mod progress;
 mod result_files;
 mod resume;
+mod site_files;
 mod spilled_streams;
-mod stored_outputs;
 mod streams;
 mod window;
 
@@ -26,7 +26,9 @@ use std::sync::{Arc, Mutex};
 
 use clap::Args;
 use muster_frontend::describe::arguments::PlaceholderText;
-use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities, TaskVersions};
+use muster_frontend::describe::ensemble::{
+    Ensemble, EnsembleSpec, InputFiles, TaskIdentities, TaskVersions,
+};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
@@ -71,6 +73,7 @@ use plan::{KeptTasks, RunPlan};
 use progress::ProgressPrinter;
 use result_files::ResultFiles;
 use resume::Resumption;
+use site_files::with_data_finder;
 use std::env;
 use streams::Streams;
 use window::Window;
@@ -185,7 +188,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         return Ok(ExitCode::Success);
     }
     if args.dry_run && args.resumed() == Resumed::Nothing {
-        return dry_run(&ensemble, args.files.then_some((&spec, &output_dir)));
+        return args.print_tasks(&ensemble, &spec, &output_dir);
     }
     let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
     let start = describe_start(Some(&job_log.path));
@@ -193,7 +196,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let (kept, takes_up) = (plan.kept, plan.takes_up);
     if args.dry_run {
         kept.report(ExitCode::Success);
-        return dry_run(&ensemble, args.files.then_some((&spec, &output_dir)));
+        return args.print_tasks(&ensemble, &spec, &output_dir);
     }
     if ensemble.task_count() == 0 {
         if !args.quiet && kept.are_done() {
@@ -414,6 +417,26 @@ impl RunArgs {
         max_fails.or(self.halt)
     }
 
+    /// Prints the tasks of a dry run. It asks the master only for inputs that lie at sites.
+    fn print_tasks(
+        &self,
+        ensemble: &Ensemble,
+        spec: &EnsembleSpec,
+        output_dir: &PlaceholderText,
+    ) -> Result<ExitCode, CommandError> {
+        let files = self.files.then_some((spec, output_dir));
+        if self.is_embedded() || !ensemble.has_site_inputs(0) {
+            return dry_run(ensemble, InputFiles::default(), files);
+        }
+        with_data_finder(&self.running_master(), |finder| {
+            dry_run(
+                ensemble,
+                InputFiles::default().with_site_data(finder),
+                files,
+            )
+        })?
+    }
+
     /// Removes from the ensemble the tasks whose earlier outcomes count.
     fn plan(
         &self,
@@ -436,10 +459,15 @@ impl RunArgs {
         }
         let earlier = EarlierRuns::read(&dirs::state()?, &start.directory)?;
         if !self.is_embedded() && earlier.task_count() > 0 && ensemble.has_site_inputs(0) {
-            plan::find_site_inputs(&self.running_master(), ensemble)?;
+            let unknown =
+                with_data_finder(&self.running_master(), |it| ensemble.find_site_inputs(it))?;
+            // Otherwise the tasks would fail to start, and lose their earlier successes.
+            if let Some(error) = unknown.filter(|_| self.resume_changed) {
+                return Err(error.into());
+            }
         }
         if !self.is_embedded() && ensemble.has_destinations() {
-            plan.check_stored_outputs(&self.running_master(), ensemble, &earlier)?;
+            plan.check_stored_outputs(&self.running_master(), ensemble, &earlier, self.resumed())?;
         }
         plan.leave_out_kept(ensemble, output_dir, &earlier, job_log, self.resumed())?;
         // Results that embedded workers have left are recognised by their commands alone.

@@ -6,8 +6,10 @@ use std::sync::{MutexGuard, PoisonError};
 
 use muster_proto::Digest;
 use muster_proto::task::DataPlace;
+use muster_proto::wire::DataUnavailable;
 
 use super::{Ensemble, InputFiles};
+use crate::FileError;
 use crate::connect::client::DataFinder;
 use crate::describe::arguments::Row;
 
@@ -28,13 +30,23 @@ impl Ensemble {
     }
 
     /// Asks sites for the present contents of all inputs, and blocks meanwhile. An input that is not
-    /// found counts as changed.
-    pub fn find_site_inputs(&self, finder: DataFinder) {
+    /// found counts as changed. Returns the first of which its site cannot tell whether it exists.
+    pub fn find_site_inputs(&self, finder: DataFinder) -> Option<FileError> {
         let mut files = InputFiles::default().with_site_data(finder);
+        let mut unknown = None;
         for text in (0..self.task_count()).flat_map(|at| self.site_inputs_of(at)) {
-            files.site_data(&text);
+            if let Some(Err(error)) = files.site_data(&text) {
+                let why = error.get_ref().and_then(|it| it.downcast_ref());
+                if !matches!(
+                    why,
+                    Some(DataUnavailable::NoFile | DataUnavailable::BeingWritten)
+                ) {
+                    unknown.get_or_insert_with(|| FileError::new(Path::new(&text), error));
+                }
+            }
         }
         self.note_site_inputs(&mut files);
+        unknown
     }
 
     /// Notes the inputs that `files` has found.

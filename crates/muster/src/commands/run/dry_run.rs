@@ -21,9 +21,9 @@ use crate::output::{print_warnings, shell_quote, stdout_error};
 /// A file cannot be read, or the ensemble is invalid.
 pub fn dry_run(
     ensemble: &Ensemble,
+    mut input_files: InputFiles,
     files: Option<(&EnsembleSpec, &PlaceholderText)>,
 ) -> Result<ExitCode, CommandError> {
-    let mut input_files = InputFiles::default();
     let template = ensemble.template(&mut input_files)?;
     let mut stdout = io::stdout().lock();
     for at in 0..ensemble.task_count() {

@@ -16,7 +16,7 @@ use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
 use super::job_log::{JobLogPath, LoggedEnds};
-use super::stored_outputs::find_lost_outputs;
+use super::site_files::check_outputs;
 use crate::args::MasterAddressArgs;
 use crate::output::print_warnings;
 use crate::recorder::recorded_command;
@@ -44,6 +44,9 @@ pub struct KeptTasks {
     with_lost_output: u64,
     /// Successes that `--resume-changed` keeps, although their inputs are unknown.
     uncompared: u64,
+    /// Whether `--resume-changed` cannot restore an output at a site, because another program has
+    /// changed it.
+    has_blocked_output: bool,
 }
 
 impl RunPlan {
@@ -133,10 +136,13 @@ impl RunPlan {
         master: &MasterAddressArgs,
         ensemble: &Ensemble,
         earlier: &EarlierRuns,
+        resumed: Resumed,
     ) -> Result<(), CommandError> {
         let recorded = self.find_recorded(ensemble, earlier)?;
         let entries = Vec::from_iter(recorded.into_values().flatten());
-        self.lost_at_sites = find_lost_outputs(master, &entries)?;
+        let outputs = check_outputs(master, &entries)?;
+        self.lost_at_sites = outputs.lost;
+        self.kept.has_blocked_output = outputs.has_changed && resumed == Resumed::Unchanged;
         Ok(())
     }
 
@@ -171,27 +177,6 @@ impl RunPlan {
         }
         Ok(found)
     }
-}
-
-/// Asks the sites of a master for the present contents of the ensemble's inputs.
-///
-/// # Errors
-/// The master cannot be reached.
-pub fn find_site_inputs(
-    master: &MasterAddressArgs,
-    ensemble: &Ensemble,
-) -> Result<(), CommandError> {
-    std::thread::scope(|scope| {
-        master.with_client(async |client| {
-            let (finder, (done, is_done)) = (client.data_finder(), tokio::sync::oneshot::channel());
-            scope.spawn(move || {
-                ensemble.find_site_inputs(finder);
-                done.send(()).ok();
-            });
-            is_done.await.ok();
-            Ok(())
-        })
-    })
 }
 
 /// The recorded end of tasks, by their places. An open task has none.
@@ -242,6 +227,7 @@ impl KeptTasks {
     /// Returns whether all are simply done.
     pub fn are_done(self) -> bool {
         self.failed + self.with_older_input + self.with_lost_output + self.uncompared == 0
+            && !self.has_blocked_output
     }
 
     /// Reports the tasks, and returns the exit code for them and for a run that has ended with `exit`.
@@ -269,14 +255,13 @@ impl KeptTasks {
                 counted(self.uncompared, "task")
             )
         }));
-        if self.failed == 0 {
-            return exit;
+        if self.failed > 0 {
+            eprintln!(
+                " {} failed in an earlier run; --resume-failed runs failed tasks again",
+                counted(self.failed, "task")
+            );
         }
-        eprintln!(
-            " {} failed in an earlier run; --resume-failed runs failed tasks again",
-            counted(self.failed, "task")
-        );
-        if exit == ExitCode::Success {
+        if exit == ExitCode::Success && (self.failed > 0 || self.has_blocked_output) {
             ExitCode::Failed
         } else {
             exit

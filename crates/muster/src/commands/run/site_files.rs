@@ -1,8 +1,9 @@
-//! Finds the earlier tasks whose outputs are no longer in a site's storage (U2).
+//! Asks sites about the inputs and outputs of a run before it submits anything (U2).
 
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
+use muster_frontend::DataFinder;
 use muster_frontend::records::run_record::TaskEntry;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::quantity::counted;
@@ -11,17 +12,42 @@ use muster_proto::wire::{StorageCheck, WriteFailure};
 use crate::args::MasterAddressArgs;
 use crate::output::print_warnings;
 
-/// Returns the identities of the tasks with an output that is gone or replaced. Warns of outputs
-/// that another program has changed, which no task may replace, and of those that cannot be checked.
+/// What has become of the outputs that earlier tasks have written to sites' storage.
+#[derive(Debug, Default)]
+pub struct CheckedOutputs {
+    /// The identities of the tasks with an output that is gone, or that another task has replaced.
+    pub lost: BTreeSet<u64>,
+    /// Whether another program has changed an output. No task may replace such a file.
+    pub has_changed: bool,
+}
+
+/// Calls `action`, which may block, with a finder of the files at the sites of a master.
 ///
 /// # Errors
 /// The master cannot be reached.
-pub fn find_lost_outputs(
+pub fn with_data_finder<T: Send>(
+    master: &MasterAddressArgs,
+    action: impl FnOnce(DataFinder) -> T + Send,
+) -> Result<T, CommandError> {
+    std::thread::scope(|scope| {
+        master.with_client(async |client| {
+            let (finder, (done, result)) = (client.data_finder(), tokio::sync::oneshot::channel());
+            scope.spawn(move || done.send(action(finder)).ok());
+            Ok(result.await.expect("the thread sends its result"))
+        })
+    })
+}
+
+/// Checks the stored outputs of tasks. Warns of changed ones, and of those that cannot be checked.
+///
+/// # Errors
+/// The master cannot be reached.
+pub fn check_outputs(
     master: &MasterAddressArgs,
     tasks: &[&TaskEntry],
-) -> Result<BTreeSet<u64>, CommandError> {
+) -> Result<CheckedOutputs, CommandError> {
     if tasks.iter().all(|task| task.stored.is_empty()) {
-        return Ok(BTreeSet::new());
+        return Ok(CheckedOutputs::default());
     }
     master.with_client(async |client| {
         let outputs = tasks
@@ -46,7 +72,7 @@ pub fn find_lost_outputs(
         print_warnings(changed.iter().take(NAMED_MAX).map(|place| {
             format!(
                 "{place} was changed after its task had written it; to compute it again, \
-                 remove it and use --resume-changed"
+                 remove it and use --resume-changed; to keep it, use --resume-failed"
             )
         }));
         print_warnings(
@@ -59,7 +85,10 @@ pub fn find_lost_outputs(
                 counted(unchecked.len(), "output")
             )
         }));
-        Ok(lost)
+        Ok(CheckedOutputs {
+            lost,
+            has_changed: !changed.is_empty(),
+        })
     })
 }
 
