@@ -4,8 +4,8 @@
 //! so a replay gives the same state. Other folders change it only by `MasterJournal::record`.
 //!
 //! A task enters `state` by the `event` `Submitted`. `progress` adds its checkpoints and the inputs
-//! that other tasks have made. `Accounted` replaces the task by its outcome, and `Delivered` drops
-//! that. Afterwards `failed_tasks`, `key_table` and `lineage` keep what a retry, a key or a
+//! that other tasks have made. `Accounted` moves it to the `undelivered` outcomes, until
+//! `Delivered`. Afterwards `failed_tasks`, `key_table` and `lineage` keep what a retry, a key or a
 //! recomputation needs. `snapshot` writes the whole state for a compaction.
 
 pub(crate) mod event;
@@ -21,4 +21,5 @@ pub(crate) mod progress;
 pub(crate) mod recomputed;
 pub(crate) mod snapshot;
 pub(crate) mod state;
+pub(crate) mod undelivered;
 pub(crate) mod unsuccessful_tasks;

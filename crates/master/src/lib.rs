@@ -41,6 +41,7 @@ pub use durable::predecessor_runs::LeasedAhead;
 pub use durable::recomputed::Recomputed;
 pub use durable::snapshot::{Counters, StatePart};
 pub use durable::state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
+pub use durable::undelivered::UndeliveredOutcomes;
 pub use router::Master;
 pub use users::submit_table::{SavedSubmit, SubmitPart};
 pub use views::inspect::LogQuestion;

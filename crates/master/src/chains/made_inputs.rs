@@ -1,11 +1,12 @@
 //! Finds the files that a task gets for an output of another: a file, a directory, or a part of an
 //! archive of many outputs.
 
-use muster_proto::outcome::{Failure, OutcomeKind, ReturnedFile};
+use muster_proto::outcome::{Failure, ReturnedFile};
 use muster_proto::task::{InputFile, MadeInput};
 use muster_proto::{RelPath, TaskId};
 
 use crate::DurableState;
+use crate::durable::undelivered::outputs_of;
 
 impl DurableState {
     /// Returns the output of a task that has succeeded as the input `name`: a part for each archive
@@ -48,16 +49,10 @@ impl DurableState {
     /// Returns the outputs of a task that has run, while they are undelivered, held by its key, or cached.
     pub(crate) fn outputs_of(&self, task: TaskId) -> Option<&[ReturnedFile]> {
         let held = || self.keys.get(task)?.held.as_ref();
-        match self
-            .undelivered
-            .get(&task)
-            .or_else(held)
-            .map(|outcome| &outcome.kind)
-        {
-            Some(OutcomeKind::Ran { ran, .. }) => Some(&ran.outputs),
-            Some(OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled) | None => {
-                self.output_cache.get(task)
-            }
-        }
+        let outputs = match self.undelivered.by_task().get(&task) {
+            Some(waiting) => waiting.outputs(),
+            None => held().and_then(outputs_of),
+        };
+        outputs.or_else(|| self.output_cache.get(task))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! What can be computed from the rest, such as references to files, is not written.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use muster_proto::batch::cut;
@@ -113,7 +114,11 @@ impl RecordedState for DurableState {
         let failed = self.failed.iter().map(|(task, open)| (task, open.clone()));
         let batches = cut(failed, task_weight).into_iter();
         parts.extend(batches.map(StatePart::Failed));
-        let batches = cut(self.undelivered.values().cloned(), Outcome::weight).into_iter();
+        let batches = cut(
+            self.undelivered.values().map(Cow::into_owned),
+            Outcome::weight,
+        )
+        .into_iter();
         parts.extend(batches.map(StatePart::Undelivered));
         let batches = cut(self.failed.retried(), |_| ITEM_BYTES).into_iter();
         parts.extend(batches.map(StatePart::Retried));

@@ -28,6 +28,7 @@ use crate::durable::lineage::Lineage;
 use crate::durable::open_destinations::OpenDestinations;
 use crate::durable::progress::without_attempts;
 use crate::durable::recomputed::RecomputedOutputs;
+use crate::durable::undelivered::UndeliveredOutcomes;
 use crate::durable::unsuccessful_tasks::UnsuccessfulTasks;
 use crate::files::output_cache::OutputCache;
 use crate::users::ownership::Submitters;
@@ -50,7 +51,7 @@ pub struct DurableState {
     /// Tasks without an outcome.
     pub open: SeqMap<TaskId, OpenTask>,
     /// Outcomes that have not been delivered to their user.
-    pub undelivered: SeqMap<TaskId, Outcome>,
+    pub undelivered: UndeliveredOutcomes,
     /// Templates of open tasks, and those of connected sessions.
     pub templates: BTreeMap<TemplateId, SharedTemplate>,
     /// The last submit of each recent session, to answer a repeated one.
@@ -385,7 +386,13 @@ impl DurableState {
             let failed = self.failed.iter().next().map(|(task, _)| task);
             // Later tasks may read the outputs of these.
             let (cached, kept) = (self.output_cache.first_task(), self.lineage.first_maker());
-            let oldest = [open, self.undelivered.keys().next(), failed, cached, kept];
+            let oldest = [
+                open,
+                self.undelivered.by_task().keys().next(),
+                failed,
+                cached,
+                kept,
+            ];
             let oldest = oldest.into_iter().flatten().min();
             self.submitters.forget_before(oldest.unwrap_or(first));
         }
@@ -549,7 +556,7 @@ impl DurableState {
         for_each_file(&outcome, |digest| self.add_reference(digest));
         self.unsuccessful
             .add((outcome.task, outcome.task), state_of(&outcome));
-        self.undelivered.insert(outcome.task, outcome);
+        self.undelivered.insert(outcome);
     }
 
     /// Keeps a failed task and its inputs, so that it can run again.

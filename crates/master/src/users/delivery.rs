@@ -1,5 +1,6 @@
 //! Delivers outcomes to the users that watch their tasks, a window at a time.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use muster_proto::batch::cut;
@@ -9,12 +10,12 @@ use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{CloseCode, Outcomes, Watch};
 use muster_proto::{Digest, LinkId, TaskId};
-use muster_sched::{SeqMap, send_after};
+use muster_sched::send_after;
 
 use crate::journal::MasterJournal;
 use crate::users::ownership::Person;
 use crate::users::packed_streams::UnsentStreams;
-use crate::{DurableState, Effect};
+use crate::{DurableState, Effect, UndeliveredOutcomes};
 
 /// The links of users.
 #[derive(Debug, Default)]
@@ -254,12 +255,12 @@ impl Watcher {
     }
 
     /// Takes the outcomes to send next, as far as the window allows.
-    fn take_next(&mut self, undelivered: &SeqMap<TaskId, Outcome>) -> Vec<Outcome> {
+    fn take_next(&mut self, undelivered: &UndeliveredOutcomes) -> Vec<Outcome> {
         let new = std::mem::take(&mut self.new);
         if !self.is_behind && self.in_flight.len() + new.len() <= OUTCOMES_OUT_MAX {
             // Tasks that recompute outputs have no undelivered outcome.
             let outcomes = new.iter().filter_map(|task| undelivered.get(task));
-            let outcomes: Vec<Outcome> = outcomes.cloned().collect();
+            let outcomes: Vec<Outcome> = outcomes.map(Cow::into_owned).collect();
             self.in_flight
                 .extend(outcomes.iter().map(|outcome| outcome.task));
             return outcomes;
@@ -272,13 +273,13 @@ impl Watcher {
         self.is_behind = false;
         let mut outcomes = Vec::new();
         for (first, last) in &self.ranges {
-            for (task, outcome) in undelivered.range(*first..=*last) {
+            for (task, waiting) in undelivered.range(*first..=*last) {
                 if self.in_flight.len() >= OUTCOMES_OUT_MAX {
                     self.is_behind = true;
                     return outcomes;
                 }
                 if self.in_flight.insert(task) {
-                    outcomes.push(outcome.clone());
+                    outcomes.push(waiting.outcome().into_owned());
                 }
             }
         }
@@ -303,12 +304,12 @@ impl Watcher {
     }
 
     /// Returns the number of outcomes of watched tasks that wait for room in the window.
-    fn unsent_count(&self, undelivered: &SeqMap<TaskId, Outcome>) -> u64 {
+    fn unsent_count(&self, undelivered: &UndeliveredOutcomes) -> u64 {
         if !self.is_behind {
             return 0;
         }
         let ranges = self.ranges.iter();
-        let waiting = ranges.map(|(first, last)| undelivered.count(*first..=*last));
+        let waiting = ranges.map(|(first, last)| undelivered.by_task().count(*first..=*last));
         waiting.sum::<usize>().saturating_sub(self.in_flight.len()) as u64
     }
 

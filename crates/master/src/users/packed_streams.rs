@@ -1,4 +1,4 @@
-//! Moves the streams of outcomes that no user takes from memory to the store (M9).
+//! Moves the streams of outcomes that no user takes from memory to the store.
 //!
 //! An outcome carries up to 8 KiB of what its task has printed. When the unsent ones exceed a
 //! limit, they are saved as one file, a pack. A record then strips the outcomes and names the pack,
@@ -46,11 +46,9 @@ impl UnsentStreams {
             paused_until: Time(0),
             loading: BTreeSet::new(),
         };
-        let inline = state
-            .undelivered
-            .values()
-            .filter(|it| !state.packed_streams.contains_key(&it.task));
-        inline.for_each(|outcome| streams.add(outcome));
+        let waiting = state.undelivered.by_task().iter();
+        let inline = waiting.filter(|(task, _)| !state.packed_streams.contains_key(task));
+        inline.for_each(|(_, waiting)| streams.add(&waiting.outcome()));
         streams
     }
 
@@ -93,13 +91,9 @@ impl UnsentStreams {
         {
             self.bytes -= bytes;
             packed_bytes += bytes;
-            pack.extend(
-                state
-                    .undelivered
-                    .get(&task)
-                    .and_then(tails)
-                    .map(|it| (task, it.map(<[u8]>::to_vec))),
-            );
+            let outcome = state.undelivered.get(&task);
+            let tails = outcome.as_deref().and_then(tails);
+            pack.extend(tails.map(|it| (task, it.map(<[u8]>::to_vec))));
         }
         if !pack.is_empty() {
             let mut bytes = Vec::new();
@@ -126,7 +120,7 @@ impl UnsentStreams {
             tasks
                 .iter()
                 .filter_map(|task| journal.state().undelivered.get(task))
-                .for_each(|it| self.add(it));
+                .for_each(|it| self.add(&it));
         }
     }
 
@@ -154,14 +148,16 @@ impl UnsentStreams {
 }
 
 impl DurableState {
-    /// Drops the streams that a pack holds. A failure keeps the last lines, for lists of tasks.
+    /// Drops the streams that a pack holds, and encodes the rest of their outcomes. A failure keeps
+    /// the last lines, for lists of tasks.
     pub(crate) fn strip_streams(&mut self, digest: Digest, tasks: &[TaskId]) {
         for task in tasks {
             self.add_reference(digest);
             self.packed_streams.insert(*task, digest);
-            if let Some(OutcomeKind::Ran { ran, .. }) =
-                self.undelivered.get_mut(task).map(|it| &mut it.kind)
-            {
+            let Some(mut outcome) = self.undelivered.remove(task) else {
+                continue;
+            };
+            if let OutcomeKind::Ran { ran, .. } = &mut outcome.kind {
                 let ran = Arc::make_mut(ran);
                 let kept = if ran.result.is_ok() {
                     0
@@ -172,6 +168,7 @@ impl DurableState {
                     ran.stderr.tail[ran.stderr.tail.len().saturating_sub(kept)..].to_vec();
                 ran.stdout.tail = Vec::new();
             }
+            self.undelivered.insert_encoded(outcome);
         }
     }
 

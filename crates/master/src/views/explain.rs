@@ -113,7 +113,7 @@ impl Explainer<'_> {
     /// Returns where a task is, or why it waits (M14).
     pub fn current_state(&self, now: Time, task: TaskId) -> CurrentState {
         if let Some(outcome) = self.state.undelivered.get(&task) {
-            return CurrentState::Undelivered(TaskEnd::of(outcome));
+            return CurrentState::Undelivered(TaskEnd::of(&outcome));
         }
         if !self.state.open.contains_key(&task) {
             return if self.state.numbering.is_issued(task) {

@@ -242,7 +242,7 @@ impl DurableState {
         let kept = self.failed.get(task);
         let argv = kept.map(|kept| self.argv(kept)).unwrap_or_default();
         let mut record = match self.undelivered.get(&task) {
-            Some(outcome) => TaskRecord::ended(outcome, &argv, None),
+            Some(outcome) => TaskRecord::ended(&outcome, &argv, None),
             None => TaskRecord {
                 state: if self.end_state(task) == KnownState::Cancelled {
                     TaskState::Cancelled

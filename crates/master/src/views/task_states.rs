@@ -60,7 +60,7 @@ impl DurableState {
             let (submitter, same_submitter) = self.submitters.of_range((task, last));
             let outcome = undelivered.next_if(|(found, _)| *found == task);
             let (state, end) = if let Some((_, outcome)) = outcome {
-                (state_of(outcome), task)
+                (outcome.state(), task)
             } else if open.next_if(|(found, _)| *found == task).is_some() {
                 (KnownState::Open, task)
             } else {
@@ -95,8 +95,8 @@ impl DurableState {
 
     /// Returns the state of a task that has ended.
     pub(crate) fn end_state(&self, task: TaskId) -> KnownState {
-        match self.undelivered.get(&task) {
-            Some(outcome) => state_of(outcome),
+        match self.undelivered.by_task().get(&task) {
+            Some(outcome) => outcome.state(),
             None => self.unsuccessful.state_of_range(task, task).0,
         }
     }

@@ -1,0 +1,254 @@
+//! The outcomes that no user has taken yet.
+//!
+//! Most are delivered at once, and stay as they arrived. One that waits may be encoded, which takes
+//! a quarter of the memory. It is decoded whenever it is read.
+
+use std::borrow::Cow;
+use std::mem::take;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
+use muster_proto::submit::OutputDir;
+use muster_proto::wire::KnownState;
+use muster_proto::{TaskId, tagged};
+use muster_sched::SeqMap;
+
+use crate::views::task_states::state_of;
+
+/// Undelivered outcomes by task.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct UndeliveredOutcomes(SeqMap<TaskId, WaitingOutcome>);
+
+/// An undelivered outcome.
+#[derive(Debug)]
+pub(crate) enum WaitingOutcome {
+    Decoded(Outcome),
+    Encoded(EncodedOutcome),
+}
+
+/// An outcome as bytes, except for the parts that tasks share or that successors look up.
+#[derive(Debug)]
+pub(crate) struct EncodedOutcome {
+    bytes: Box<[u8]>,
+    state: KnownState,
+    outputs: Box<[ReturnedFile]>,
+    output_dir: Option<Arc<OutputDir>>,
+}
+
+impl UndeliveredOutcomes {
+    /// Returns the number of outcomes.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether there is no outcome.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a task has an outcome here.
+    pub fn contains_key(&self, task: &TaskId) -> bool {
+        self.0.contains_key(task)
+    }
+
+    /// Returns the outcome of a task.
+    pub fn get(&self, task: &TaskId) -> Option<Cow<'_, Outcome>> {
+        self.0.get(task).map(WaitingOutcome::outcome)
+    }
+
+    /// Returns the outcomes in the order of their tasks.
+    pub fn values(&self) -> impl Iterator<Item = Cow<'_, Outcome>> {
+        self.0.values().map(WaitingOutcome::outcome)
+    }
+
+    /// Returns the map, for questions that need no decoding.
+    pub(crate) fn by_task(&self) -> &SeqMap<TaskId, WaitingOutcome> {
+        &self.0
+    }
+
+    /// Returns the outcomes of a range of tasks, in order.
+    pub(crate) fn range(
+        &self,
+        tasks: RangeInclusive<TaskId>,
+    ) -> impl Iterator<Item = (TaskId, &WaitingOutcome)> {
+        self.0.range(tasks)
+    }
+
+    pub(crate) fn insert(&mut self, outcome: Outcome) {
+        self.0
+            .insert(outcome.task, WaitingOutcome::Decoded(outcome));
+    }
+
+    /// Adds an outcome that is expected to wait.
+    pub(crate) fn insert_encoded(&mut self, outcome: Outcome) {
+        self.0.insert(outcome.task, WaitingOutcome::encode(outcome));
+    }
+
+    pub(crate) fn remove(&mut self, task: &TaskId) -> Option<Outcome> {
+        Some(match self.0.remove(task)? {
+            WaitingOutcome::Decoded(outcome) => outcome,
+            WaitingOutcome::Encoded(encoded) => encoded.decode(),
+        })
+    }
+}
+
+impl WaitingOutcome {
+    /// Encodes the outcome of a run. An earlier worker's list with its own order cannot lose its
+    /// outputs, so that outcome stays as it is.
+    fn encode(mut outcome: Outcome) -> WaitingOutcome {
+        let outputs = match &mut outcome.kind {
+            OutcomeKind::Ran { ran, .. } if ran.list_layout == Default::default() => {
+                take(&mut Arc::make_mut(ran).outputs)
+            }
+            OutcomeKind::Ran { .. } | OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
+                return WaitingOutcome::Decoded(outcome);
+            }
+        };
+        let output_dir = outcome.output_dir.take();
+        let mut bytes = Vec::new();
+        tagged::append(&outcome, &mut bytes);
+        WaitingOutcome::Encoded(EncodedOutcome {
+            // A copy has the exact size, and leaves no gap in the heap.
+            bytes: bytes.as_slice().into(),
+            state: state_of(&outcome),
+            outputs: outputs.into(),
+            output_dir,
+        })
+    }
+
+    pub fn outcome(&self) -> Cow<'_, Outcome> {
+        match self {
+            WaitingOutcome::Decoded(outcome) => Cow::Borrowed(outcome),
+            WaitingOutcome::Encoded(encoded) => Cow::Owned(encoded.decode()),
+        }
+    }
+
+    /// Returns the state of its task.
+    pub fn state(&self) -> KnownState {
+        match self {
+            WaitingOutcome::Decoded(outcome) => state_of(outcome),
+            WaitingOutcome::Encoded(encoded) => encoded.state,
+        }
+    }
+
+    /// Returns the outputs of its task; none if no attempt counts.
+    pub fn outputs(&self) -> Option<&[ReturnedFile]> {
+        match self {
+            WaitingOutcome::Decoded(outcome) => outputs_of(outcome),
+            WaitingOutcome::Encoded(encoded) => Some(&encoded.outputs),
+        }
+    }
+}
+
+/// A compaction may change the form of an outcome, so the form does not count.
+impl PartialEq for WaitingOutcome {
+    fn eq(&self, other: &WaitingOutcome) -> bool {
+        self.outcome() == other.outcome()
+    }
+}
+
+impl Eq for WaitingOutcome {}
+
+impl EncodedOutcome {
+    fn decode(&self) -> Outcome {
+        let mut outcome: Outcome =
+            tagged::read(&self.bytes).expect("the journal's encoding of an outcome decodes");
+        outcome.output_dir.clone_from(&self.output_dir);
+        if let OutcomeKind::Ran { ran, .. } = &mut outcome.kind {
+            Arc::make_mut(ran).outputs = self.outputs.to_vec();
+        }
+        outcome
+    }
+}
+
+/// Returns the outputs of a task; none if no attempt counts.
+pub(crate) fn outputs_of(outcome: &Outcome) -> Option<&[ReturnedFile]> {
+    match &outcome.kind {
+        OutcomeKind::Ran { ran, .. } => Some(&ran.outputs),
+        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::outcome::{DropReason, DroppedFile, Failure, Packing, RunResult};
+    use muster_proto::submit::Signature;
+    use muster_proto::task::{FileRef, OutputLocation};
+    use muster_proto::{AttemptNo, Digest, Epoch, RelPath};
+
+    use super::*;
+
+    /// Returns an outcome with a different part for each bit of its task's number.
+    fn outcome(number: u64) -> Outcome {
+        let has = |bit: u32| number >> bit & 1 == 1;
+        let name = |text| RelPath::new(text).expect("a name");
+        let result = if has(0) {
+            Ok(())
+        } else {
+            Err(Failure::Exit(3))
+        };
+        let mut ran = RunResult::without_run("worker".to_owned(), result);
+        ran.stderr.tail = b"its last line".to_vec();
+        ran.outputs.extend(has(1).then(|| ReturnedFile {
+            name: name("out"),
+            file: FileRef {
+                digest: Digest([7; 32]),
+                bytes: 5,
+            },
+            executable: true,
+            location: OutputLocation::Site,
+            packing: Packing::Single,
+            attributes: None,
+            is_unchanged: false,
+            direct_number: None,
+        }));
+        ran.dropped_files.extend(has(2).then(|| DroppedFile {
+            name: name("core"),
+            bytes: 9,
+            reason: DropReason::Unnamed,
+        }));
+        let kind = match (has(3), has(4)) {
+            (false, _) => OutcomeKind::Ran {
+                attempt_no: AttemptNo {
+                    epoch: Epoch(1),
+                    n: 2,
+                },
+                ran: Arc::new(ran),
+            },
+            (true, false) => OutcomeKind::GivenUp(Failure::LostTooOften),
+            (true, true) => OutcomeKind::Cancelled,
+        };
+        Outcome {
+            task: TaskId(number),
+            kind,
+            attempts: 2,
+            site: "lab".into(),
+            output_dir: has(4).then(|| {
+                Arc::new(OutputDir {
+                    base: "/long".repeat(40),
+                    path: "out".to_owned(),
+                    signature: Signature([1; 16]),
+                })
+            }),
+            mixed_input: None,
+        }
+    }
+
+    #[test]
+    fn an_encoded_outcome_gives_the_same_answers_and_is_small() {
+        let mut outcomes = UndeliveredOutcomes::default();
+        for given in (0..32).map(outcome) {
+            outcomes.insert_encoded(given.clone());
+            let waiting = outcomes.by_task().get(&given.task).expect("it waits");
+            assert_eq!(*waiting.outcome(), given);
+            assert_eq!(waiting.state(), state_of(&given));
+            assert_eq!(waiting.outputs(), outputs_of(&given));
+            match waiting {
+                WaitingOutcome::Encoded(it) => assert!(it.bytes.len() < 128, "{it:?}"),
+                WaitingOutcome::Decoded(it) => assert_eq!(outputs_of(it), None),
+            }
+            assert_eq!(outcomes.remove(&given.task), Some(given));
+        }
+    }
+}
