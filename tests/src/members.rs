@@ -247,7 +247,12 @@ fn a_lower_site_has_its_own_data_name_and_rules() {
     until_true("a task is refused", SOON, || {
         owner.run("submit --wait --timeout 1 true").code != Some(0)
     });
-    owner.run("submit --input lab:d/x true").ended_with(2);
+    let refused = owner.run("submit --input lab:d/x true").ended_with(2);
+    assert!(
+        refused.stderr.contains("rules of that site"),
+        "{}",
+        refused.stderr
+    );
     let attempts = owner.status("p").unwrap()["tasks"]["attempts"].as_u64();
     assert!(attempts < Some(200), "{attempts:?}");
     fs::remove_file(owner.home.join("lab/site.toml")).unwrap();

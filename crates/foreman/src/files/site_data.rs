@@ -122,7 +122,7 @@ impl ForwardedData {
             path: find.path.clone(),
         };
         if !policy.serves_project(journal.spool(), master) {
-            return send_found(journal, &request, Err(DataUnavailable::NoSite), out);
+            return send_found(journal, &request, Err(DataUnavailable::NotAllowed), out);
         }
         if links.site.as_ref().is_none_or(|own| *own == find.site) {
             return out.push(Output::Local(LocalRequest::Data(request)));

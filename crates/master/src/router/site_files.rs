@@ -168,7 +168,12 @@ impl Master {
                 let answer = FoundData { ask, found };
                 out.push(send_after(self.journal.last(), user, answer));
             }
-            Asker::Lost(digest) if found == Err(DataUnavailable::NoSite) => {
+            Asker::Lost(digest)
+                if matches!(
+                    found,
+                    Err(DataUnavailable::NoSite | DataUnavailable::NotAllowed)
+                ) =>
+            {
                 let due = now + READ_AGAIN_AFTER;
                 self.chains.awaited_outputs.start_timeout(due, digest);
             }

@@ -75,12 +75,22 @@ fn substitute_for_data(frame: &Frame) -> Option<Frame> {
     } else if let Frame::DataPaths(paths) = frame {
         Some(super::frames::nothing_for_child(paths.master))
     } else if let Frame::FoundData(reply) = frame
-        && let Err(DataUnavailable::Storage | DataUnavailable::BeingWritten) = reply.found
+        && let Some(earlier) = reply.found.err().and_then(earlier_reason)
     {
-        let (ask, found) = (reply.ask, Err(DataUnavailable::NoFile));
+        let (ask, found) = (reply.ask, Err(earlier));
         Some(FoundData { ask, found }.into())
     } else {
         None
+    }
+}
+
+/// Returns the reason that stands for one that version 10 has added.
+fn earlier_reason(reason: DataUnavailable) -> Option<DataUnavailable> {
+    use DataUnavailable::{BeingWritten, NoFile, NoRoom, NoSite, NotAllowed, NotOffered, Storage};
+    match reason {
+        Storage | BeingWritten => Some(NoFile),
+        NotAllowed => Some(NoSite),
+        NoSite | NotOffered | NoFile | NoRoom => None,
     }
 }
 

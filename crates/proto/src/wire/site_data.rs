@@ -63,4 +63,7 @@ pub enum DataUnavailable {
         "a task that has not ended will write this file; wait for that task, or take its output with --input-from TASK:NAME"
     )]
     BeingWritten,
+    /// The site's rules exclude the project. Since version 10.
+    #[error("the rules of that site do not allow this project; ask the site's operator")]
+    NotAllowed,
 }
