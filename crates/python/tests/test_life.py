@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import muster
@@ -178,6 +180,35 @@ def test_a_project_is_found_by_the_catalog(home: Path, tmp_path: Path, monkeypat
                 worker.wait(120)
         finally:
             catalog.terminate()
+
+
+def test_patience_covers_a_catalog_that_is_away_at_the_start(home: Path, tmp_path: Path) -> None:
+    binary = os.environ.get("MUSTER_BIN") or muster._binary.find()
+    port = tmp_path / "port"
+    words = [binary, "catalog", "start", "--state-dir", str(tmp_path / "catalog"), "--port-file", str(port), "--listen"]
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor() as threads:
+
+        def start(*command: str) -> subprocess.Popen[bytes]:
+            process = stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
+            stack.callback(process.terminate)
+            return process
+
+        first = start(*words, "127.0.0.1:0")
+        until("the catalog is ready", lambda: port.exists() and port.read_text().strip())
+        address = f"127.0.0.1:{port.read_text().strip().rsplit(':', 1)[-1]}"
+        start(binary, "master", "--project", "late", "--listen", "127.0.0.1:0", "--catalog", address)
+        listing = [binary, "projects", "--catalog", address]
+        until("the master has registered", lambda: b"late" in subprocess.run(listing, capture_output=True, check=False).stdout)
+        first.kill()
+        first.wait(120)
+        patient = threads.submit(muster.connect, "late", catalog=address, patience=120)
+        # Two attempts that give up outlast the first look-up of the other thread.
+        for _ in range(2):
+            with pytest.raises(ConnectionError, match="MU0702"):
+                muster.connect("late", catalog=address)
+        start(*words, address)
+        with patient.result() as queue:
+            assert queue.wait(0) is None
 
 
 def _all() -> list[int]:

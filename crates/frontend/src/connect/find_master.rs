@@ -222,11 +222,12 @@ impl MasterLocation {
 /// Finds a project's master in the catalog, if there is one, else on this host, else by this host's token. Blocks.
 ///
 /// # Errors
-/// The catalog does not answer, or the system refuses.
+/// The catalog does not answer within `timeout`, or the system refuses.
 pub fn find_project(
     project: &str,
     catalog: Vec<String>,
     keys: PathBuf,
+    timeout: Duration,
 ) -> Result<Option<SocketAddr>, CommandError> {
     let host = joined::host(Some(&keys));
     if catalog.is_empty() && host.is_none() {
@@ -234,7 +235,12 @@ pub fn find_project(
     }
     let credentials = || user_credentials(Some(keys.clone())).map(Arc::new);
     if !catalog.is_empty()
-        && let Some(found) = block_on(find_in_catalog(catalog, project, &credentials()?))??
+        && let Some(found) = block_on(find_in_catalog_within(
+            catalog,
+            project,
+            &credentials()?,
+            timeout,
+        ))??
     {
         return Ok(Some(found));
     }
@@ -260,8 +266,18 @@ pub async fn find_in_catalog(
     project: &str,
     credentials: &Arc<Credentials>,
 ) -> Result<Option<SocketAddr>, CatalogError> {
+    find_in_catalog_within(catalog, project, credentials, CONNECT_TIMEOUT).await
+}
+
+/// As [`find_in_catalog`], for a catalog that may be away for `timeout`.
+async fn find_in_catalog_within(
+    catalog: Vec<String>,
+    project: &str,
+    credentials: &Arc<Credentials>,
+    timeout: Duration,
+) -> Result<Option<SocketAddr>, CatalogError> {
     let client = catalog::CatalogClient::new(catalog, Arc::clone(credentials));
-    let found = catalog::find_project::find_project(&client, project, CONNECT_TIMEOUT).await;
+    let found = catalog::find_project::find_project(&client, project, timeout).await;
     client.close().await;
     Ok(addresses::first_that_answers(&found?, credentials, &[Role::Master]).await)
 }

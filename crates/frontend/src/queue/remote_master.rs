@@ -8,7 +8,9 @@ use super::handle::QueueParts;
 use super::own_master::{check_project, resolve};
 use super::{CallError, catalog_addresses, queues_dir};
 use crate::Relocation;
-use crate::connect::find_master::{find_on_this_host, find_project, local_keys_of};
+use crate::connect::find_master::{
+    CONNECT_TIMEOUT, find_on_this_host, find_project, local_keys_of,
+};
 use crate::connect::joined;
 use crate::local::scratch::{Cleanup, Scratch};
 use crate::records::dirs;
@@ -23,7 +25,7 @@ pub struct RemoteMaster {
     /// The directory that contains the directories of queues; by default [`queues_dir`].
     pub base: Option<PathBuf>,
     /// The time that the master may be unreachable; by default as long as for a command, and a
-    /// minute for its first answer.
+    /// minute for its first answer. If it is set, the catalog may be away as long at the start.
     pub reconnect_timeout: Option<Duration>,
 }
 
@@ -34,7 +36,13 @@ impl RemoteMaster {
         let name = (!project.contains(':')).then(|| project.to_owned());
         let catalog = catalog_addresses(self.catalog);
         let address = if name.is_some() {
-            look_up(project, catalog.clone(), &keys)?
+            let timeout = self.reconnect_timeout.unwrap_or_default();
+            look_up(
+                project,
+                catalog.clone(),
+                &keys,
+                timeout.max(CONNECT_TIMEOUT),
+            )?
         } else {
             resolve(project)?
         };
@@ -63,15 +71,22 @@ impl RemoteMaster {
     }
 }
 
-fn look_up(project: &str, catalog: Vec<String>, keys: &Path) -> Result<SocketAddr, CallError> {
+/// Returns the address of a project's master. The catalog has `timeout` to answer.
+fn look_up(
+    project: &str,
+    catalog: Vec<String>,
+    keys: &Path,
+    timeout: Duration,
+) -> Result<SocketAddr, CallError> {
     check_project(project)?;
     let not_listed = if catalog.is_empty() {
         ""
     } else {
         "the catalog knows no such project, and "
     };
-    let found = find_project(project, catalog, keys.to_owned());
-    let found = found.map_err(|error| CallError::NotFound(error.to_string()))?;
+    let found = find_project(project, catalog, keys.to_owned(), timeout);
+    let found =
+        found.map_err(|error| CallError::NotFound(format!("{error} ({})", error.code())))?;
     found.ok_or_else(|| {
         CallError::NotFound(format!(
             "{not_listed}no master of project {project} runs under your name on this host: \
