@@ -122,6 +122,24 @@ fn up_offers_data_until_other_data_are_given() {
 }
 
 #[test]
+fn up_does_not_change_the_data_of_a_service_with_other_options() {
+    let host = host(&[("crontab", CRONTAB)]);
+    let foreman = "foreman --site lab --parent 127.0.0.1:9 --listen 127.0.0.1:0 --state-dir own";
+    host.run(format!("service install {foreman}").as_str())
+        .ended_with(0);
+    let before = read(&host, "crontab");
+
+    let refused = host.run("up lab --pool local --data d=.").ended_with(2);
+
+    assert!(
+        refused.stderr.contains("options of your own"),
+        "{refused:?}"
+    );
+    assert_eq!(read(&host, "crontab"), before);
+    host.run("down lab").ended_with(0);
+}
+
+#[test]
 fn up_refuses_a_foreman_that_was_started_by_hand() {
     let host = host(&[]);
     let port = host.fixture.path("port");
