@@ -65,7 +65,8 @@ pub struct TaskOrigin {
     pub submitted: Option<FileTime>,
     /// Its place in a recorded run, and the start of that in milliseconds since 1970.
     pub recorded: Option<(ResultSource, u64)>,
-    /// Whether its results come to the current directory, although it was submitted in another.
+    /// Whether its results come to the current directory, although it was submitted in another,
+    /// or in one that this computer does not know.
     pub is_from_elsewhere: bool,
 }
 
@@ -119,6 +120,8 @@ pub enum ApartReason {
     LaterRun,
     /// The file of this name is the result of a run in another directory than that of the task.
     OtherDirectory,
+    /// The file of this name is the result of a recorded run, and the task has no record.
+    UnknownOrigin,
 }
 
 /// What happens if a result finds a file of its name.
@@ -325,9 +328,12 @@ impl Placed {
             .submitted
             .is_some_and(|since| change_time(&there) > since);
         let source = origin.recorded.map(|(source, _)| source);
-        let earlier = origin.recorded.map_or(&[][..], |(_, ms)| {
-            self.deliveries_to(path, if origin.is_from_elsewhere { 0 } else { ms })
-        });
+        let since_ms = if origin.is_from_elsewhere {
+            Some(0)
+        } else {
+            origin.recorded.map(|(_, ms)| ms)
+        };
+        let earlier = since_ms.map_or(&[][..], |ms| self.deliveries_to(path, ms));
         let is_later = |it: &Delivery| {
             source.is_some_and(|own| {
                 ResultSource {
@@ -340,7 +346,7 @@ impl Placed {
         let is_of_other_directory = |it: &Delivery| {
             origin.is_from_elsewhere
                 && it.source.has_succeeded
-                && source.is_some_and(|own| own.directory != it.source.directory)
+                && source.is_none_or(|own| own.directory != it.source.directory)
         };
         // The usual case is decided without reading the file.
         if !is_changed
@@ -357,6 +363,9 @@ impl Placed {
             .rfind(|it| contents.map(short_contents) == Some(it.digest));
         match delivery.zip(source) {
             _ if contents == Some(digest) => None,
+            None if delivery.is_some_and(is_of_other_directory) => {
+                Some(Conflict::Stays(ApartReason::UnknownOrigin))
+            }
             Some((delivery, _)) if is_later(delivery) => {
                 Some(Conflict::Stays(ApartReason::LaterRun))
             }

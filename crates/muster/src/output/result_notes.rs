@@ -85,6 +85,10 @@ fn describe_renamed(result: &RenamedResult) -> String {
         ApartReason::OtherDirectory => {
             format!("{wanted} is the result of a run in another directory")
         }
+        ApartReason::UnknownOrigin => format!(
+            "{wanted} is the result of a run on this computer, and task {task} comes from a \
+             program or another computer"
+        ),
         ApartReason::ChangedMeanwhile => {
             format!("{wanted} was changed here after task {task} was submitted")
         }

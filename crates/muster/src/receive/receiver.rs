@@ -493,7 +493,7 @@ impl<'a> Receiver<'a> {
             });
             let is_from_elsewhere = self.args.output_dir.is_none()
                 && !dirs.contains_key(&task)
-                && found.is_some_and(|it| local_path(&it.run.start.directory) != here);
+                && found.is_none_or(|it| local_path(&it.run.start.directory) != here);
             unrecorded.extend(submitted.is_none().then_some(task));
             origins.insert(
                 task,

@@ -187,7 +187,7 @@ fn leave_out_superseded(
             .copied()
             .filter(|it| records.submitted.place_in_run(client, *it).is_none()),
         "submitted by a program or on another computer, so a later success is not noticed; `wait` \
-         replaces files of its directory by the new outputs",
+         puts the new outputs into the directory in which you call it",
     );
     Ok(())
 }
