@@ -136,7 +136,7 @@ fn up_does_not_change_the_data_of_a_service_with_other_options() {
         "{refused:?}"
     );
     assert_eq!(read(&host, "crontab"), before);
-    host.run("down lab").ended_with(0);
+    host.run("service remove muster-foreman-lab").ended_with(0);
 }
 
 #[test]
