@@ -3,7 +3,8 @@
 use crate::daemon::Daemon;
 use crate::exec::script;
 use crate::fixture::{Fixture, Ran, finished};
-use crate::wait::{LONG, SOON};
+use crate::proc::with_mark;
+use crate::wait::{LONG, SOON, until_true};
 
 fn run(fixture: &Fixture, master: &str, text: &str) -> Ran {
     let mut command = script(fixture, text);
@@ -50,19 +51,27 @@ fn a_killed_run_at_a_standing_master_goes_on_without_running_tasks_twice() {
 fn a_killed_run_goes_on_and_at_most_one_task_a_slot_runs_twice() {
     let fixture = Fixture::new();
     // Each task notes that it has run, prints a line and leaves a file.
-    let text = "mkdir ran; here=$PWD; seq 600 > list
-        task=\"echo . >> $here/ran/{}; echo {}; echo {} > {}.out\"
-        set -- run -q -j 4 --joblog log --output {}.out -a list
+    let with_task = |text: &str| {
+        let task = "task=\"echo . >> $PWD/ran/{}; echo {}; echo {} > {}.out\"
+            set -- run -q -j 4 --joblog log --output {}.out -a list";
+        finished(script(&fixture, &format!("{task}\n{text}")), LONG).ended_with(0)
+    };
+    with_task(
+        "mkdir ran; seq 600 > list
         $MUSTER \"$@\" \"$task\" > printed &
         until test $(ls ran | wc -l) -ge 200; do sleep 0.01; done
-        kill -9 $!; wait $! 2> /dev/null
-        $MUSTER \"$@\" --resume \"$task\" >> printed
+        kill -9 $!",
+    );
+    // A slot starts further tasks until it has noticed the kill. A resume cannot know their results.
+    until_true("the run's processes have ended", SOON, || {
+        with_mark(&fixture.mark()).is_empty()
+    });
+    let ran = with_task(
+        "$MUSTER \"$@\" --resume \"$task\" >> printed
         tail -n +2 log | cut -f 1,7 | sort -u | wc -l; tail -n +2 log | wc -l
         cat *.out | sort -un | wc -l; sort -un printed | wc -l
-        cat ran/* | wc -l";
-    let mut command = script(&fixture, text);
-    command.env("MASTER", "");
-    let ran = finished(command, LONG).ended_with(0);
+        cat ran/* | wc -l",
+    );
     let counts: Vec<u32> = ran
         .stdout
         .lines()
