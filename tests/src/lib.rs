@@ -109,6 +109,8 @@ mod restores;
 #[cfg(test)]
 mod result_files;
 #[cfg(test)]
+mod result_origins;
+#[cfg(test)]
 mod resume_model;
 #[cfg(test)]
 mod retries;

@@ -238,33 +238,3 @@ fn a_retry_reads_a_corrected_script_and_no_returned_file_of_the_same_directory()
     fixture.run("wait last", SOON).ended_with(0);
     assert_eq!(fixture.read("run/log"), "start\nstep\n");
 }
-
-#[test]
-fn the_retry_of_a_task_without_a_record_replaces_no_result_of_a_run() {
-    let fixture = Fixture::new();
-    let mut master = Daemon::master(&fixture, "p");
-    let address = master.address();
-    let _worker = Daemon::worker(&fixture, "w", &address, 1);
-    let repaired = fixture.work().join("repaired");
-    let script = sh(&format!(
-        "test -e {} && echo foreign | tee out > other",
-        repaired.display()
-    ));
-    let outputs = "--output-on-success out --output-on-success other";
-    let mut elsewhere = fixture.muster(format!(
-        "submit --wait --master {address} {outputs} -- {script}"
-    ));
-    elsewhere.env("MUSTER_STATE", fixture.path("another-computer"));
-    finished(elsewhere, SOON).ended_with(1);
-    let own = format!("submit --wait --output out -- {}", sh("echo own > out"));
-    fixture.run(own, SOON).ended_with(0);
-    fixture.write("other", "of no run");
-    fixture.write("repaired", "");
-
-    assert_eq!(fixture.run("retry", SOON).ended_with(0).stdout, "3\n");
-    let waited = fixture.run("wait 3", SOON).ended_with(0);
-
-    let found = ["out", "out.t3", "other"].map(|name| fixture.read(name));
-    assert_eq!(found, ["own\n", "foreign\n", "foreign\n"]);
-    assert!(waited.stderr.contains("saved as"), "{waited:?}");
-}

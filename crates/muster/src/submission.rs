@@ -222,6 +222,7 @@ fn describe(spec: &EnsembleSpec, ensemble: &Ensemble) -> SubmitDescription {
     let directory =
         directory.map(|it| os_text::encode(it.as_os_str().as_encoded_bytes()).into_owned());
     SubmitDescription {
+        is_foreign_retry: false,
         category: ensemble.category().to_owned(),
         patterns: OutputPatterns::of_spec(spec),
         prefers_bash: ensemble.prefers_bash(),

@@ -65,16 +65,37 @@ pub struct TaskOrigin {
     pub submitted: Option<FileTime>,
     /// Its place in a recorded run, and the start of that in milliseconds since 1970.
     pub recorded: Option<(ResultSource, u64)>,
-    /// Whether its results come to the current directory, although it was submitted in another,
-    /// or in one that this computer does not know.
-    pub is_from_elsewhere: bool,
+    /// Where it was submitted.
+    pub provenance: Provenance,
 }
+
+/// Where a task was submitted. The less it has to do with a directory, the less it replaces there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Provenance {
+    /// On this computer, for the directory that receives its results.
+    #[default]
+    Here,
+    /// In another directory. It replaces only earlier results from there.
+    OtherDirectory,
+    /// By a program or on another computer. It replaces older files, and moves results of runs aside.
+    Foreign {
+        /// Whether it has succeeded.
+        has_succeeded: bool,
+    },
+    /// By the retry of a foreign task. The age of its inputs is unknown, so it replaces no file.
+    ForeignRetry,
+}
+
+const FOREIGN_SUCCESS: Provenance = Provenance::Foreign {
+    has_succeeded: true,
+};
 
 #[derive(Clone, Copy, Debug)]
 struct Written {
     task: TaskId,
     digest: Digest,
     source: Option<ResultSource>,
+    provenance: Provenance,
 }
 
 /// A directory's device and inode, and a name in it.
@@ -118,9 +139,9 @@ pub enum ApartReason {
     ChangedMeanwhile,
     /// The file of this name is the result of a later run.
     LaterRun,
-    /// The file of this name is the result of a run in another directory than that of the task.
+    /// The file of this name is no result from the directory of the task, which is another.
     OtherDirectory,
-    /// The file of this name is the result of a recorded run, and the task has no record.
+    /// The task has no record, so the file of this name may be the better result.
     UnknownOrigin,
 }
 
@@ -236,6 +257,11 @@ impl ResultPlaces {
                 _ if other.task == task || other.digest == digest => None,
                 Some((it, next)) if it.gives_way_to(next) => None,
                 Some((it, next)) if it.is_outdated_by(next) => Some(Conflict::Moves(it.task)),
+                None if [other.provenance, origin.provenance] == [FOREIGN_SUCCESS; 2]
+                    && other.task < task =>
+                {
+                    Some(Conflict::Moves(other.task))
+                }
                 Some(_) | None => Some(Conflict::Stays(ApartReason::SameName(other.task))),
             },
             None => {
@@ -267,6 +293,7 @@ impl ResultPlaces {
                 task,
                 digest,
                 source,
+                provenance: origin.provenance,
             },
         );
         if let Some(reason) = reason.filter(|_| before.is_none()) {
@@ -328,10 +355,10 @@ impl Placed {
             .submitted
             .is_some_and(|since| change_time(&there) > since);
         let source = origin.recorded.map(|(source, _)| source);
-        let since_ms = if origin.is_from_elsewhere {
-            Some(0)
-        } else {
-            origin.recorded.map(|(_, ms)| ms)
+        let since_ms = match origin.provenance {
+            Provenance::Here => origin.recorded.map(|(_, ms)| ms),
+            Provenance::OtherDirectory | Provenance::Foreign { .. } => Some(0),
+            Provenance::ForeignRetry => None,
         };
         let earlier = since_ms.map_or(&[][..], |ms| self.deliveries_to(path, ms));
         let is_later = |it: &Delivery| {
@@ -343,40 +370,42 @@ impl Placed {
                 .is_outdated_by(it.source)
             })
         };
-        let is_of_other_directory = |it: &Delivery| {
-            origin.is_from_elsewhere
-                && it.source.has_succeeded
-                && source.is_none_or(|own| own.directory != it.source.directory)
+        let may_conflict = match origin.provenance {
+            Provenance::Here => earlier.iter().any(is_later),
+            Provenance::Foreign { .. } => earlier.iter().any(|it| it.source.has_succeeded),
+            Provenance::OtherDirectory | Provenance::ForeignRetry => true,
         };
         // The usual case is decided without reading the file.
-        if !is_changed
-            && !earlier
-                .iter()
-                .any(|it| is_later(it) || is_of_other_directory(it))
-        {
+        if !is_changed && !may_conflict {
             return None;
         }
         let contents = read_digest(dir, name, &there);
+        if contents == Some(digest) {
+            return None;
+        }
         // A delivery explains the file only if the file still has the delivered contents.
         let delivery = earlier
             .iter()
             .rfind(|it| contents.map(short_contents) == Some(it.digest));
-        match delivery.zip(source) {
-            _ if contents == Some(digest) => None,
-            None if delivery.is_some_and(is_of_other_directory) => {
-                Some(Conflict::Stays(ApartReason::UnknownOrigin))
+        let success = delivery.map(|it| it.source).filter(|it| it.has_succeeded);
+        let stays = |reason| Some(Conflict::Stays(reason));
+        match (origin.provenance, delivery.zip(source)) {
+            (Provenance::ForeignRetry, _) => stays(ApartReason::UnknownOrigin),
+            (_, Some((delivery, _))) if is_later(delivery) => stays(ApartReason::LaterRun),
+            (Provenance::OtherDirectory, Some((_, own)))
+                if success.is_some_and(|it| it.directory != own.directory) =>
+            {
+                stays(ApartReason::OtherDirectory)
             }
-            Some((delivery, _)) if is_later(delivery) => {
-                Some(Conflict::Stays(ApartReason::LaterRun))
-            }
-            Some((delivery, _)) if is_of_other_directory(delivery) => {
-                Some(Conflict::Stays(ApartReason::OtherDirectory))
-            }
-            Some((delivery, own)) if delivery.source.is_outdated_by(own) => {
+            (_, Some((delivery, own))) if delivery.source.is_outdated_by(own) => {
                 is_changed.then_some(Conflict::Moves(delivery.source.task))
             }
-            Some((delivery, own)) if delivery.source.gives_way_to(own) => None,
-            Some(_) | None => is_changed.then_some(Conflict::Stays(ApartReason::ChangedMeanwhile)),
+            (_, Some((delivery, own))) if delivery.source.gives_way_to(own) => None,
+            _ if is_changed => stays(ApartReason::ChangedMeanwhile),
+            (Provenance::OtherDirectory, None) => stays(ApartReason::OtherDirectory),
+            (FOREIGN_SUCCESS, _) => success.map(|it| Conflict::Moves(it.task)),
+            (Provenance::Foreign { .. }, _) => success.and(stays(ApartReason::UnknownOrigin)),
+            (Provenance::Here | Provenance::OtherDirectory, _) => None,
         }
     }
 

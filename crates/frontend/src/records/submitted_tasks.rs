@@ -85,6 +85,9 @@ pub struct SubmitDescription {
     /// Its directory, with the inputs and outputs of all its tasks; none if these are too many.
     #[serde(default)]
     pub files: Option<(String, SentFiles)>,
+    /// Whether it is a retry of tasks that this computer has not submitted.
+    #[serde(default)]
+    pub is_foreign_retry: bool,
 }
 
 /// The outputs of a submit that have wildcards. They may have placeholders too.

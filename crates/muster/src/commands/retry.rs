@@ -17,7 +17,9 @@ use muster_frontend::describe::task_options::values::{parse_memory, parse_time};
 use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::remembered_submits::{RememberedSubmit, RememberedSubmits};
-use muster_frontend::records::submitted_tasks::{RunPart, SubmitRecorder, add_to_run};
+use muster_frontend::records::submitted_tasks::{
+    RunPart, SubmitDescription, SubmitRecorder, add_to_run,
+};
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
@@ -387,7 +389,11 @@ impl Retry<'_> {
         for part in parts.chunk_by(|a, b| a.0.0 + 1 == b.0.0 && a.2 == b.2) {
             let (first, task, (_, dir)) = &part[0];
             let described = earlier.description(client, *task);
-            recorder.describe(described.map(|(_, it)| it.clone()).unwrap_or_default());
+            let foreign = || SubmitDescription {
+                is_foreign_retry: true,
+                ..SubmitDescription::default()
+            };
+            recorder.describe(described.map_or_else(foreign, |(_, it)| it.clone()));
             recorder.add(client, (*first, part[part.len() - 1].0), |_| dir.clone())?;
         }
         Ok(())

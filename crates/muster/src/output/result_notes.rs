@@ -83,11 +83,11 @@ fn describe_renamed(result: &RenamedResult) -> String {
         }
         ApartReason::LaterRun => format!("{wanted} is the result of a later run"),
         ApartReason::OtherDirectory => {
-            format!("{wanted} is the result of a run in another directory")
+            format!("{wanted} exists here, and task {task} was submitted in another directory")
         }
         ApartReason::UnknownOrigin => format!(
-            "{wanted} is the result of a run on this computer, and task {task} comes from a \
-             program or another computer"
+            "{wanted} may be the better result, because task {task} comes from a program or \
+             another computer"
         ),
         ApartReason::ChangedMeanwhile => {
             format!("{wanted} was changed here after task {task} was submitted")

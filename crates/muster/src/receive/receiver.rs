@@ -11,7 +11,7 @@ use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::destinations::Destinations;
 use muster_frontend::receive::download::{KeptResults, TaskStreams, download};
 use muster_frontend::receive::notes::{RunNotes, TaskFacts};
-use muster_frontend::receive::result_places::{ResultPlaces, TaskOrigin};
+use muster_frontend::receive::result_places::{Provenance, ResultPlaces, TaskOrigin};
 use muster_frontend::records::deliveries::ResultSource;
 use muster_frontend::records::last_submit::LastWait;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
@@ -493,14 +493,23 @@ impl<'a> Receiver<'a> {
             });
             let is_from_elsewhere = self.args.output_dir.is_none()
                 && !dirs.contains_key(&task)
-                && found.is_none_or(|it| local_path(&it.run.start.directory) != here);
+                && found.is_some_and(|it| local_path(&it.run.start.directory) != here);
+            let provenance = match self.records.submitted.description(self.client, task) {
+                _ if is_from_elsewhere => Provenance::OtherDirectory,
+                _ if recorded.is_some() => Provenance::Here,
+                Some((_, submit)) if submit.is_foreign_retry => Provenance::ForeignRetry,
+                Some(_) => Provenance::Here,
+                None => Provenance::Foreign {
+                    has_succeeded: outcome.is_done(),
+                },
+            };
             unrecorded.extend(submitted.is_none().then_some(task));
             origins.insert(
                 task,
                 TaskOrigin {
                     submitted,
                     recorded,
-                    is_from_elsewhere,
+                    provenance,
                 },
             );
         }

@@ -187,7 +187,7 @@ fn leave_out_superseded(
             .copied()
             .filter(|it| records.submitted.place_in_run(client, *it).is_none()),
         "submitted by a program or on another computer, so a later success is not noticed; `wait` \
-         puts the new outputs into the directory in which you call it",
+         puts the new outputs into its current directory, and replaces no file by them",
     );
     Ok(())
 }

@@ -1,0 +1,95 @@
+//! What the result of a task from another directory or computer may replace.
+
+use std::fs;
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Ran, finished, sh};
+use crate::wait::SOON;
+
+#[test]
+fn the_retry_of_a_foreign_task_replaces_no_file() {
+    let fixture = Fixture::new();
+    let (_daemons, address) = start(&fixture);
+    let repaired = fixture.work().join("repaired");
+    let script = sh(&format!(
+        "test -e {} && echo stale | tee of-run of-program > new",
+        repaired.display()
+    ));
+    let outputs = ["of-run", "of-program", "new"].map(|it| format!("--output-on-success {it} "));
+    let line = format!("--wait {} -- {script}", outputs.concat());
+    submit_foreign(&fixture, &address, &line).ended_with(1);
+    let own = format!(
+        "submit --wait --output of-run -- {}",
+        sh("echo own > of-run")
+    );
+    fixture.run(own, SOON).ended_with(0);
+    fixture.write("of-program", "own\n");
+    fixture.write("repaired", "");
+
+    assert_eq!(fixture.run("retry", SOON).ended_with(0).stdout, "3\n");
+    let waited = fixture.run("wait 3", SOON).ended_with(0);
+
+    let found = ["of-run", "of-program"].map(|name| fixture.read(name));
+    assert_eq!(found, ["own\n"; 2]);
+    let found = ["of-run.t3", "of-program.t3", "new"].map(|name| fixture.read(name));
+    assert_eq!(found, ["stale\n"; 3]);
+    assert!(waited.stderr.contains("saved as"), "{waited:?}");
+}
+
+#[test]
+fn the_last_foreign_task_has_the_name_and_no_result_is_lost() {
+    let fixture = Fixture::new();
+    let (_daemons, address) = start(&fixture);
+    fixture
+        .run(format!("submit --wait {}", writing("first")), SOON)
+        .ended_with(0);
+    for text in ["second", "third"] {
+        submit_foreign(&fixture, &address, &writing(text)).ended_with(0);
+    }
+
+    fixture.run("wait 2-3", SOON).ended_with(0);
+
+    let found = ["out.t1", "out.t2", "out"].map(|name| fixture.read(name));
+    assert_eq!(found, ["first\n", "second\n", "third\n"]);
+}
+
+#[test]
+fn a_task_of_another_directory_replaces_only_results_from_there() {
+    let fixture = Fixture::new();
+    let (_daemons, _) = start(&fixture);
+    fs::create_dir(fixture.path("other")).expect("a directory");
+    let bring = |text: &str| {
+        let mut submit = fixture.muster(format!("submit {}", writing(text)));
+        submit.current_dir(fixture.path("other"));
+        finished(submit, SOON).ended_with(0);
+        fixture.run("wait all", SOON).ended_with(0);
+    };
+    bring("first");
+    bring("second");
+    assert_eq!(fixture.read("out"), "second\n");
+    fixture.write("out", "of a program\n");
+
+    bring("third");
+
+    let found = ["out", "out.t3"].map(|name| fixture.read(name));
+    assert_eq!(found, ["of a program\n", "third\n"]);
+}
+
+/// Starts a master and a worker with one slot; returns them with the master's address.
+fn start(fixture: &Fixture) -> ([Daemon<'_>; 2], String) {
+    let mut master = Daemon::master(fixture, "p");
+    let address = master.address();
+    ([Daemon::worker(fixture, "w", &address, 1), master], address)
+}
+
+/// Returns the options and the command of a task that writes `text` to its output.
+fn writing(text: &str) -> String {
+    format!("--output out -- {}", sh(&format!("echo {text} > out")))
+}
+
+/// Submits with other records, as another computer does.
+fn submit_foreign(fixture: &Fixture, master: &str, line: &str) -> Ran {
+    let mut submit = fixture.muster(format!("submit --master {master} {line}"));
+    submit.env("MUSTER_STATE", fixture.path("another-computer"));
+    finished(submit, SOON)
+}
