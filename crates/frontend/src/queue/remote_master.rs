@@ -25,7 +25,7 @@ pub struct RemoteMaster {
     /// The directory that contains the directories of queues; by default [`queues_dir`].
     pub base: Option<PathBuf>,
     /// The time that the master may be unreachable; by default as long as for a command, and a
-    /// minute for its first answer. If it is set, the catalog may be away as long at the start.
+    /// minute for its first answer. A given time also applies to the catalog's first answer.
     pub reconnect_timeout: Option<Duration>,
 }
 

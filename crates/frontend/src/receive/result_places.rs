@@ -69,7 +69,7 @@ pub struct TaskOrigin {
     pub provenance: Provenance,
 }
 
-/// Where a task was submitted. The less it has to do with a directory, the less it replaces there.
+/// Where a task was submitted. This decides which files its results replace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Provenance {
     /// On this computer, for the directory that receives its results.
@@ -139,7 +139,7 @@ pub enum ApartReason {
     ChangedMeanwhile,
     /// The file of this name is the result of a later run.
     LaterRun,
-    /// The file of this name is no result from the directory of the task, which is another.
+    /// The task was submitted in another directory, and the file of this name is not from there.
     OtherDirectory,
     /// The task has no record, so the file of this name may be the better result.
     UnknownOrigin,

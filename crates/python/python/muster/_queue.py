@@ -367,8 +367,8 @@ def connect(
     :param keys: The directory with the keys of the federation; by default your own.
     :param catalog: Addresses of the catalog's replicas; by default those of the environment's ``MUSTER_CATALOG``.
     :param patience: Seconds after which the connection to an unreachable master fails. By default a master may
-        be away for 15 minutes, as for a command, and has one minute for its first answer. If it is given, the
-        catalog may be away as long at the start.
+        be away for 15 minutes, as for a command, and has one minute for its first answer. A given time also
+        applies to the first answer of the catalog.
     :raises ConnectionError: if the master cannot be reached or refuses the connection.
     """
     keys = str(keys or _places.keys())
