@@ -13,7 +13,7 @@ mod simulate;
 pub mod workload_files;
 
 use muster_proto::diagnostic::CommandError;
-use muster_sim::run::RunReport;
+use muster_report::history::prediction::{PredictedProgress, Prediction};
 
 pub use error::SimError;
 pub use scenario_source::{ScenarioSource, shipped_scenario};
@@ -23,8 +23,20 @@ pub use simulate::{Simulation, simulate_all, simulate_scenario};
 ///
 /// # Errors
 /// There is no such scenario, or it is invalid.
-pub fn predict(scenario: &str) -> Result<RunReport, CommandError> {
+pub fn predict(scenario: &str) -> Result<Prediction, CommandError> {
     let source = ScenarioSource::find(scenario)?;
     let scenario = source.scenario(&[])?;
-    Ok(simulate_scenario(&source.name, &scenario, 0, &[], false))
+    let report = simulate_scenario(&source.name, &scenario, 0, &[], false);
+    let timeline = report.timeline.iter().map(|point| PredictedProgress {
+        at_s: point.at_s,
+        running: point.running,
+        received: point.received,
+    });
+    Ok(Prediction {
+        assigned: report.assigned,
+        received: report.received,
+        run_time_mean_s: 60.0 * report.execution_minutes.mean,
+        run_time_deviation_s: 60.0 * report.execution_minutes.sd,
+        timeline: timeline.collect(),
+    })
 }

@@ -7,6 +7,7 @@ mod buckets;
 pub mod figures;
 pub mod page;
 mod pools;
+pub mod prediction;
 mod run_times;
 pub mod tables;
 #[cfg(test)]

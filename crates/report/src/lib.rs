@@ -1,12 +1,10 @@
-//! Reports of real and simulated runs, as text, tables, CSV, charts and HTML pages.
+//! Reports of projects and runs, as text, tables, CSV, charts and HTML pages.
 //!
 //! Everything here is a pure function from plain data to text; the caller reads the data and writes the files. A page
 //! loads nothing and runs nothing, so it can be mailed and archived; it follows the reader's light or dark setting.
 //!
 //! - [`markup`], [`page`], [`table`], [`charts`] and [`csv`] are the building blocks.
 //! - [`history`] reports a project from the events of its master.
-//! - [`simulation`] reports simulated runs, sweeps over a parameter, and comparisons.
-//! - [`recorded_run`] and [`validation`] report real runs beside simulated ones.
 //! - [`live`] shows a running project.
 //! - [`timeline`] shows each run of a task.
 //! - [`amounts`], [`escape`], [`outcome`] and [`text_table`] are the texts that reports share with the command line.
@@ -18,11 +16,8 @@ pub mod live;
 pub mod markup;
 pub mod outcome;
 pub mod page;
-pub mod recorded_run;
-pub mod simulation;
 pub mod table;
 pub mod text_table;
 pub mod timeline;
-pub mod validation;
 
 pub use muster_proto::text::{csv, escape};

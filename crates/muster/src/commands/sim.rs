@@ -1,6 +1,7 @@
 //! `muster sim`: simulates federations with the schedulers that production runs.
 //!
-//! The simulator is in `muster_sim`, the reports are in `muster_report`. These commands read files, call both and print.
+//! The simulator is in `muster_sim`, the reports are in `muster_sim_report`.
+//! These commands read files, call both and print.
 
 mod chaos;
 mod compare;

@@ -6,9 +6,9 @@ use std::sync::{OnceLock, mpsc};
 
 use muster_node::host;
 use muster_proto::diagnostic::CommandError;
-use muster_report::simulation;
 use muster_sim::run::{RunOptions, RunReport, run};
 use muster_sim::scenario::{Override, Scenario};
+use muster_sim_report::simulation;
 use muster_transport::clock::Clock;
 
 /// A scenario with the overrides that it was read with.

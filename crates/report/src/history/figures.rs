@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_sim::run::{RunReport, TimelinePoint};
-
 use super::History;
 use super::buckets::SlotChange;
+use super::prediction::{PredictedProgress, Prediction};
 use super::tables::cut;
 use crate::amounts;
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
@@ -14,7 +13,7 @@ use crate::charts::{EventMark, letter};
 use crate::live::stream::Steps;
 
 /// Draws workers by pool, running tasks, and the tasks that are done, over time. A prediction begins at the first submit.
-pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
+pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
     let (unit_s, unit) = amounts::time_unit(total_s);
@@ -33,8 +32,8 @@ pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
         .clone()
         .find(|(_, bucket)| bucket.submitted > 0)
         .map_or(0.0, |(at, _)| at);
-    let panel = |name: &str, points, predicted: fn(&TimelinePoint) -> u64| {
-        let place = |point: &TimelinePoint| {
+    let panel = |name: &str, points, predicted: fn(&PredictedProgress) -> u64| {
+        let place = |point: &PredictedProgress| {
             (
                 first_submit + point.at_s as f64 / unit_s,
                 predicted(point) as f64,

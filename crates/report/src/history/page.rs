@@ -1,7 +1,6 @@
 //! The report of a project or run: one page that needs nothing else.
 
-use muster_sim::run::RunReport;
-
+use super::prediction::Prediction;
 use super::{History, figures, tables};
 use crate::amounts::{count, percent, seconds, share};
 use crate::charts::list_events;
@@ -10,7 +9,7 @@ use crate::page::{Headline, headlines, page, section};
 use crate::table::Table;
 
 /// Returns the page, with the curves and figures of a simulated run if there is one.
-pub fn report_page(title: &str, history: &History, prediction: Option<&RunReport>) -> String {
+pub fn report_page(title: &str, history: &History, prediction: Option<&Prediction>) -> String {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
     let lead = match history.ended() {

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_proto::text::explanation_text::describe_named_loss;
-use muster_sim::run::RunReport;
 
+use super::prediction::Prediction;
 use super::{History, Work};
 use crate::amounts::{self, count, number, percent, seconds, share};
 use crate::csv;
@@ -12,12 +12,12 @@ use crate::outcome::describe_group;
 use crate::table::Table;
 
 /// The figures of the whole project, beside those of a prediction.
-pub fn totals(history: &History, prediction: Option<&RunReport>) -> Table {
+pub fn totals(history: &History, prediction: Option<&Prediction>) -> Table {
     let columns = ["figure", "measured"]
         .into_iter()
         .chain(prediction.map(|_| "predicted"));
     let mut table = Table::new("Totals", columns);
-    let mut row = |name: &str, measured: String, predicted: fn(&RunReport) -> String| {
+    let mut row = |name: &str, measured: String, predicted: fn(&Prediction) -> String| {
         table.push(
             [name.to_owned(), measured]
                 .into_iter()
@@ -36,10 +36,10 @@ pub fn totals(history: &History, prediction: Option<&RunReport>) -> Table {
         percent(share(run.received as f64, run.assigned as f64))
     });
     row("mean run time", seconds(times.mean()), |run| {
-        seconds(60.0 * run.execution_minutes.mean)
+        seconds(run.run_time_mean_s)
     });
     row("deviation", seconds(times.deviation()), |run| {
-        seconds(60.0 * run.execution_minutes.sd)
+        seconds(run.run_time_deviation_s)
     });
     row("workers", count(history.hosts() as u64), |_| String::new());
     if history.pools.hosts_max > 0 {

@@ -8,9 +8,19 @@ use serde_json::Value;
 use super::Finding;
 
 /// Crates without IO: the state machines and what they are made of.
-pub const PURE: [&str; 11] = [
-    "proto", "sched", "master", "foreman", "worker", "catalog", "standby", "workflow", "pool",
-    "sim", "report",
+pub const PURE: [&str; 12] = [
+    "proto",
+    "sched",
+    "master",
+    "foreman",
+    "worker",
+    "catalog",
+    "standby",
+    "workflow",
+    "pool",
+    "sim",
+    "report",
+    "sim-report",
 ];
 
 /// Roles meet in `proto::wire` and nowhere else.
@@ -54,10 +64,11 @@ const ASYNC_ALLOWED: [&str; 12] = [
 ];
 
 /// Packages, and what each may not link, however indirectly.
-const UNLINKED: [(&str, &str); 5] = [
+const UNLINKED: [(&str, &str); 6] = [
     ("muster-engine", "clap"),
     ("muster-engine", "muster-sim"),
     ("muster-monitor", "clap"),
+    ("muster-monitor", "muster-sim"),
     ("muster-node", "muster-frontend"),
     ("muster-slurm", "muster-report"),
 ];

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_report::simulation::{Comparison, Side};
 use muster_sim::run::RunReport;
 use muster_sim::scenario::{Override, sweep};
+use muster_sim_report::simulation::{Comparison, Side};
 use serde_json::Value;
 
 use super::report_files::ReportFiles;

@@ -15,9 +15,9 @@ use muster_proto::machine::Record;
 use muster_proto::task::Algorithm;
 use muster_report::amounts;
 use muster_report::escape::escape_lines;
-use muster_report::recorded_run::{RunStatistics, policy_table};
 use muster_sim::replay::{JournaledRun, LoggedRun, NotReplayable, WorkerChoice};
 use muster_sim::scenario::{Override, Scenario, sweep};
+use muster_sim_report::recorded_run::{RunStatistics, policy_table};
 use muster_store::journal;
 use serde_json::json;
 

@@ -2,9 +2,9 @@
 
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_report::simulation::{self, Comparison, Side, Sweep};
 use muster_sim::run::RunReport;
 use muster_sim::scenario::sweep;
+use muster_sim_report::simulation::{self, Comparison, Side, Sweep};
 
 use super::report_files::ReportFiles;
 use crate::error::JsonError;

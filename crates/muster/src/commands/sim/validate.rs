@@ -14,11 +14,11 @@ use muster_frontend::local::embedded::site_name;
 use muster_frontend::local::scratch::Scratch;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_report::validation::{RunSummary, ValidationResult, host_table};
 use muster_sim::replay::WorkerChoice;
 use muster_sim::scenario::FoundJob;
 use muster_sim::validation::limit_cases::{LimitCase, MANY_WORKERS, real_tasks};
 use muster_sim::validation::{HostParameters, Model, Workload, WorkloadKind};
+use muster_sim_report::validation::{RunSummary, ValidationResult, host_table};
 use muster_transport::clock::Clock;
 use serde_json::json;
 

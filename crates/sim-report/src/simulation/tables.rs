@@ -2,8 +2,8 @@
 
 use muster_sim::run::{LinkReport, RunReport};
 
-use crate::amounts;
-use crate::table::Table;
+use muster_report::amounts;
+use muster_report::table::Table;
 
 /// The key figures, beside published ones if the scenario has any.
 pub fn key_figures(report: &RunReport) -> Table {

@@ -7,9 +7,9 @@ use muster_sim::replay::JournaledRun;
 use muster_sim::run::RunReport;
 use serde::Serialize;
 
-use crate::amounts;
-use crate::outcome::describe_failure;
-use crate::table::Table;
+use muster_report::amounts;
+use muster_report::outcome::describe_failure;
+use muster_report::table::Table;
 
 /// Statistics of a recorded run; part of the JSON schema `muster.sim.replay/1`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

@@ -8,14 +8,14 @@ use serde_json::Value;
 
 use super::metrics::{self, Metric};
 use super::text;
-use crate::charts::Figure;
-use crate::charts::line_plot::{IntervalPoint, LinePlot};
-use crate::charts::stacked_bars::{StackedBar, StackedBarChart};
-use crate::escape::escape_lines;
-use crate::markup::tag;
-use crate::page::{page, section};
-use crate::table::Table;
-use crate::{amounts, csv};
+use muster_report::charts::Figure;
+use muster_report::charts::line_plot::{IntervalPoint, LinePlot};
+use muster_report::charts::stacked_bars::{StackedBar, StackedBarChart};
+use muster_report::escape::escape_lines;
+use muster_report::markup::tag;
+use muster_report::page::{page, section};
+use muster_report::table::Table;
+use muster_report::{amounts, csv};
 
 /// The settings of a sweep and a report for each.
 #[derive(Debug)]

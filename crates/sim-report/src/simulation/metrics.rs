@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::estimate::Estimate;
-use crate::amounts;
+use muster_report::amounts;
 
 /// A number in a report.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use muster_sim::run::RunReport;
 
 use super::tables::Ledger;
 use super::{figures, tables, text};
-use crate::amounts;
-use crate::charts::list_events;
-use crate::markup::{Markup, all, tag};
-use crate::page::{self, CheckResult, Headline, beside, headlines, section};
-use crate::table::Table;
+use muster_report::amounts;
+use muster_report::charts::list_events;
+use muster_report::markup::{Markup, all, tag};
+use muster_report::page::{self, CheckResult, Headline, beside, headlines, section};
+use muster_report::table::Table;
 
 /// Returns the page as text.
 pub fn page(report: &RunReport) -> String {

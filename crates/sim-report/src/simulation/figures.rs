@@ -3,12 +3,12 @@
 use muster_sim::run::{RunReport, TimelinePoint};
 
 use super::tables;
-use crate::amounts;
-use crate::charts::Figure;
-use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
-use crate::charts::percentiles::{self, PercentileChart};
-use crate::charts::stacked_bars::{StackedBar, StackedBarChart};
-use crate::charts::{EventMark, letter};
+use muster_report::amounts;
+use muster_report::charts::Figure;
+use muster_report::charts::panels::{Panel, PanelStyle, Panels, Series};
+use muster_report::charts::percentiles::{self, PercentileChart};
+use muster_report::charts::stacked_bars::{StackedBar, StackedBarChart};
+use muster_report::charts::{EventMark, letter};
 
 /// Charts the workers of each pool over time.
 pub fn workers(report: &RunReport) -> Panels {

@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 
 use super::estimate::Estimate;
 use super::metrics::{self, Metric};
-use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
-use crate::charts::stacked_bars::{StackedBar, StackedBarChart};
-use crate::escape::escape_lines;
-use crate::page::{page, section};
-use crate::table::Table;
-use crate::{amounts, csv};
+use muster_report::charts::panels::{Panel, PanelStyle, Panels, Series};
+use muster_report::charts::stacked_bars::{StackedBar, StackedBarChart};
+use muster_report::escape::escape_lines;
+use muster_report::page::{page, section};
+use muster_report::table::Table;
+use muster_report::{amounts, csv};
 
 /// Runs side by side. Ratios are relative to the first.
 #[derive(Clone, Debug)]

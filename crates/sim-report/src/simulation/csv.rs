@@ -3,7 +3,7 @@
 use muster_sim::run::RunReport;
 
 use super::tables;
-use crate::csv::{file, records};
+use muster_report::csv::{file, records};
 
 /// Returns the CSV files of a run: name and contents.
 pub fn files(report: &RunReport) -> [(&'static str, String); 9] {

@@ -4,8 +4,8 @@ use muster_sim::run::RunReport;
 use muster_sim::validation::{HostParameters, MASTER};
 use serde::Serialize;
 
-use crate::amounts;
-use crate::table::Table;
+use muster_report::amounts;
+use muster_report::table::Table;
 
 /// The key figures of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]

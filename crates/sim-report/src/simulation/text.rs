@@ -3,9 +3,9 @@
 use muster_sim::run::{DoneTimes, RunReport};
 
 use super::tables;
-use crate::amounts;
-use crate::escape::escape_lines;
-use crate::table::Table;
+use muster_report::amounts;
+use muster_report::escape::escape_lines;
+use muster_report::table::Table;
 
 /// Returns the report as text, with control characters escaped.
 pub fn text(report: &RunReport) -> String {

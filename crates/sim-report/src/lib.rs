@@ -1,0 +1,11 @@
+//! Reports of simulated runs, built from the tables, charts and pages of [`muster_report`].
+//!
+//! This is a separate crate so that the reports of real projects, and the web server that shows
+//! them, do not depend on the simulator.
+//!
+//! - [`simulation`] reports simulated runs, sweeps over a parameter, and comparisons.
+//! - [`recorded_run`] and [`validation`] report real runs beside simulated runs.
+
+pub mod recorded_run;
+pub mod simulation;
+pub mod validation;
