@@ -13,6 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Callable
 
+from ports import reserve_port
+
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 
@@ -100,7 +102,7 @@ class Site(Host):
         super().__init__()
         self.job_dir = self.place / "jobs"
         self.job_dir.mkdir(mode=0o755)
-        self.foreman_address = "127.0.0.1:0"
+        self.foreman_address = f"127.0.0.1:{reserve_port()}"
         self.start_foreman()
 
     def start_foreman(self) -> None:

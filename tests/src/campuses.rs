@@ -1,7 +1,6 @@
 //! Hosts and people that join a federation, and are shut out again.
 
 use std::fs;
-use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Command;
 
@@ -313,9 +312,7 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
     assert!(copied.expect("cp runs").success());
     master.start();
     assert_eq!(master.address(), first);
-    // It stays bound until the copy starts, so that no other process gets the port.
-    let reserved = UdpSocket::bind("127.0.0.1:0").expect("a port");
-    let second = reserved.local_addr().expect("an address").to_string();
+    let second = muster_testkit::reserve_address();
     // Both addresses are those of one master, as far as the foreman knows.
     let _foreman = Daemon::foreman(&fixture, "campus", &[first.clone(), second.clone()]);
     let linked = |address: &str| {
@@ -328,7 +325,6 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
         let line = format!("master --project p --listen {second} --state-dir {state} {option}");
         Daemon::mute_with_state(&fixture, name, line)
     };
-    drop(reserved);
     let other = start("copy-1", "");
     until_true("the copy is refused", LONG, || {
         other.log().contains("--take-over")

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
+use muster_testkit::reserve_port;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::fixture::{CommandLine, Fixture};
@@ -149,8 +150,11 @@ impl<'a> Daemon<'a> {
         if self.listens {
             // A killed process has not removed its file.
             let _removed = fs::remove_file(self.port_file());
+            // With port 0, a daemon takes the port of its previous start again.
+            let has_port = self.state_dir().join("port").exists();
+            let port = if has_port { 0 } else { reserve_port() };
             command
-                .args(["--listen", &format!("{}:0", self.host)])
+                .args(["--listen", &format!("{}:{port}", self.host)])
                 .arg("--port-file")
                 .arg(self.port_file());
         }

@@ -133,7 +133,6 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     });
     // It cannot use its previous port again.
     std::fs::remove_file(first.state_dir().join("port")).expect("it had a port");
-    let _occupied = std::net::UdpSocket::bind(&before);
     first.start();
     assert_ne!(first.address(), before);
     until_true("it is served again", SOON, || {

@@ -200,7 +200,7 @@ impl<'a> Host<'a> {
             name: name.to_owned(),
             line: line.into(),
             child: None,
-            address: "127.0.0.1:0".to_owned(),
+            address: muster_testkit::reserve_address(),
         };
         process.start();
         process

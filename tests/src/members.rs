@@ -67,7 +67,7 @@ fn a_project_belongs_to_its_creator_who_may_cancel_and_keeps_its_name() {
     assert!(taken.stderr.contains("is in use"), "{taken:?}");
 
     master.kill();
-    master.address = "127.0.0.1:0".to_owned();
+    master.address = muster_testkit::reserve_address();
     master.start();
     until_true("its state has the name again", SOON, || {
         owner.status("fold").is_some()

@@ -80,9 +80,7 @@ fn scrape_by_prometheus(fixture: &Fixture, address: &str) {
         "global: {{ scrape_interval: 1s }}\nscrape_configs:\n- job_name: muster\n  authorization: {{ credentials: {TOKEN} }}\n  static_configs: [{{ targets: ['{address}'] }}]\n"
     );
     fixture.write("prometheus.yml", config);
-    let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let listen = free.local_addr().expect("an address").to_string();
-    drop(free);
+    let listen = muster_testkit::reserve_address();
     let mut prometheus = Command::new("prometheus");
     prometheus.arg(format!(
         "--config.file={}",

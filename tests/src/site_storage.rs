@@ -1,7 +1,7 @@
 //! Outputs in sites' storage, and object stores as site data. The tests read the storage themselves.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -412,10 +412,7 @@ fn worker<'a>(fixture: &'a Fixture, site: &str, parent: &str) -> Daemon<'a> {
 
 /// Serves the directory `s3` on loopback, and gives all further processes the remote `test` for it.
 fn serve_bucket(fixture: &mut Fixture) -> Running {
-    let address = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let address = muster_testkit::reserve_address();
     let configuration = fixture.path("rclone.conf");
     let settings = format!(
         "[test]\ntype = s3\nprovider = Rclone\nenv_auth = false\nendpoint = http://{address}\naccess_key_id = dummykey\nsecret_access_key = {SECRET}\n"
@@ -438,7 +435,7 @@ fn serve_bucket(fixture: &mut Fixture) -> Running {
         .current_dir(fixture.work());
     let server = Running::start(server);
     until_true("the object store listens", SOON, || {
-        TcpStream::connect(address).is_ok()
+        TcpStream::connect(&address).is_ok()
     });
     server
 }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import runpy
 import signal
 import subprocess
 import sys
@@ -14,6 +15,8 @@ from typing import Callable, Iterator
 
 import muster
 import pytest
+
+reserve_port = runpy.run_path(str(Path(__file__).resolve().parents[3] / "tests/batch/ports.py"))["reserve_port"]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import muster
 import pytest
-from conftest import marked, python, until
+from conftest import marked, python, reserve_port, until
 from muster import Federation, Queue
 
 
@@ -193,9 +193,9 @@ def test_patience_covers_a_catalog_that_is_away_at_the_start(home: Path, tmp_pat
             stack.callback(process.terminate)
             return process
 
-        first = start(*words, "127.0.0.1:0")
+        address = f"127.0.0.1:{reserve_port()}"
+        first = start(*words, address)
         until("the catalog is ready", lambda: port.exists() and port.read_text().strip())
-        address = f"127.0.0.1:{port.read_text().strip().rsplit(':', 1)[-1]}"
         start(binary, "master", "--project", "late", "--listen", "127.0.0.1:0", "--catalog", address)
         listing = [binary, "projects", "--catalog", address]
         until("the master has registered", lambda: b"late" in subprocess.run(listing, capture_output=True, check=False).stdout)

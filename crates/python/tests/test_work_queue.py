@@ -15,7 +15,7 @@ from typing import Iterator
 
 import pytest
 import work_queue as wq
-from conftest import Interruption, interrupting, marked, packed_environment, python, until
+from conftest import Interruption, interrupting, marked, packed_environment, python, reserve_port, until
 from work_queue import Factory, PythonTask, Task, WorkQueue
 
 
@@ -562,8 +562,8 @@ def test_what_cannot_be_submitted_leaves_the_queue_as_it_was(working: WorkQueue)
 
 
 def test_a_queue_that_nobody_holds_frees_its_port(home: Path) -> None:
-    queue = WorkQueue(0)
-    port = queue.port
+    port = reserve_port()
+    queue = WorkQueue(port)
     queue.submit(Task("true"))
     del queue
     WorkQueue(port).delete()

@@ -1,4 +1,5 @@
-//! Helpers for tests: skips, golden files, sample values, small disks, and a directory tree that must not change.
+//! Helpers for tests: skips, golden files, sample values, small disks, reserved ports, and a
+//! directory tree that must not change.
 //!
 //! The tree is outside of all directories that a test uses. It has secrets, programs, links, pipes, files with several names, and
 //! directories with names that Muster removes elsewhere. `crates/testkit/hostile-cases.md` lists the cases, and [`assert_listed`] compares the
@@ -6,6 +7,7 @@
 
 mod disk;
 pub mod golden;
+mod ports;
 mod program;
 pub mod samples;
 mod skips;
@@ -18,6 +20,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps, XattrFlags};
 
 pub use crate::disk::SmallDisk;
+pub use crate::ports::{reserve_address, reserve_port};
 pub use crate::program::{built_program, enter_test_home};
 pub use crate::skips::{require_program, require_root, require_unprivileged, skip};
 

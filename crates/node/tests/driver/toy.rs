@@ -354,7 +354,7 @@ impl Raw {
 
 /// Any port on the loopback address.
 pub fn anywhere() -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, 0).into()
+    (Ipv4Addr::LOCALHOST, muster_testkit::reserve_port()).into()
 }
 
 pub fn encoded(frame: &Frame) -> Vec<u8> {

@@ -426,7 +426,9 @@ impl World {
     }
 
     fn listen(&self, who: &Peer, allowed: &[Role]) -> Listener {
-        listen(LOOPBACK, &self.credentials(who), allowed).unwrap()
+        // A port that the kernel chooses for UDP may be in use for TCP.
+        let address = SocketAddr::new(LOOPBACK.ip(), muster_testkit::reserve_port());
+        listen(address, &self.credentials(who), allowed).unwrap()
     }
 
     /// Connects a worker, and returns the ends of the worker and the listener.
