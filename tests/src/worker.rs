@@ -5,6 +5,9 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
+use muster_proto::Span;
+use muster_transport::clock::Clock;
+
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, sh};
 use crate::wait::{LONG, SOON, until_true};
@@ -136,12 +139,28 @@ fn tasks_that_run_together_have_gpus_of_their_own() {
     assert_eq!(seen, ["4", "GPU-7"], "{ran:?}");
 }
 
+/// The task starts after the worker and sleeps for the whole limit, so it can only finish if the
+/// worker stays too long.
 #[test]
 fn a_worker_leaves_within_its_time_limit() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let line = format!("worker {} --time-limit 1s", master.address());
+    let log = fixture.path("task.log");
+    let script = format!(
+        "exec >> {}; echo started; sleep 20; echo finished",
+        log.display()
+    );
+    let submit = format!("submit --project p -- {}", sh(&script));
+    fixture.run(submit, SOON).ended_with(0);
+    let clock = Clock::start();
+    let started = clock.now();
+
+    let line = format!("worker {} --time-limit 20s", master.address());
     fixture.run(line, SOON).ended_with(0);
+
+    assert_eq!(fs::read_to_string(log).unwrap(), "started\n");
+    // A worker keeps a tenth of a short limit for its shutdown.
+    assert!(clock.now() >= started + Span::secs(18), "it left early");
 }
 
 #[test]

@@ -202,3 +202,6 @@ fn compact<S: RecordedState>(
 
 /// A journal shorter than this is left alone: it is read in a few milliseconds.
 const COMPACTED_BYTES_MIN: u64 = 3 << 20;
+
+#[cfg(test)]
+mod tests;

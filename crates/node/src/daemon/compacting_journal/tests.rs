@@ -1,0 +1,110 @@
+//! Tests a real compaction on a disk that becomes full.
+
+use std::time::Duration;
+
+use muster_proto::machine::InvalidRecord;
+use muster_testkit::SmallDisk;
+
+use super::*;
+use crate::driver::journal_writer::JournalWriter;
+
+#[tokio::test]
+async fn m6_a_failed_commit_frees_the_space_of_an_unfinished_compaction() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path().join("disk");
+    let Some(disk) = SmallDisk::mount_or_skip(dir.clone(), 64) else {
+        return;
+    };
+    let journal = open_journal::<Block>(&dir).unwrap().journal;
+    let mut journal = CompactingJournal::<AllBlocks>::new(journal, None);
+    for number in 0..OLD_BLOCKS {
+        journal.append(&vec![number; BLOCK_BYTES]);
+        journal.commit().unwrap();
+    }
+    assert!(journal.maintain(), "a compaction begins");
+    while !journal.running.as_ref().unwrap().is_finished() {
+        thread::yield_now();
+    }
+    disk.fill();
+    let next = Lsn(journal.durable().0 + 1);
+    let backend = LateCompaction {
+        journal,
+        has_commit_failed: false,
+    };
+    let mut writer = JournalWriter::start(Box::new(backend), next, None).unwrap();
+
+    (OLD_BLOCKS..ALL_BLOCKS).for_each(|number| writer.record(&Block(number)));
+    writer.flush().unwrap();
+    let mut errors = Vec::new();
+    while !writer.is_durable() {
+        let changed = tokio::time::timeout(Duration::from_secs(60), writer.changed()).await;
+        changed.expect("the disk stays full").unwrap();
+        errors.extend(writer.state().error);
+    }
+    writer.close().await;
+
+    assert!(!errors.is_empty(), "the disk was never full");
+    let stored = open_journal::<Block>(&dir).unwrap().events;
+    assert_eq!(stored, Vec::from_iter((0..ALL_BLOCKS).map(Block)));
+}
+
+const BLOCK_BYTES: usize = 256 << 10;
+/// The compacted copy of these blocks takes more space than the remaining blocks need.
+const OLD_BLOCKS: u8 = 64;
+const ALL_BLOCKS: u8 = OLD_BLOCKS + 24;
+
+/// A large record that repeats its number.
+#[derive(Clone, Debug, PartialEq)]
+struct Block(u8);
+
+impl Record for Block {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        buffer.extend(vec![self.0; BLOCK_BYTES]);
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Block, InvalidRecord> {
+        Ok(Block(bytes[0]))
+    }
+}
+
+/// A state that needs every record, so a compaction writes a full copy of the journal.
+#[derive(Default)]
+struct AllBlocks(Vec<Block>);
+
+impl RecordedState for AllBlocks {
+    type Record = Block;
+
+    fn apply(&mut self, block: &Block) {
+        self.0.push(block.clone());
+    }
+
+    fn to_records(&self) -> Vec<Block> {
+        self.0.clone()
+    }
+}
+
+/// A journal that notices the end of its compaction thread only after a commit has failed.
+struct LateCompaction {
+    journal: CompactingJournal<AllBlocks>,
+    has_commit_failed: bool,
+}
+
+impl JournalBackend for LateCompaction {
+    fn append(&mut self, record: &[u8]) {
+        self.journal.append(record);
+    }
+
+    fn commit(&mut self) -> Result<(), String> {
+        let result = self.journal.commit();
+        self.has_commit_failed = result.is_err();
+        result
+    }
+
+    fn rewrite(&mut self, records: Vec<Vec<u8>>) -> Result<Lsn, String> {
+        self.journal.rewrite(records)
+    }
+
+    fn maintain(&mut self) -> bool {
+        self.has_commit_failed && self.journal.maintain()
+    }
+}
