@@ -8,6 +8,7 @@
 
 mod fault_injector;
 mod fault_plan;
+mod focus;
 mod generate;
 mod operator;
 mod profile;
@@ -135,7 +136,8 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
         world.set_clock(actor, *clock);
     }
     let faults = FaultInjector::new(rng.fork(3), generated.fault_plan.clone());
-    let operator = (profile.topology == Topology::Random).then(|| Operator::new(rng.fork(4)));
+    let operator =
+        (profile.topology == Topology::Random).then(|| Operator::new(rng.fork(4), generated.focus));
     let driven = catch_unwind(AssertUnwindSafe(|| {
         run_phases(&mut world, &generated, faults, operator)
     }));

@@ -457,3 +457,6 @@ pub fn run_seeds(seeds: Range<u64>) -> CatalogChaosReport {
     }
     sum
 }
+
+#[cfg(test)]
+mod tests;

@@ -18,9 +18,10 @@ use muster_sched::SiteGrace;
 
 use crate::actor::{ActorId, ActorSpec};
 use crate::chaos::fault_plan::FaultPlan;
+use crate::chaos::focus::{Focus, faults_favour};
 use crate::chaos::{Profile, Topology};
 use crate::chaos_task::{CARD, LICENCE, SEATS};
-use crate::checkers::ActorsByRole;
+use crate::checkers::{ActorsByRole, Feature};
 use crate::role_machine::{OperatorSettings, RoleConfig};
 use crate::world::{Codec, HostClock, Mutant, WorldConfig};
 
@@ -41,6 +42,8 @@ pub struct GeneratedWorld {
     pub total_work: Span,
     /// The run time of the longest task.
     pub longest_run: Span,
+    /// The features towards which the world is steered.
+    pub focus: Focus,
 }
 
 impl fmt::Display for GeneratedWorld {
@@ -65,12 +68,21 @@ impl fmt::Display for GeneratedWorld {
 /// Generates the world of a seed.
 pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
     let mut rng = Rng::new(seed).fork(1);
-    let mut fault_plan = FaultPlan::draw(&mut rng.fork(5), &profile.allowed_faults);
+    let focus = if profile.is_steered {
+        Focus::of_seed(seed)
+    } else {
+        Focus::default()
+    };
+    let fault_rng = &mut rng.fork(5);
+    let mut fault_plan = focus.redraw(faults_favour, || {
+        FaultPlan::draw(fault_rng, &profile.allowed_faults)
+    });
     if profile.topology == Topology::Sites {
         fault_plan.duration = Span::ZERO;
     }
     let mut builder = TopologyBuilder {
         doubles_offers: profile.mutant == Some(Mutant::OfferTooMuch),
+        focus,
         ..TopologyBuilder::default()
     };
     match profile.topology {
@@ -113,6 +125,7 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         fault_plan,
         total_work: builder.total_work,
         longest_run: builder.longest_run,
+        focus,
     }
 }
 
@@ -130,6 +143,7 @@ struct TopologyBuilder {
     longest_run: Span,
     /// Whether workers offer twice what they have.
     doubles_offers: bool,
+    focus: Focus,
 }
 
 impl TopologyBuilder {
@@ -195,7 +209,8 @@ impl TopologyBuilder {
     /// Adds foremen below some of the masters, or below another foreman.
     fn foremen(&mut self, rng: &mut Rng, profile: &Profile) {
         for _ in 0..rng.between(profile.foremen_min, profile.foremen_max) {
-            let under_foreman = !self.foremen.is_empty() && rng.permille(300);
+            let nested_permille = self.focus.prefer(&[Feature::NestedForeman], 1_000, 300);
+            let under_foreman = !self.foremen.is_empty() && rng.permille(nested_permille);
             let dials = if under_foreman {
                 vec![*rng.pick(&self.foremen)]
             } else {
@@ -229,7 +244,9 @@ impl TopologyBuilder {
             };
             let shape = Resources {
                 cores_milli: 1_000 * rng.between(1, 4) as u32,
-                gpus: *rng.pick(&[0, 0, 0, 1, 2]),
+                gpus: self
+                    .focus
+                    .prefer(&[Feature::GpuShare], 1, *rng.pick(&[0, 0, 0, 1, 2])),
                 memory_bytes: rng.between(2, 8) << 30,
                 disk_bytes: 100 << 30,
             };

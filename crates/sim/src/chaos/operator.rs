@@ -13,6 +13,7 @@ use muster_proto::served_people::{OWNER, ServedPeople};
 use muster_proto::{Epoch, Role, Span, Time};
 
 use super::ChaosWorld;
+use super::focus::{Focus, OPERATOR_FEATURES};
 use crate::actor::{ActorId, LocalInput, OperatorAction};
 use crate::disk::Backup;
 use crate::role_machine::fold;
@@ -41,8 +42,9 @@ const RESTORES_MAX: u64 = 2;
 
 impl Operator {
     /// Creates the operator of a world. One in five does nothing.
-    pub fn new(mut rng: Rng) -> Operator {
-        let mean_interval = Span::secs(*rng.pick(&[3, 6, 10, 20, 1 << 30]));
+    pub fn new(mut rng: Rng, focus: Focus) -> Operator {
+        let drawn = *rng.pick(&[3, 6, 10, 20, 1 << 30]);
+        let mean_interval = Span::secs(focus.prefer(OPERATOR_FEATURES, 3, drawn));
         Operator {
             next_action_at: Time(rng.below(2 * mean_interval.0)),
             rng,

@@ -26,6 +26,8 @@ pub struct Profile {
     pub tasks_max: u64,
     /// The faults that may be injected.
     pub allowed_faults: AllowedFaults,
+    /// Whether each seed steers its world towards one pair of features.
+    pub is_steered: bool,
     /// A deliberate defect, to test that a checker finds it.
     pub mutant: Option<Mutant>,
 }
@@ -60,10 +62,11 @@ impl std::error::Error for UnknownProfile {}
 
 impl Profile {
     /// Returns every profile.
-    pub fn all() -> [Profile; 9] {
+    pub fn all() -> [Profile; 10] {
         let swarm = Profile::default;
         [
             swarm(),
+            Profile::of_pairs(),
             Profile {
                 name: "crashes",
                 allowed_faults: AllowedFaults {
@@ -127,6 +130,15 @@ impl Profile {
         ]
     }
 
+    fn of_pairs() -> Profile {
+        Profile {
+            name: "pairs",
+            is_steered: true,
+            foremen_min: 2,
+            ..Profile::default()
+        }
+    }
+
     fn of_sites() -> Profile {
         Profile {
             foremen_min: 1,
@@ -175,6 +187,7 @@ impl Default for Profile {
             submits_max: 4,
             tasks_max: 24,
             allowed_faults: AllowedFaults::ALL,
+            is_steered: false,
             mutant: None,
         }
     }

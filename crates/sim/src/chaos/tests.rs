@@ -13,10 +13,10 @@ const RARE: [Feature; 5] = [
     Feature::Speculation,
     Feature::FastAbort,
 ];
-/// The seeds that always run.
-const SEEDS_MIN: u64 = 500;
-/// The seeds within which every feature is reached. The test stops as soon as it has all.
-const COVERING_SEEDS_MAX: u64 = 2_000;
+/// The seeds of each profile. `cargo xtask soak` runs more.
+const SEEDS: u64 = 500;
+/// The steered seeds within which each pair of features must be reached.
+const SEEDS_PER_PAIR_MAX: usize = 100;
 
 #[test]
 fn t1_the_same_seed_gives_the_same_events() {
@@ -27,30 +27,50 @@ fn t1_the_same_seed_gives_the_same_events() {
     assert_ne!(hash(0), hash(1));
 }
 
-/// Pairs with a rare feature need thousands of seeds to meet on one task: `cargo xtask soak`.
+/// Runs the seeds that are steered towards each missing pair. Pairs with a rare feature need only
+/// meet in one world here; `cargo xtask soak` requires them to meet on one task.
 #[test]
-fn chaos_runs_break_no_promise_and_reach_every_feature_and_pair() {
+fn steered_seeds_reach_every_feature_and_pair() {
+    let profile = Profile::named("pairs").unwrap();
+    let pair_count = FeaturePair::all().count();
     let mut report = ChaosReport::default();
-    let missing = |report: &ChaosReport| {
-        let mut missing = report.coverage.missing(Scope::Task);
-        missing.retain(|FeaturePair(one, other)| !RARE.contains(one) && !RARE.contains(other));
-        missing.extend(report.coverage.missing(Scope::World));
-        missing
-    };
-    while report.seeds < SEEDS_MIN
-        || (report.seeds < COVERING_SEEDS_MAX && !missing(&report).is_empty())
-    {
-        report.merge(run_seeds(
-            report.seeds..report.seeds + 1,
-            &Profile::default(),
-        ));
-        assert!(report.failures.is_empty(), "{}", told(&report));
-        let reached = |pair: &FeaturePair| report.coverage.contains(Scope::Task, *pair);
-        let excluded = (FeaturePair::all().filter(reached)).find(|it| it.exclusion().is_some());
-        assert_eq!(excluded, None, "seed {} reaches it", report.seeds - 1);
+    for (first_seed, pair) in (0..).zip(FeaturePair::all()) {
+        let is_rare = RARE.contains(&pair.0) || RARE.contains(&pair.1);
+        let scope = if is_rare || pair.exclusion().is_some() {
+            Scope::World
+        } else {
+            Scope::Task
+        };
+        let mut seeds = (first_seed..).step_by(pair_count).take(SEEDS_PER_PAIR_MAX);
+        while !report.coverage.contains(scope, pair) {
+            let seed = seeds
+                .next()
+                .unwrap_or_else(|| panic!("{pair} is not reached"));
+            println!("seed {seed} for {pair}");
+            report.merge(assert_seeds_pass(seed..seed + 1, &profile));
+        }
     }
-    assert_eq!(missing(&report), [], "not reached");
-    println!("all reached after {} seeds", report.seeds);
+    println!("all pairs are reached after {} seeds", report.seeds);
+}
+
+#[test]
+fn many_seeds_with_all_faults_break_no_guarantee() {
+    assert_seeds_pass(0..SEEDS, &Profile::default());
+}
+
+#[test]
+fn many_seeds_of_shared_sites_waste_no_slot() {
+    assert_seeds_pass(0..SEEDS, &Profile::named("sites").unwrap());
+}
+
+#[test]
+fn many_seeds_of_the_catalog_break_no_guarantee() {
+    assert_seeds_pass(0..SEEDS, &Profile::named("catalog").unwrap());
+}
+
+#[test]
+fn many_seeds_of_a_primary_and_its_standbys_break_no_guarantee() {
+    assert_seeds_pass(0..SEEDS, &Profile::named("standby").unwrap());
 }
 
 #[test]
@@ -90,7 +110,7 @@ fn an_unknown_profile_is_refused_with_the_names_of_those_there_are() {
     let sentence = refused.expect_err("there is none").to_string();
     assert_eq!(
         sentence,
-        "there is no profile \"mild\": choose one of default, crashes, network, disks, large, fair, sites, catalog, standby"
+        "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, large, fair, sites, catalog, standby"
     );
 }
 
@@ -121,6 +141,19 @@ fn q1_masters_that_share_a_foreman_starve_no_one() {
     assert!(report.failures.is_empty(), "{}", told(&report));
     let share = report.share.expect("they contend long enough");
     assert!(share.least_share > 0.3, "{share:?}");
+}
+
+/// Checks that the seeds break no guarantee, and reach no pair that is listed as impossible.
+fn assert_seeds_pass(seeds: Range<u64>, profile: &Profile) -> ChaosReport {
+    let report = run_seeds(seeds.clone(), profile);
+    assert!(report.failures.is_empty(), "{}", told(&report));
+    for pair in FeaturePair::all().filter(|pair| pair.exclusion().is_some()) {
+        assert!(
+            !report.coverage.contains(Scope::Task, pair),
+            "the seeds {seeds:?} reach {pair}"
+        );
+    }
+    report
 }
 
 fn told(report: &ChaosReport) -> String {

@@ -9,9 +9,10 @@ use muster_proto::{Span, TaskId};
 
 use super::TopologyBuilder;
 use super::submits::{
-    EarlierSubmit, SubmitContext, draw_body, draw_dependency_kind, draw_program, draw_template,
-    work_max,
+    EarlierSubmit, SubmitContext, draw_body, draw_dependency_kind, draw_template, work_max,
 };
+use crate::chaos::focus::template_favours;
+use crate::checkers::Feature;
 use crate::user::UserAction;
 
 impl TopologyBuilder {
@@ -25,19 +26,19 @@ impl TopologyBuilder {
         let (chains, steps) = (rng.between(1, 4), *rng.pick(&[2, 3, 5, 8]));
         let steps = if slow < 1_000_000 { 5 * steps } else { steps };
         let failure_permille = *rng.pick(&[0, 0, 0, 50]);
-        let mut template = draw_step(rng, context, self.tasks_made, slow);
+        let mut template = self.draw_steered_step(rng, context, slow);
         let mut submits = Vec::new();
         for step in 0..steps {
             if rng.permille(200) {
-                template = draw_step(rng, context, self.tasks_made, slow);
+                template = self.draw_steered_step(rng, context, slow);
             }
             let mut tasks = Vec::new();
             for chain in 0..chains {
                 self.tasks_made += 1;
                 let run_time_us = rng.between(slow / 10, slow - slow / 10);
-                let mut task = draw_program(rng, &template, self.tasks_made, run_time_us);
+                let mut task = self.draw_steered_program(rng, &template, run_time_us);
                 task.failure_permille = failure_permille;
-                if rng.permille(900) {
+                if rng.permille(self.focus.prefer(&[Feature::LeaseAhead], 300, 900)) {
                     task.make_reliable();
                 }
                 self.total_work += work_max(&template, &task);
@@ -55,10 +56,16 @@ impl TopologyBuilder {
             submits.push(UserAction::Submit(Arc::new(template.clone()), tasks));
             // The checkers count the limits of each submit by its category.
             if template.running_max.is_some() || template.start_interval.is_some() {
-                template = draw_step(rng, context, self.tasks_made, slow);
+                template = self.draw_steered_step(rng, context, slow);
             }
         }
         submits
+    }
+
+    fn draw_steered_step(&self, rng: &mut Rng, context: &SubmitContext, slow: u64) -> Template {
+        self.focus.redraw(template_favours, || {
+            draw_step(rng, context, self.tasks_made, slow)
+        })
     }
 }
 

@@ -15,10 +15,14 @@ use muster_proto::task::{
 use muster_proto::{Capabilities, RelPath, Resources, Span, TaskId};
 
 use super::{LICENCE, TopologyBuilder};
+use crate::chaos::focus::{
+    DEPENDENCY_FEATURES, Focus, program_favours, run_time_favours, template_favours,
+};
 use crate::chaos_task::{
     BUCKET, CARD, ChaosTask, DIRECTORY, OnSignal, PACK, Quirk, SEATS, SITE_DATA, STATE,
     digest_from_seed, path, site_data,
 };
+use crate::checkers::Feature;
 use crate::user::UserAction;
 
 /// What a user's next submit may refer to.
@@ -68,10 +72,15 @@ impl SubmitContext {
 
 impl TopologyBuilder {
     pub(super) fn draw_submit(&mut self, rng: &mut Rng, context: &mut SubmitContext) -> UserAction {
-        let slow = *rng.pick(&[
-            4_000, 20_000, 500_000, 4_000_000, 4_000_000, 20_000_000, 90_000_000, 90_000_000,
-        ]);
-        let mut template = draw_template(rng, context, self.tasks_made, slow);
+        let focus = self.focus;
+        let slow = focus.redraw(run_time_favours, || {
+            *rng.pick(&[
+                4_000, 20_000, 500_000, 4_000_000, 4_000_000, 20_000_000, 90_000_000, 90_000_000,
+            ])
+        });
+        let mut template = focus.redraw(template_favours, || {
+            draw_template(rng, context, self.tasks_made, slow)
+        });
         let storage = draw_storage(self.tasks_made ^ slow, context, &template);
         template.side_effects |= storage.is_some();
         let count = rng.between(
@@ -83,12 +92,15 @@ impl TopologyBuilder {
             },
         );
         let failure_permille = *rng.pick(&[0, 0, 0, 100, 500]);
-        let waiting_permille = *rng.pick(&[0, 200, 900, 900]);
+        let failure_permille =
+            focus.prefer(&[Feature::Retries, Feature::Retry], 500, failure_permille);
+        let waiting_permille =
+            focus.prefer(DEPENDENCY_FEATURES, 900, *rng.pick(&[0, 200, 900, 900]));
         let mut tasks = Vec::new();
         for _ in 0..count {
             self.tasks_made += 1;
             let run_time_us = rng.between(slow / 10, slow + slow / 2);
-            let mut task = draw_program(rng, &template, self.tasks_made, run_time_us);
+            let mut task = self.draw_steered_program(rng, &template, run_time_us);
             task.failure_permille = failure_permille;
             self.total_work += work_max(&template, &task);
             self.longest_run = self.longest_run.max(Span(run_time_us));
@@ -110,6 +122,24 @@ impl TopologyBuilder {
         }
         context.add_submit(&template, count);
         UserAction::Submit(Arc::new(template), tasks)
+    }
+
+    /// Draws the program of the latest task. Only every third program is steered, because most of
+    /// the steered programs fail, and other features need successful tasks.
+    pub(super) fn draw_steered_program(
+        &self,
+        rng: &mut Rng,
+        template: &Template,
+        run_time_us: u64,
+    ) -> ChaosTask {
+        let focus = if self.tasks_made.is_multiple_of(3) {
+            self.focus
+        } else {
+            Focus::default()
+        };
+        focus.redraw(program_favours, || {
+            draw_program(rng, template, self.tasks_made, run_time_us)
+        })
     }
 }
 

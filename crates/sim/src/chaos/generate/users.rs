@@ -10,6 +10,7 @@ use super::submits::SubmitContext;
 use crate::actor::ActorId;
 use crate::chaos::Profile;
 use crate::chaos_task::path;
+use crate::checkers::Feature;
 use crate::role_machine::RoleConfig;
 use crate::user::{Script, UserAction};
 
@@ -18,7 +19,7 @@ impl TopologyBuilder {
     pub(super) fn add_users(&mut self, rng: &mut Rng, profile: &Profile) {
         for master in self.masters.clone() {
             self.add_user(rng, profile, master, Role::User);
-            if rng.permille(500) {
+            if rng.permille(self.focus.prefer(&[Feature::Invited], 1_000, 500)) {
                 self.add_user(rng, profile, master, Role::Submitter);
             }
         }
@@ -26,7 +27,9 @@ impl TopologyBuilder {
 
     fn add_user(&mut self, rng: &mut Rng, profile: &Profile, master: ActorId, role: Role) {
         let mut actions = self.draw_submits(rng, profile, master);
-        for _ in 0..*rng.pick(&[0, 1, 2]) {
+        let focus = self.focus;
+        let draw_count = |rng: &mut Rng, features| focus.prefer(features, 2, *rng.pick(&[0, 1, 2]));
+        for _ in 0..draw_count(rng, &[Feature::Cancel]) {
             let divisor = rng.between(3, 9);
             let remainder = rng.below(divisor);
             actions.push((
@@ -34,7 +37,7 @@ impl TopologyBuilder {
                 UserAction::Cancel { divisor, remainder },
             ));
         }
-        for _ in 0..*rng.pick(&[0, 1, 2]) {
+        for _ in 0..draw_count(rng, &[Feature::Retry, Feature::Correction]) {
             let at = Time(rng.between(30_000_000, 200_000_000));
             actions.push((at, UserAction::Retry));
             let cancel = UserAction::Cancel {
@@ -47,7 +50,7 @@ impl TopologyBuilder {
             );
         }
         if role == Role::User {
-            for _ in 0..*rng.pick(&[0, 1, 2]) {
+            for _ in 0..draw_count(rng, &[Feature::Drain]) {
                 let at = Time(rng.below(90_000_000));
                 actions.push((at, UserAction::Drain(self.draw_drain(rng, at))));
             }
@@ -99,7 +102,8 @@ impl TopologyBuilder {
         let (mut actions, mut at) = (Vec::new(), Time(0));
         for ask in 0..rng.between(1, profile.submits_max) {
             at = at + Span(rng.below(50_000_000));
-            context.site_data = (!sites.is_empty() && rng.permille(300))
+            let data_permille = self.focus.prefer(&[Feature::SiteData], 1_000, 300);
+            context.site_data = (!sites.is_empty() && rng.permille(data_permille))
                 .then(|| path(&format!("db/{}", rng.below(3))));
             if let Some(path) = context.site_data.clone() {
                 actions.push((
@@ -113,7 +117,10 @@ impl TopologyBuilder {
                 ));
             }
             actions.push((at, self.draw_submit(rng, &mut context)));
-            if rng.permille(CHAINS_PERMILLE) {
+            if rng.permille(
+                self.focus
+                    .prefer(&[Feature::LeaseAhead], 1_000, CHAINS_PERMILLE),
+            ) {
                 let steps = self.draw_chains(rng, &mut context);
                 actions.extend(steps.into_iter().map(|step| (at, step)));
             }

@@ -1,4 +1,4 @@
-//! What the text of each shipped scenario says is true of its run. A system test runs `folding-at-work`.
+//! What the text of each shipped scenario says is true of its run.
 
 use super::*;
 use crate::scenario::shipped;
@@ -105,4 +105,25 @@ fn replica_exchange() {
             .unwrap();
         assert_near(point.workers.iter().sum::<u32>().into(), wanted, 0.05);
     }
+}
+
+#[test]
+fn the_published_figures_of_a_month_are_reproduced() {
+    let scenario = Scenario::load(shipped("folding-at-work").unwrap(), &[], &mut |_| Err(String::new())).unwrap();
+    let report = run(
+        &scenario,
+        &RunOptions {
+            seed: 1,
+            ..RunOptions::default()
+        },
+    );
+
+    assert_near(report.assigned as f64, 283_830.0, 0.02);
+    assert_near(report.received as f64, 122_141.0, 0.02);
+    assert_near(report.execution_minutes.mean, 125.0, 0.02);
+    assert_near(report.execution_minutes.sd, 87.0, 0.02);
+    assert_near(report.workers as f64, 5_000.0, 0.02);
+    assert_near(report.machines as f64, 370.0, 0.02);
+    let lost: u64 = report.losses.values().sum();
+    assert_eq!(report.assigned, report.received + lost);
 }

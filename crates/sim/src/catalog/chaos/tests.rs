@@ -1,9 +1,8 @@
 //! Chaos tests: the catalog keeps its guarantees under random faults, and every mutant is found.
 
-use muster_sim::catalog::chaos::{FaultMode, run_seed, run_seeds};
-use muster_sim::catalog::conditions::CatalogMutant;
+use super::{FaultMode, run_seed, run_seeds};
+use crate::catalog::conditions::CatalogMutant;
 
-/// A few: a build without optimization takes ten times as long, and `muster sim chaos --profile catalog` runs many.
 #[test]
 fn c1_chaos_runs_are_linearizable_and_heal() {
     let sum = run_seeds(0..20);

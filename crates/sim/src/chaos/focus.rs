@@ -1,0 +1,155 @@
+//! Steers the generator towards one pair of features.
+//!
+//! Two independent features rarely take effect on the same task by chance. In the profile `pairs`,
+//! each seed therefore has a pair as its focus. The generator repeats its ordinary draws until they
+//! favour both features, so it produces nothing that the profile `default` could not produce.
+
+use muster_proto::Span;
+use muster_proto::allocation::AllocationMode;
+use muster_proto::task::{Command, OutputLocation, Template};
+
+use super::{FaultKind, FaultPlan};
+use crate::chaos_task::{CARD, ChaosTask, Quirk, SEATS};
+use crate::checkers::{Feature, FeaturePair};
+
+/// The features that a world should reach together. The default is no preference.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Focus(Option<FeaturePair>);
+
+impl Focus {
+    /// Returns the focus of a seed. Consecutive seeds go through all pairs, and then begin again.
+    pub fn of_seed(seed: u64) -> Focus {
+        let index = seed % FeaturePair::all().count() as u64;
+        Focus(FeaturePair::all().nth(index as usize))
+    }
+
+    /// Returns whether any of `features` is in focus.
+    pub fn has_any(self, features: &[Feature]) -> bool {
+        self.features().any(|feature| features.contains(&feature))
+    }
+
+    /// Returns `favourable` if any of `features` is in focus, and `drawn` otherwise.
+    pub fn prefer<T>(self, features: &[Feature], favourable: T, drawn: T) -> T {
+        if self.has_any(features) {
+            favourable
+        } else {
+            drawn
+        }
+    }
+
+    /// Repeats `draw` until its value favours both features, or [`DRAWS_MAX`] times.
+    pub fn redraw<T>(self, favours: fn(Feature, &T) -> bool, mut draw: impl FnMut() -> T) -> T {
+        for _ in 1..DRAWS_MAX {
+            let value = draw();
+            if self.features().all(|feature| favours(feature, &value)) {
+                return value;
+            }
+        }
+        draw()
+    }
+
+    fn features(self) -> impl Iterator<Item = Feature> {
+        self.0
+            .into_iter()
+            .flat_map(|FeaturePair(one, other)| [one, other])
+    }
+}
+
+/// Ends the search for a value that cannot exist, for example a GPU share in a world without GPUs.
+const DRAWS_MAX: usize = 1_000;
+
+/// The features that an operator causes.
+pub const OPERATOR_FEATURES: &[Feature] = &[
+    Feature::SiteStop,
+    Feature::SiteRules,
+    Feature::LeavingWorker,
+    Feature::Adoption,
+    Feature::Compaction,
+    Feature::Restore,
+];
+
+/// The features of tasks that wait for other tasks.
+pub const DEPENDENCY_FEATURES: &[Feature] = &[
+    Feature::After,
+    Feature::InputFrom,
+    Feature::CachedOutput,
+    Feature::Recomputation,
+    Feature::ChangedInput,
+];
+
+/// Returns whether the faults of a world favour a feature.
+pub fn faults_favour(feature: Feature, plan: &FaultPlan) -> bool {
+    let injects = |wanted| plan.weighted_kinds.iter().any(|(kind, _)| *kind == wanted);
+    // Operators act only while faults are injected, and frequent faults keep tasks from running.
+    let leaves_time = plan.duration > Span::secs(180) && plan.mean_interval > Span::secs(4);
+    leaves_time
+        && match feature {
+            Feature::Recomputation | Feature::ChangedInput => injects(FaultKind::LostSiteFiles),
+            Feature::Overtaking => injects(FaultKind::CutLongRun),
+            Feature::Adoption | Feature::Compaction => injects(FaultKind::Crash),
+            _ => true,
+        }
+}
+
+/// Returns whether a typical run time, in microseconds, favours a feature.
+pub fn run_time_favours(feature: Feature, run_time_us: &u64) -> bool {
+    match feature {
+        Feature::Overtaking => *run_time_us > 20_000_000,
+        Feature::SiteStop
+        | Feature::SiteRules
+        | Feature::LeavingWorker
+        | Feature::Speculation
+        | Feature::FastAbort => (4_000_000..=20_000_000).contains(run_time_us),
+        _ => true,
+    }
+}
+
+/// Returns whether the settings of a submit favour a feature.
+pub fn template_favours(feature: Feature, template: &Template) -> bool {
+    let mut outputs = template.outputs.iter();
+    template.command != Command::Noop
+        && match feature {
+            Feature::Checkpoint => template.checkpoint && template.batch_job.is_none(),
+            Feature::PeriodicStop => template.checkpoint_interval.is_some(),
+            Feature::BackOff => template.checkpoint,
+            Feature::TimeLimit => template.policy.wall_max.is_some(),
+            Feature::Retries => template.policy.retries > 0,
+            Feature::SecondTry => template.resources.memory_bytes <= 1 << 30,
+            Feature::Allocation => template.allocation != AllocationMode::Fixed,
+            Feature::WorkerFeature => !template.features.is_empty(),
+            Feature::WorkerResource => template.counted.get(CARD) > 0,
+            Feature::ProjectResource => template.counted.get(SEATS.0) > 0,
+            Feature::GpuShare => template.gpu_share_milli > 0,
+            Feature::Software => template.software.is_some(),
+            Feature::Server => matches!(template.command, Command::Call(_)),
+            Feature::InPlace => template.in_place.is_some(),
+            Feature::BatchJob => template.batch_job.is_some(),
+            Feature::JobLimit => template.running_max.is_some(),
+            Feature::Delay => template.start_interval.is_some(),
+            Feature::Speculation => template.speculation,
+            Feature::FastAbort => {
+                template.policy.fast_abort_percent.is_some() && !template.speculation
+            }
+            Feature::SiteData | Feature::Correction | Feature::LeaseAhead => {
+                template.in_place.is_none()
+            }
+            Feature::InputFrom | Feature::CachedOutput => !template.outputs.is_empty(),
+            Feature::SiteOutput | Feature::Recomputation | Feature::ChangedInput => {
+                outputs.any(|output| output.location == OutputLocation::Site)
+            }
+            _ => true,
+        }
+}
+
+/// Returns whether the behaviour of a task's program favours a feature.
+pub fn program_favours(feature: Feature, task: &ChaosTask) -> bool {
+    match feature {
+        Feature::Checkpoint => task.steps_per_run < task.steps,
+        Feature::BackOff => task.stall_permille > 0,
+        Feature::SecondTry => task.memory_bytes > 1 << 30,
+        Feature::LaterProcessor => task.quirk == Quirk::NeedsLateProcessor,
+        Feature::Correction => task.quirk == Quirk::NeedsCorrection,
+        Feature::ChangedInput => task.has_other_bytes,
+        _ => true,
+    }
+}
