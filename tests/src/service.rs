@@ -153,7 +153,12 @@ fn an_installation_applies_what_differs_and_keeps_what_worked_if_it_fails() {
     assert!(refused.stderr.contains("in use"), "{refused:?}");
     assert!(!host.run("service list").stdout.contains("muster-master-p"));
 
-    install("--listen 127.0.0.1:0").ended_with(0);
+    let installed = install("--listen 127.0.0.1:0").ended_with(0);
+    let simulated = host.run("sim chaos --seeds 0");
+    assert_eq!(
+        installed.stderr.contains("unoptimised build"),
+        simulated.stderr.contains("unoptimised build"),
+    );
     let first = host.process();
     install("--listen 127.0.0.1:0").ended_with(0);
     assert_eq!(host.process(), first, "nothing differs");
@@ -172,7 +177,8 @@ fn an_installation_applies_what_differs_and_keeps_what_worked_if_it_fails() {
 fn a_master_uses_a_new_catalog_and_the_pages_keep_their_link() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     for command in ["master --project p", "catalog start"] {
-        host.run(format!("service install {command} --listen 127.0.0.1:0"))
+        let address = muster_testkit::reserve_address();
+        host.run(format!("service install {command} --listen {address}"))
             .ended_with(0);
     }
     until_true("the project is registered", SOON, || {

@@ -17,6 +17,7 @@ mod run_notes;
 mod tally;
 mod terminal_reporter;
 mod unmatched_patterns;
+mod unoptimised;
 
 pub use blocked_tasks::{find_blocked, print_blocked};
 pub use catalog_item::item_json;
@@ -36,3 +37,4 @@ pub use run_notes::{UnreadPipe, hint_at_expanded_input, print_warnings, warn_of_
 pub use tally::Tally;
 pub use terminal_reporter::TerminalReporter;
 pub use unmatched_patterns::UnmatchedPatterns;
+pub use unoptimised::warn_if_unoptimised;

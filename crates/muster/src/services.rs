@@ -52,6 +52,7 @@ impl Manager {
 
     /// Stores a service and starts it.
     pub fn install(self, definition: &ServiceDefinition) -> Result<Launch, CommandError> {
+        crate::output::warn_if_unoptimised();
         definition.save()?;
         self.enable(definition)?;
         if matches!(self, Manager::Systemd | Manager::SystemdUntilLogout) {

@@ -10,6 +10,7 @@ mod wide_area;
 use clap::Subcommand;
 use muster_proto::diagnostic::CommandError;
 
+use crate::output::warn_if_unoptimised;
 use crate::simulation::many_workers;
 
 /// Measure the performance of Muster on this host
@@ -34,6 +35,9 @@ pub enum Bench {
 
 /// Runs a benchmark and prints the results.
 pub fn run(bench: &Bench) -> Result<(), CommandError> {
+    if !matches!(bench, Bench::Workers(_)) {
+        warn_if_unoptimised();
+    }
     match bench {
         Bench::Dispatch(args) => dispatch::run(args),
         Bench::Files(args) => files::run(args),

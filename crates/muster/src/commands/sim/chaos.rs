@@ -20,7 +20,7 @@ pub struct ChaosArgs {
     /// First seed
     #[arg(long, default_value_t = 0)]
     first: u64,
-    /// Kind of federations and faults: default, crashes, network, disks, large, fair, sites, catalog or standby
+    /// Kind of federations and faults: default, pairs, crashes, network, disks, large, fair, sites, catalog or standby
     #[arg(long, value_name = "NAME", default_value = "default", value_parser = profile)]
     profile: Profile,
     /// Print the parameters of each seed before it runs
@@ -37,6 +37,7 @@ fn profile(name: &str) -> Result<Profile, String> {
 
 /// Runs all seeds. The exit code tells whether a guarantee was broken.
 pub fn run(args: &ChaosArgs) -> Result<ExitCode, CommandError> {
+    crate::output::warn_if_unoptimised();
     let clock = Clock::start();
     let begun = clock.now();
     let seeds = args.first..args.first.saturating_add(args.seeds);

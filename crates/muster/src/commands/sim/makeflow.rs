@@ -117,6 +117,7 @@ fn simulate_site(mut rules: Vec<FoundJob>, workers: usize) -> Result<f64, SimErr
         path: "the workflow".to_owned(),
         bad,
     })?;
+    crate::output::warn_if_unoptimised();
     Ok(run(&scenario, &RunOptions::default()).makespan_s)
 }
 
