@@ -16,6 +16,7 @@ sbatch() { bash "$1" & }
 cargo() {
     case "$*" in
     "install --locked --path crates/muster" | "xtask test") ;;
+    "run -- "*) muster "${@:3}" ;;
     *) echo "unexpected: cargo $*" >&2; return 1 ;;
     esac
 }
@@ -77,7 +78,10 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
         .env("PATH", format!("{}:{path}", bin.display()));
     let ran = finished(command, LONG).ended_with(0);
     let is_note = |line: &&str| line.starts_with(" warning: ") || line.contains("; add --");
-    assert_eq!(Vec::from_iter(ran.stderr.lines().filter(is_note)), [""; 0]);
+    let notes = ran.stderr.lines().filter(is_note);
+    // The pages assume an installed program, which is optimised.
+    let notes = notes.filter(|line| !line.contains("unoptimised build"));
+    assert_eq!(Vec::from_iter(notes), [""; 0]);
     Some(ran.stdout)
 }
 
@@ -98,7 +102,7 @@ fn check_answers_or_skip(page: &str, directory: &str, count: usize) {
 
 #[test]
 fn the_readme_prints_what_it_shows() {
-    check_answers_or_skip(include_str!("../../README.md"), ".", 1);
+    check_answers_or_skip(include_str!("../../README.md"), ".", 2);
 }
 
 #[test]

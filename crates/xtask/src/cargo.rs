@@ -107,7 +107,8 @@ pub fn answers(arguments: &[&str]) -> bool {
         .is_ok_and(|answer| answer.status.success())
 }
 
-fn host() -> Result<String> {
+/// Returns the target triple of this host.
+pub fn host() -> Result<String> {
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| OsString::from("rustc"));
     let answer = Command::new(rustc)
         .arg("-vV")

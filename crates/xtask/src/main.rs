@@ -1,11 +1,6 @@
-//! The developer commands of this workspace: `cargo xtask tidy|test|integrations|soak|fuzz|compare|release`.
+//! The developer commands of this workspace, such as `cargo xtask test` and `cargo xtask lint`.
 //!
-//! `tidy` checks what neither the compiler nor clippy can see: dependencies between crates, IO in crates without IO, and documents
-//! that must match the code. It is also a test. `test` runs every check, as the continuous integration does, or with a crate's name
-//! those that a change in this crate needs. `soak` repeats chaos tests and process tests for a night. `compare` measures Muster beside a
-//! bare loop and similar systems on one machine; with `--files`, beside `cp` and systems that move files; with `--python`, beside
-//! systems that run Python functions. `package` makes archives for hosts without Rust. `integrations` tests workflow systems from PyPI.
-//! `rust-tests` and `pytest` run selected tests in the same way as `test`. `guest` tries cgroup v2 and systemd in an emulated host.
+//! [`USAGE`] lists the commands, and `tests/README.md` describes them.
 //!
 //! This package has few dependencies, because it is compiled before everything else.
 
@@ -16,6 +11,7 @@ mod clock;
 mod compare;
 mod fuzz;
 mod guest;
+mod lint;
 mod python;
 mod runner;
 mod skips;
@@ -25,10 +21,12 @@ mod steps;
 mod suite;
 mod tidy;
 
-const USAGE: &str = "usage: cargo xtask tidy
-       cargo xtask test            formatting, linters, and all tests but the slow ones
+const USAGE: &str = "\
+usage: cargo xtask test            all tests except the slow ones
        cargo xtask test --slow     the slow tests, cargo doc and the book
-       cargo xtask test CRATE      the checks that a change in one crate needs, in a minute
+       cargo xtask test CRATE      the tests of one crate
+       cargo xtask lint            rustfmt, tidy, ruff, mypy and Clippy
+       cargo xtask tidy            the project's own rules for dependencies, sources and documents
        cargo xtask rust-tests ARGUMENT...   some Rust tests, such as `-p muster-tests disk_full`
        cargo xtask pytest ARGUMENT...       some Python tests, such as `crates/capi/tests -k lua`
        cargo xtask integrations [PYTEST_OPTION...]   Snakemake, Toil, Parsl and others on Muster
@@ -51,6 +49,7 @@ fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let ended = match words.as_slice() {
+        ["lint"] => lint::run(),
         ["tidy"] => tidy::run(),
         ["test", names @ ..] => suite::run(names),
         ["rust-tests", selection @ ..] => suite::run_rust_tests(selection),

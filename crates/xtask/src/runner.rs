@@ -31,6 +31,8 @@ pub struct Runner {
     pub artifacts: Artifacts,
     /// Holds the skip log and a copy of this program, because a build replaces the original.
     directory: TempDir,
+    /// The target triple of this host.
+    host: String,
     /// Set if tests run as another user.
     toolchains: Option<Toolchains>,
 }
@@ -41,21 +43,21 @@ impl Runner {
         let mut runner = Self {
             artifacts: cargo::artifacts()?,
             directory: TempDir::with_prefix_in("runner-", cargo::target()?)?,
+            host: cargo::host()?,
             toolchains: None,
         };
         fs::copy("/proc/self/exe", runner.program())?;
-        let mut log = String::new();
+        fs::write(runner.log(), "")?;
         if rustix::process::geteuid().is_root() {
             let toolchains = Toolchains::find()?;
             match unprivileged::probe(&toolchains) {
                 Ok(()) => runner.toolchains = Some(toolchains),
                 Err(why) => {
                     eprintln!("xtask: the tests run as root: {why:#}");
-                    log = format!("skipped\tall tests\tas an unprivileged user\t{why:#}\n");
+                    runner.record_skip("all tests", "as an unprivileged user", &why)?;
                 }
             }
         }
-        fs::write(runner.log(), log)?;
         Ok(runner)
     }
 
@@ -64,7 +66,8 @@ impl Runner {
         // A list of strings in JSON is also one in TOML.
         let words = serde_json::json!([self.program().to_string_lossy(), SUBCOMMAND]);
         let mut command = cargo::command(arguments);
-        command.args(["--config", &format!("target.'cfg(unix)'.runner={words}")]);
+        // A runner for the target triple takes precedence over that of `.cargo/config.toml`.
+        command.args(["--config", &format!("target.{}.runner={words}", self.host)]);
         self.set_variables(&mut command);
         command
     }
@@ -79,6 +82,13 @@ impl Runner {
         cargo::plain(&mut command);
         self.set_variables(&mut command);
         command
+    }
+
+    /// Adds tests that cannot run on this host to the list of skipped cases.
+    pub fn record_skip(&self, tests: &str, case: &str, reason: &anyhow::Error) -> Result<()> {
+        let reason = format!("{reason:#}").replace(['\t', '\n'], " ");
+        let mut log = OpenOptions::new().append(true).open(self.log())?;
+        Ok(writeln!(log, "skipped\t{tests}\t{case}\t{reason}")?)
     }
 
     /// Prints the skipped cases. Returns whether they are acceptable.

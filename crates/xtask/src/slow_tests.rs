@@ -35,12 +35,22 @@ impl TestSelection {
             TestSelection::All => vec![path],
             TestSelection::Quick if entries().any(|entry| entry == path) => Vec::new(),
             TestSelection::Quick => slow
-                .flat_map(|name| ["--deselect", name])
+                .flat_map(|name| [exclusion_option(name), name])
                 .chain([path])
                 .collect(),
             TestSelection::Slow => slow.collect(),
         };
         (!arguments.is_empty()).then_some(arguments)
+    }
+}
+
+/// Returns the option of pytest that leaves out a file or a test. An ignored file is not even
+/// imported, so its packages need not be installed.
+fn exclusion_option(name: &str) -> &'static str {
+    if name.ends_with(".py") {
+        "--ignore"
+    } else {
+        "--deselect"
     }
 }
 
@@ -58,7 +68,7 @@ mod tests {
         let arguments = |selection: TestSelection| {
             let python = crate::python::SUITES
                 .iter()
-                .filter_map(|path| selection.python_arguments(path));
+                .filter_map(|suite| selection.python_arguments(suite.path));
             python
                 .flatten()
                 .chain(selection.rust_arguments())

@@ -48,8 +48,8 @@ pub fn run_models() -> Result<ExitCode> {
 pub fn run_folding() -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
-    let ended = suite::build_artifacts(&mut steps)
-        .and_then(|()| python::run_script(&mut steps, &runner, &["-u", "tests/batch/folding.py"]));
+    let ended =
+        suite::build_artifacts(&mut steps).and_then(|()| python::run_folding(&mut steps, &runner));
     suite::finish(
         &steps,
         &runner,
@@ -64,9 +64,8 @@ fn run_steps(
     rounds: u64,
 ) -> Result<(), EarlyEnd> {
     suite::build_binary(steps)?;
-    run_default_profile(steps, seeds)?;
     for (profile, part) in PROFILES {
-        run_chaos(steps, runner, profile, seeds / part)?;
+        run_chaos(steps, profile, seeds / part)?;
     }
     // It installs batch systems, so it is for root on a host of its own.
     steps.run(
@@ -81,42 +80,23 @@ fn run_steps(
     Ok(())
 }
 
-/// Runs the profile `default`. With enough seeds, each allowed pair of features must meet on a task.
-fn run_default_profile(steps: &mut StepRunner, seeds: u64) -> Result<(), EarlyEnd> {
-    let mut command = Command::new("cargo");
-    command
-        .args([
-            "run",
-            "--package",
-            "muster-sim",
-            "--example",
-            "chaos",
-            "--",
-            "0",
-        ])
-        .args([&seeds.to_string(), "default"])
-        .args((seeds >= ALL_PAIRS_SEEDS_MIN).then_some("--all-pairs"));
-    steps.run("chaos: default", &mut command)
+/// Runs the simulator's chaos tests over `seeds` seeds of a profile, in an optimised build. With
+/// enough seeds of the profile `default`, each allowed pair of features must meet on a task.
+fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), EarlyEnd> {
+    let mut command = cargo::command(&["run", "--profile", suite::OPTIMISED_PROFILE]);
+    command.args(["--package", suite::SIMULATOR, "--example", "chaos", "--"]);
+    command.args(["0", &seeds.to_string(), profile]);
+    if profile == "default" && seeds >= ALL_PAIRS_SEEDS_MIN {
+        command.arg("--all-pairs");
+    }
+    steps.run(&format!("chaos: {profile}"), &mut command)
 }
 
-/// Runs the simulator's chaos tests over `seeds` seeds of a profile.
-fn run_chaos(
-    steps: &mut StepRunner,
-    runner: &Runner,
-    profile: &str,
-    seeds: u64,
-) -> Result<(), EarlyEnd> {
-    steps.run(
-        &format!("chaos: {profile}"),
-        Command::new(&runner.artifacts.muster)
-            .args(["sim", "chaos", "--profile", profile, "--seeds"])
-            .arg(seeds.to_string()),
-    )
-}
-
-/// The other profiles, and the divisor of the number of seeds for each: faults that `default` includes get a tenth, and worlds
+/// The profiles, and the divisor of the number of seeds for each: faults that `default` includes get a tenth, and worlds
 /// that cost as much as a hundred others a hundredth.
-const PROFILES: [(&str, u64); 8] = [
+const PROFILES: [(&str, u64); 10] = [
+    ("default", 1),
+    ("pairs", 10),
     ("crashes", 10),
     ("network", 10),
     ("disks", 10),

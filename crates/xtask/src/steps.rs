@@ -57,14 +57,6 @@ impl StepRunner {
         })
     }
 
-    /// Runs `command` unless a step of this name has run.
-    pub fn run_once(&mut self, name: &str, command: &mut Command) -> Result<(), EarlyEnd> {
-        if self.times.iter().any(|(ran, _)| ran == name) {
-            return Ok(());
-        }
-        self.run(name, command)
-    }
-
     /// Runs `command` as the step `name`, and returns the lines of its report as well as showing them.
     pub fn read(
         &mut self,
@@ -118,7 +110,7 @@ impl StepRunner {
         if status.success() {
             return Ok(());
         }
-        eprintln!("xtask: the step \"{name}\" failed ({status}); the steps after it were not run.");
+        eprintln!("xtask: the step \"{name}\" failed ({status}).");
         Err(EarlyEnd::Failed(exit_code(status)))
     }
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask test [CRATE]`: everything that must hold before a change goes in, or the part of it that a change in one crate needs.
+//! `cargo xtask test`: the quick tests, the slow tests, or the tests of one crate.
 //!
 //! One build of the workspace, in the profile `dev`, makes the tests, the program `muster` and the extension for Python. The tests
 //! of real processes find the program through `MUSTER_BIN`, and pip packs the extension as it is.
@@ -20,15 +20,15 @@ pub const PROCESS_TESTS: &str = "muster-tests";
 const QUICK_PROCESS_TESTS: &str = "topologies::";
 /// The package of the extension, which has no tests in Rust. Selected beside another package, it gives the dependencies of both the
 /// features that they have in a build of the whole workspace, so that cargo does not build them a second time.
-const EXTENSION: &str = "muster-python";
-/// The package of the C libraries.
-const LIBRARIES: &str = "muster-capi";
-/// The package of `sbatch` and the other commands of Slurm.
-const SLURM_COMMANDS: &str = "muster-slurm";
+pub const EXTENSION: &str = "muster-python";
+/// The package whose slow tests compute, and therefore run in [`OPTIMISED_PROFILE`].
+pub const SIMULATOR: &str = "muster-sim";
+/// The Cargo profile with optimisation and debug assertions.
+pub const OPTIMISED_PROFILE: &str = "optimised";
 
 /// Runs the quick steps, the slow ones, or those for the one crate that is named, and ends with a summary of the tests.
 pub fn run(names: &[&str]) -> Result<ExitCode> {
-    check_tools()?;
+    require_python()?;
     match names {
         [] => run_steps(test_quickly),
         ["--slow"] => run_steps(test_slowly),
@@ -123,7 +123,7 @@ pub fn run_tests(
 ) -> Result<String, EarlyEnd> {
     let nextest = cargo::has_nextest();
     let mut command = runner.cargo(if nextest {
-        &["nextest", "run"]
+        &["nextest", "run", "--tests"]
     } else {
         &["test", "--no-fail-fast", "--tests"]
     });
@@ -142,42 +142,57 @@ pub fn run_tests(
 }
 
 fn test_quickly(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
-    steps.run("fmt", &mut cargo::command(&["fmt", "--all", "--check"]))?;
-    run_clippy(steps, &["--workspace"])?;
-    let summary = test_workspace(steps, runner, TestSelection::Quick)?;
+    let summary = test_workspace(steps, runner, &[], TestSelection::Quick)?;
     Ok(format!(
-        "{summary}\n`cargo xtask test --slow` runs the tests of .config/slow-tests.txt, and builds the book."
+        "{summary}\n`cargo xtask test --slow` runs the tests of .config/slow-tests.txt, and `cargo xtask lint` the linters."
     ))
 }
 
 fn test_slowly(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
-    let summary = test_workspace(steps, runner, TestSelection::Slow)?;
+    let simulations = test_simulator(steps, runner, TestSelection::Slow)?;
+    let summary = test_workspace(
+        steps,
+        runner,
+        &["--exclude", SIMULATOR],
+        TestSelection::Slow,
+    )?;
     let words = ["test", "--workspace", "--doc", "--quiet"];
     steps.run("doc tests", &mut cargo::command(&words))?;
     let mut doc = cargo::command(&["doc", "--workspace", "--no-deps"]);
     steps.run("cargo doc", doc.env("RUSTDOCFLAGS", "-D warnings"))?;
     let mut book = Command::new("mdbook");
     steps.run("mdbook", book.arg("build").current_dir(cargo::root()))?;
-    Ok(summary)
+    Ok(format!("{summary}\n{simulations}"))
 }
 
 fn test_workspace(
     steps: &mut StepRunner,
     runner: &Runner,
+    cargo_options: &[&str],
     selection: TestSelection,
 ) -> Result<String, EarlyEnd> {
     let words = ["build", "--workspace", "--lib", "--bins", "--tests"];
     steps.run("build", &mut cargo::command(&words))?;
-    let words = [vec!["--workspace"], selection.rust_arguments()].concat();
+    let words = [&["--workspace"], cargo_options, &selection.rust_arguments()].concat();
     let rust = run_tests(steps, &words, runner, Faults::Short)?;
-    let summaries = [
-        python::test(steps, runner, selection)?,
-        python::test_libraries(steps, runner, selection)?,
-        python::test_slurm_commands(steps, runner, selection)?,
-        python::test_system(steps, runner, selection)?,
-        rust,
-    ];
-    Ok(summaries.join("\n"))
+    let python = python::test_suites(steps, runner, &python::SUITES, selection)?;
+    Ok(format!("{python}\n{rust}"))
+}
+
+/// Builds the simulator's tests with optimisation, and runs them.
+fn test_simulator(
+    steps: &mut StepRunner,
+    runner: &Runner,
+    selection: TestSelection,
+) -> Result<String, EarlyEnd> {
+    let option = if cargo::has_nextest() {
+        "--cargo-profile"
+    } else {
+        "--profile"
+    };
+    let mut arguments = vec![option, OPTIMISED_PROFILE, "--package", SIMULATOR, "--lib"];
+    arguments.extend(selection.rust_arguments());
+    run_tests(steps, &arguments, runner, Faults::Short)
 }
 
 fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<String, EarlyEnd> {
@@ -185,29 +200,28 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
     let package = graph.member(name).with_context(|| {
         format!("{name} is no crate of this workspace: name one as in `ls crates`, or `tests`")
     })?;
-    let words = ["fmt", "--package", package, "--check"];
-    steps.run("fmt", &mut cargo::command(&words))?;
-    let selection = ["--package", package, "--package", EXTENSION];
-    run_clippy(steps, &selection)?;
-    if package == EXTENSION || package == LIBRARIES {
-        build_artifacts(steps)?;
-        if package == EXTENSION {
-            return python::test(steps, runner, TestSelection::All);
+    let is_in_program = graph.links("muster", package);
+    let mut summaries = Vec::new();
+    if package == SIMULATOR {
+        summaries.push(test_simulator(steps, runner, TestSelection::All)?);
+    } else if package != EXTENSION {
+        if !is_in_program {
+            // The tests of real processes and of the libraries start the program.
+            build_binary(steps)?;
         }
-        run_tests(steps, &selection, runner, Faults::Short)?;
-        return python::test_libraries(steps, runner, TestSelection::All);
+        let selection = ["--package", package, "--package", EXTENSION];
+        summaries.push(run_tests(steps, &selection, runner, Faults::Short)?);
     }
-    if package == SLURM_COMMANDS {
-        build_binary(steps)?;
-        run_tests(steps, &selection, runner, Faults::Short)?;
-        return python::test_slurm_commands(steps, runner, TestSelection::All);
-    }
-    if package == PROCESS_TESTS {
-        build_binary(steps)?;
-        return run_tests(steps, &selection, runner, Faults::Short);
-    }
-    let mut summary = run_tests(steps, &selection, runner, Faults::Short)?;
-    if graph.links("muster", package) {
+    let mut suites = python::SUITES.into_iter();
+    if let Some(suite) = suites.find(|suite| suite.package == Some(package)) {
+        build_artifacts(steps)?;
+        summaries.push(python::test_suites(
+            steps,
+            runner,
+            &[suite],
+            TestSelection::All,
+        )?);
+    } else if is_in_program {
         build_binary(steps)?;
         let selection = [
             "--package",
@@ -216,34 +230,16 @@ fn test_crate(steps: &mut StepRunner, runner: &Runner, name: &str) -> Result<Str
             EXTENSION,
             QUICK_PROCESS_TESTS,
         ];
-        let processes = run_tests(steps, &selection, runner, Faults::Short)?;
-        summary = format!("{summary}\n{processes}");
+        summaries.push(run_tests(steps, &selection, runner, Faults::Short)?);
     }
-    Ok(summary)
+    Ok(summaries.join("\n"))
 }
 
-fn run_clippy(steps: &mut StepRunner, selection: &[&str]) -> Result<(), EarlyEnd> {
-    let mut command = cargo::command(&["clippy"]);
-    command
-        .args(selection)
-        .args(["--all-targets", "--", "-D", "warnings"]);
-    steps.run("clippy", &mut command)
-}
-
-fn check_tools() -> Result<()> {
-    for (tool, arguments) in [
-        ("rustfmt", ["fmt", "--version"]),
-        ("clippy", ["clippy", "--version"]),
-    ] {
-        if !cargo::answers(&arguments) {
-            bail!(
-                "{tool} is missing: install it with `rustup component add {tool}` and run this again."
-            );
-        }
-    }
+/// Fails with advice if Python is not installed.
+pub fn require_python() -> Result<()> {
     let python = Command::new("python3").arg("--version").output();
     if !python.is_ok_and(|answer| answer.status.success()) {
-        bail!("python3 is missing: the tests of examples need Python 3 in the PATH.");
+        bail!("python3 is missing: install Python 3, and add it to PATH.");
     }
     Ok(())
 }

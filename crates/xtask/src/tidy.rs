@@ -7,16 +7,16 @@
 use std::fmt;
 use std::fs;
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
-use anyhow::Result;
-use ignore::WalkBuilder;
+use anyhow::{Context as _, Result, ensure};
 
 use crate::cargo;
 
 mod commands;
 pub mod dependencies;
 mod documents;
+mod features;
 mod guarantees;
 mod links;
 mod skips;
@@ -97,6 +97,7 @@ fn findings() -> Result<Vec<Finding>> {
     let files = files(&cargo::root())?;
     let graph = dependencies::PackageGraph::read(&cargo::metadata()?)?;
     let mut findings = dependencies::check(&graph);
+    findings.extend(features::check()?);
     findings.extend(files.iter().flat_map(sources::check));
     findings.extend(files.iter().flat_map(skips::check));
     findings.extend(files.iter().flat_map(commands::check));
@@ -108,22 +109,40 @@ fn findings() -> Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// Reads every text file below `root` that no `.gitignore` names. Needs no git.
+/// Reads every text file below `root` that no `.gitignore` names.
 fn files(root: &Path) -> Result<Vec<File>> {
-    let mut walk = WalkBuilder::new(root);
-    walk.standard_filters(false)
-        .git_ignore(true)
-        .require_git(false)
-        .filter_entry(|entry| entry.file_name() != ".git")
-        .sort_by_file_path(Path::cmp);
+    // With an empty repository, git lists all files, and `root` need not be a clone.
+    let repository = tempfile::tempdir()?;
+    let git = |arguments: &[&str]| {
+        let mut command = Command::new("git");
+        command
+            .env("GIT_DIR", repository.path())
+            .env("GIT_WORK_TREE", root)
+            .env_remove("GIT_INDEX_FILE");
+        let output = command
+            .current_dir(root)
+            .args(arguments)
+            .output()
+            .context("git cannot be started")?;
+        ensure!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(String::from_utf8(output.stdout)?)
+    };
+    git(&["init"])?;
+    let listing = git(&[
+        "ls-files",
+        "-z",
+        "--others",
+        "--exclude-per-directory=.gitignore",
+    ])?;
     let mut files = Vec::new();
-    for entry in walk.build() {
-        let entry = entry?;
-        if entry.file_type().is_some_and(|kind| kind.is_file())
-            && let Ok(text) = String::from_utf8(fs::read(entry.path())?)
+    for path in listing.split_terminator('\0').map(str::to_owned) {
+        if root.join(&path).symlink_metadata()?.is_file()
+            && let Ok(text) = String::from_utf8(fs::read(root.join(&path))?)
         {
-            let path = entry.path().strip_prefix(root)?;
-            let path = path.to_string_lossy().into_owned();
             files.push(File { path, text });
         }
     }
@@ -135,18 +154,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tree_is_tidy() {
-        let findings = findings().unwrap();
-        let shown: Vec<String> = findings.iter().map(Finding::to_string).collect();
-        assert!(
-            shown.is_empty(),
-            "cargo xtask tidy finds:\n{}",
-            shown.join("\n")
-        );
-    }
-
-    #[test]
     fn the_walk_sees_hidden_folders_and_skips_what_is_ignored() {
+        if !muster_testkit::require_program("listing files", "git") {
+            return;
+        }
         let files = files(&cargo::root()).unwrap();
         let seen = |path: &str| files.iter().any(|file| file.path == path);
         assert!(seen(".cargo/config.toml") && seen("crates/xtask/src/tidy.rs"));

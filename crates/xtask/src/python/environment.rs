@@ -1,0 +1,82 @@
+//! A Python virtual environment below the target directory.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::cargo;
+use crate::steps::{EarlyEnd, StepRunner};
+
+/// A virtual environment that has pip.
+pub struct Environment {
+    directory: PathBuf,
+}
+
+impl Environment {
+    /// Opens `target/python/NAME`, and creates it first if necessary.
+    pub fn open(name: &str) -> Result<Environment> {
+        let directory = cargo::target()?.join("python").join(name);
+        if !directory.join("bin/pip").exists() {
+            let mut venv = Command::new("python3");
+            let status = venv
+                .args(["-m", "venv", "--clear"])
+                .arg(&directory)
+                .status();
+            ensure!(
+                status.context("python3 cannot be started")?.success(),
+                "python3 cannot create a virtual environment; on Debian, install python3-venv"
+            );
+        }
+        Ok(Environment { directory })
+    }
+
+    /// Installs packages from PyPI, in the versions that `tests/requirements.txt` pins.
+    pub fn install_pinned(
+        &self,
+        steps: &mut StepRunner,
+        packages: &[&str],
+    ) -> Result<(), EarlyEnd> {
+        let mut pip = self.pip_install();
+        pip.args(["--constraint", "tests/requirements.txt"]);
+        steps.run("pip: dependencies", pip.args(packages))
+    }
+
+    /// Returns `pip install`, without arguments.
+    pub fn pip_install(&self) -> Command {
+        let mut command = self.python();
+        command.args([
+            "-m",
+            "pip",
+            "install",
+            "--quiet",
+            "--disable-pip-version-check",
+        ]);
+        command
+    }
+
+    /// Returns a command that runs the interpreter at the root of the workspace.
+    pub fn python(&self) -> Command {
+        let mut command = Command::new(self.interpreter());
+        command.current_dir(cargo::root());
+        cargo::plain(&mut command);
+        self.activate(&mut command);
+        command
+    }
+
+    /// Returns the path of the interpreter.
+    pub fn interpreter(&self) -> PathBuf {
+        self.directory.join("bin/python")
+    }
+
+    /// Lets a command start the programs of this environment by name.
+    pub fn activate(&self, command: &mut Command) {
+        let inherited = env::var_os("PATH").unwrap_or_default();
+        let own = std::iter::once(self.directory.join("bin"));
+        if let Ok(path) = env::join_paths(own.chain(env::split_paths(&inherited))) {
+            command.env("PATH", path);
+        }
+        command.env("VIRTUAL_ENV", &self.directory);
+    }
+}

@@ -1,0 +1,87 @@
+//! Chooses the packages from `tests/requirements.in` that some Python tests need.
+
+/// Groups of requirements. Each group follows the `# for: PATH` lines that name its tests.
+const LIST: &str = include_str!("../../../../tests/requirements.in");
+
+/// Returns the requirements of the tests that pytest's `arguments` select.
+pub fn needed_by(arguments: &[&str]) -> Vec<&'static str> {
+    let is_needed = |group: &&str| users(group).any(|path| is_selected(path, arguments));
+    let lines = LIST.split("\n\n").filter(is_needed).flat_map(str::lines);
+    lines.filter(|line| !line.starts_with('#')).collect()
+}
+
+fn users(group: &str) -> impl Iterator<Item = &str> {
+    group
+        .lines()
+        .filter_map(|line| line.strip_prefix("# for: "))
+}
+
+/// Returns whether `arguments` select any test of `path`, which is a directory, a file or a test.
+fn is_selected(path: &str, arguments: &[&str]) -> bool {
+    let mut has_match = path == "all tests";
+    let mut arguments = arguments
+        .iter()
+        .map(|argument| argument.trim_start_matches("./"));
+    while let Some(argument) = arguments.next() {
+        if !matches!(argument, "--deselect" | "--ignore") {
+            has_match |= path.starts_with(argument) || argument.starts_with(path);
+        } else if arguments
+            .next()
+            .is_some_and(|excluded| path.starts_with(excluded))
+        {
+            return false;
+        }
+    }
+    has_match
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::python::SUITES;
+    use crate::slow_tests::TestSelection;
+
+    #[test]
+    fn the_quick_tests_need_no_large_package() {
+        let suites = SUITES.iter();
+        let arguments =
+            suites.filter_map(|suite| TestSelection::Quick.python_arguments(suite.path));
+
+        assert_eq!(
+            names(&Vec::from_iter(arguments.flatten())),
+            [
+                "pytest",
+                "pytest-xdist",
+                "cloudpickle",
+                "maturin",
+                "setuptools"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_test_gets_its_packages_however_it_is_selected() {
+        for selection in [
+            "tests",
+            "./tests/browser/",
+            "tests/browser/test_pages.py::test_x",
+        ] {
+            let names = names(&[selection, "-x"]);
+            assert!(names.contains(&"selenium"), "{selection}");
+            assert!(!names.contains(&"openmm"), "{selection}");
+        }
+    }
+
+    #[test]
+    fn the_list_names_existing_tests() {
+        for path in users(LIST).filter(|path| *path != "all tests") {
+            let file = path.split("::").next().unwrap();
+            assert!(crate::cargo::root().join(file).exists(), "{path}");
+        }
+    }
+
+    fn names(arguments: &[&str]) -> Vec<&'static str> {
+        let name = |requirement: &'static str| requirement.split(['>', '=', ';']).next();
+        needed_by(arguments).into_iter().filter_map(name).collect()
+    }
+}
