@@ -20,6 +20,7 @@ use muster_proto::limits::{
     FILES_PER_TASK_MAX, LISTED_BYTES_MAX, LISTED_FILES_MAX, SEPARATE_FILES_MAX,
 };
 use muster_proto::outcome::{DropReason, DroppedFile, ReturnedFile};
+use muster_proto::sort::IndexSort as _;
 use muster_proto::task::{
     FileAttributes, FileRef, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
 };
@@ -669,7 +670,7 @@ impl Collector<'_> {
                 break;
             }
         }
-        found.sort_by(|a, b| a.name.cmp(&b.name));
+        found.index_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
 

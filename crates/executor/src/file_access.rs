@@ -11,6 +11,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use muster_proto::protection::Protection;
+use muster_proto::sort::IndexSort as _;
 use serde::{Deserialize, Serialize};
 
 /// What the tasks of a worker may reach.
@@ -76,7 +77,7 @@ impl Restriction {
         });
         let hidden = rules.hidden.iter().map(PathBuf::from).chain(linked);
         let mut hidden: Vec<PathBuf> = hidden.filter_map(|path| path.canonicalize().ok()).collect();
-        hidden.sort();
+        hidden.index_sort();
         hidden.dedup_by(|below, above| below.starts_with(above));
         let allowed: Vec<(&Path, Access)> = if rules.protection == Protection::Confined {
             let readable = SYSTEM

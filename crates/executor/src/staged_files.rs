@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 use muster_proto::RelPath;
+use muster_proto::sort::IndexSort as _;
 use rustix::fs::{AtFlags, FileType, Stat};
 use rustix::io::Errno;
 
@@ -150,7 +151,7 @@ impl StagedFiles {
         });
         let names = deleted.filter_map(|(name, _)| RelPath::of_bytes(name).ok());
         let mut names: Vec<RelPath> = names.filter(|name| name.levels_up() == 0).collect();
-        names.sort();
+        names.index_sort();
         names
     }
 

@@ -36,6 +36,7 @@ pub mod record;
 mod resources;
 pub mod rng;
 pub mod served_people;
+pub mod sort;
 pub mod space;
 pub mod submit;
 pub mod tagged;

@@ -7,6 +7,7 @@ use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest, PUSHED};
 use muster_proto::{Digest, Peer};
 use muster_store::content::HashTree;
+use muster_transport::tasks::spawn_blocking;
 use quinn::{RecvStream, SendStream};
 
 use super::fetch_queue::FetchBatch;
@@ -55,7 +56,7 @@ async fn import_own(store: &StoreHandle, file: FileRef) -> bool {
     else {
         return false;
     };
-    tokio::task::spawn_blocking(move || source.import(file))
+    spawn_blocking(move || source.import(file))
         .await
         .unwrap_or(false)
 }

@@ -13,7 +13,7 @@ use muster_transport::endpoint::{
     Carrier, FAST_BYTES_PER_S, Link, dial_parallel, transfer_threads,
 };
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
+use muster_transport::tasks::{BoxFuture, Tasks};
 use tokio::time::{Instant, sleep};
 
 use crate::serve::serve;
@@ -21,14 +21,20 @@ use crate::{ConnectionPool, StoreHandle};
 
 /// Keeps as many parallel connections beside a link that this process has dialled as its rate needs.
 /// Never returns.
-pub async fn maintain(link: &Link, credentials: &Credentials, store: &StoreHandle) {
-    if link.carrier() == Carrier::Tcp || !link.has_current_bulk_protocol() {
-        return std::future::pending().await;
-    }
-    loop {
-        link.window().wait_for_use().await;
-        follow_rate(link, credentials, store).await;
-    }
+pub fn maintain<'a>(
+    link: &'a Link,
+    credentials: &'a Credentials,
+    store: &'a StoreHandle,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        if link.carrier() == Carrier::Tcp || !link.has_current_bulk_protocol() {
+            return std::future::pending().await;
+        }
+        loop {
+            link.window().wait_for_use().await;
+            follow_rate(link, credentials, store).await;
+        }
+    })
 }
 
 /// Serves a parallel connection that a peer has dialled, as long as that peer's bulk connection lasts.

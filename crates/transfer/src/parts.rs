@@ -17,6 +17,7 @@ use muster_proto::wire::bulk::{ABSENT, Groups};
 use muster_proto::{Digest, Peer, Role};
 use muster_store::ContentError;
 use muster_store::content::{HashTree, Partial, PartsReader};
+use muster_transport::tasks::BoxFuture;
 use quinn::SendStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -65,43 +66,45 @@ impl IncomingParts {
 /// Fetches large contents from `peer`, or the parts that an earlier transfer did not bring.
 ///
 /// If the connection breaks, it waits for the next one, as long as some of them bring anything.
-pub(super) async fn fetch(
-    connections: &ConnectionPool,
-    store: &StoreHandle,
-    peer: &Peer,
+pub(super) fn fetch<'a>(
+    connections: &'a ConnectionPool,
+    store: &'a StoreHandle,
+    peer: &'a Peer,
     wanted: FileRef,
-) -> FetchResult {
-    let claim = loop {
-        let FileRef { digest, bytes } = wanted;
-        match store.look_up_on_host(HashTree { digest, bytes }).await {
-            HostLookup::Stored => return FetchResult::Stored,
-            HostLookup::Wait => sleep(POLL_INTERVAL).await,
-            HostLookup::Fetch(claim) => break claim,
+) -> BoxFuture<'a, FetchResult> {
+    Box::pin(async move {
+        let claim = loop {
+            let FileRef { digest, bytes } = wanted;
+            match store.look_up_on_host(HashTree { digest, bytes }).await {
+                HostLookup::Stored => return FetchResult::Stored,
+                HostLookup::Wait => sleep(POLL_INTERVAL).await,
+                HostLookup::Fetch(claim) => break claim,
+            }
+        };
+        let fetching = async {
+            let end = fetch_from(connections, store, peer, wanted).await;
+            if end == FetchResult::DiskFull {
+                store.discard_parts(wanted.digest).await;
+            }
+            end
+        };
+        let Some(claim) = claim else {
+            return fetching.await;
+        };
+        let mut fetching = std::pin::pin!(fetching);
+        let mut reported = 0;
+        loop {
+            if let Ok(end) = timeout(CLAIM_RENEW_INTERVAL, &mut fetching).await {
+                return end;
+            }
+            // A claim that is not renewed expires, and other processes of the host fetch for themselves.
+            let received = store.received_bytes(wanted.digest);
+            if received != reported {
+                claim.renew().ok();
+            }
+            reported = received;
         }
-    };
-    let fetching = async {
-        let end = fetch_from(connections, store, peer, wanted).await;
-        if end == FetchResult::DiskFull {
-            store.discard_parts(wanted.digest).await;
-        }
-        end
-    };
-    let Some(claim) = claim else {
-        return fetching.await;
-    };
-    let mut fetching = std::pin::pin!(fetching);
-    let mut reported = 0;
-    loop {
-        if let Ok(end) = timeout(CLAIM_RENEW_INTERVAL, &mut fetching).await {
-            return end;
-        }
-        // A claim that is not renewed expires, and other processes of the host fetch for themselves.
-        let received = store.received_bytes(wanted.digest);
-        if received != reported {
-            claim.renew().ok();
-        }
-        reported = received;
-    }
+    })
 }
 
 async fn fetch_from(

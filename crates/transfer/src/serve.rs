@@ -23,42 +23,48 @@ use super::store_handle::{FileReader, OutgoingFile, StoreHandle, StoreResult};
 use super::stream::{self, RefusalReason, TransferError};
 use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, PACK_FILES, SMALL_BYTES};
 use muster_transport::endpoint::{Link, RateLimiter, SendCredit};
-use muster_transport::tasks::Tasks;
+use muster_transport::tasks::{BoxFuture, Tasks};
 
 /// Answers the requests of a peer on its bulk connection until that ends.
 ///
 /// The transport limits a peer's open streams, and so its concurrent requests. `connections` are the connections to
 /// the other processes that are served from `store`.
-pub async fn serve(link: Link, connections: Arc<ConnectionPool>, store: StoreHandle) {
-    let mut streams = Tasks::new();
-    let pushes = connections.pushes(link.peer());
-    if let Some(pushes) = pushes.clone() {
-        let (link, store) = (link.clone(), store.clone());
-        streams.spawn("pushes", async move { pushes.send(&link, &store).await });
-    }
-    let sender = Arc::new(Sender {
-        number: NEXT_SENDER.fetch_add(1, Ordering::Relaxed),
-        was_refused: AtomicBool::new(false),
-    });
-    while let Ok((sending, receiving)) = link.accept().await {
-        let handler = RequestHandler {
-            sender: Arc::clone(&sender),
-            link: link.clone(),
-            connections: Arc::clone(&connections),
-            store: store.clone(),
-            pushes: pushes.clone(),
-        };
-        streams.spawn("bulk stream", async move {
-            handler.handle(sending, receiving).await;
+pub fn serve(
+    link: Link,
+    connections: Arc<ConnectionPool>,
+    store: StoreHandle,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut streams = Tasks::new();
+        let pushes = connections.pushes(link.peer());
+        if let Some(pushes) = pushes.clone() {
+            let (link, store) = (link.clone(), store.clone());
+            streams.spawn("pushes", async move { pushes.send(&link, &store).await });
+        }
+        let sender = Arc::new(Sender {
+            number: NEXT_SENDER.fetch_add(1, Ordering::Relaxed),
+            was_refused: AtomicBool::new(false),
         });
-    }
-    if link.peer().role.may_submit() {
-        let has_closed = matches!(link.closed().await, CloseReason::Closed(_));
-        store.report(StoreEvent::SenderGone {
-            sender: sender.number,
-            may_return: !has_closed && !sender.was_refused.load(Ordering::Relaxed),
-        });
-    }
+        while let Ok((sending, receiving)) = link.accept().await {
+            let handler = RequestHandler {
+                sender: Arc::clone(&sender),
+                link: link.clone(),
+                connections: Arc::clone(&connections),
+                store: store.clone(),
+                pushes: pushes.clone(),
+            };
+            streams.spawn("bulk stream", async move {
+                handler.handle(sending, receiving).await;
+            });
+        }
+        if link.peer().role.may_submit() {
+            let has_closed = matches!(link.closed().await, CloseReason::Closed(_));
+            store.report(StoreEvent::SenderGone {
+                sender: sender.number,
+                may_return: !has_closed && !sender.was_refused.load(Ordering::Relaxed),
+            });
+        }
+    })
 }
 
 /// A connection over which a user may send inputs.

@@ -15,8 +15,8 @@ use muster_proto::machine::StoreEvent;
 use muster_proto::{Digest, Peer};
 use muster_store::content::{FileUse, HashTree};
 use muster_store::{ContentError, ContentStore, FetchClaim, HostShare, ShareResult};
+use muster_transport::tasks::{BlockingTask, spawn_blocking};
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::host_share::entry_name;
 use muster_transport::clock::wall_ms;
@@ -481,7 +481,7 @@ impl StoreHandle {
 #[derive(Debug)]
 pub struct IncomingFile {
     chunks: mpsc::Sender<Chunk>,
-    stored: JoinHandle<StoreResult>,
+    stored: BlockingTask<StoreResult>,
 }
 
 #[derive(Debug)]

@@ -19,6 +19,7 @@ use muster_proto::wire::bulk::{
 use muster_proto::{Digest, Peer, SourceUrl};
 use muster_store::ContentError;
 use muster_store::content::ProofInterleaver;
+use muster_transport::tasks::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ConnectionPool;
@@ -103,74 +104,76 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Downloads the missing parts from the URL that `master` names. Returns `None` if the rest has to come from the
 /// master.
-pub(super) async fn download(
-    connections: &ConnectionPool,
-    master: &Peer,
-    store: &StoreHandle,
-    incoming: &Arc<IncomingParts>,
-) -> Option<FetchResult> {
-    let digest = incoming.partial().tree().digest;
-    let mut guard = loop {
-        match store.url_sources().begin(digest) {
-            Ok(guard) => break guard,
-            Err(DownloadState::Failed) => return None,
-            // Another link started it. Its result is as good.
-            Err(DownloadState::Running) => sleep(POLL_INTERVAL).await,
+pub(super) fn download<'a>(
+    connections: &'a ConnectionPool,
+    master: &'a Peer,
+    store: &'a StoreHandle,
+    incoming: &'a Arc<IncomingParts>,
+) -> BoxFuture<'a, Option<FetchResult>> {
+    Box::pin(async move {
+        let digest = incoming.partial().tree().digest;
+        let mut guard = loop {
+            match store.url_sources().begin(digest) {
+                Ok(guard) => break guard,
+                Err(DownloadState::Failed) => return None,
+                // Another link started it. Its result is as good.
+                Err(DownloadState::Running) => sleep(POLL_INTERVAL).await,
+            }
+            if store.contains(vec![digest]).await.ok()? == [true] {
+                return Some(FetchResult::Stored);
+            }
+        };
+        let link = connections.wait_for(master, CONNECTION_TIMEOUT).await?;
+        let source_url = match ask_source_url(&link, digest).await {
+            Ok(source_url) => source_url?,
+            Err(why) => {
+                tracing::debug!(%why, "the master returned no URL for the contents");
+                return None;
+            }
+        };
+        let mut download = Download {
+            source_url,
+            connections,
+            master,
+            link,
+            store,
+            incoming,
+            is_first: true,
+            received: 0,
+            waited: Duration::ZERO,
+        };
+        let stopped = match download.run().await {
+            Ok(()) => match store.publish(incoming).await {
+                Ok(()) => return Some(FetchResult::Stored),
+                Err(error) => DownloadError::Store(error),
+            },
+            Err(broken) => broken,
+        };
+        let Download {
+            source_url,
+            received,
+            ..
+        } = download;
+        match stopped {
+            DownloadError::Store(ContentError::NotProved { .. }) => {
+                tracing::warn!(%source_url, %digest,
+                    "the file at a URL does not match its digest; fetching the file from the master"
+                );
+            }
+            DownloadError::Store(why) => {
+                tracing::warn!(%why, "cannot store a large file");
+                return Some(FetchResult::DiskFull);
+            }
+            DownloadError::Curl(why) => {
+                tracing::info!(%source_url, %digest, received, %why, "a download from a URL failed; fetching the rest from the master");
+            }
+            DownloadError::Unproved => {
+                tracing::info!(%source_url, %digest, received, "the master returned no proof for the contents of a URL");
+            }
         }
-        if store.contains(vec![digest]).await.ok()? == [true] {
-            return Some(FetchResult::Stored);
-        }
-    };
-    let link = connections.wait_for(master, CONNECTION_TIMEOUT).await?;
-    let source_url = match ask_source_url(&link, digest).await {
-        Ok(source_url) => source_url?,
-        Err(why) => {
-            tracing::debug!(%why, "the master returned no URL for the contents");
-            return None;
-        }
-    };
-    let mut download = Download {
-        source_url,
-        connections,
-        master,
-        link,
-        store,
-        incoming,
-        is_first: true,
-        received: 0,
-        waited: Duration::ZERO,
-    };
-    let stopped = match download.run().await {
-        Ok(()) => match store.publish(incoming).await {
-            Ok(()) => return Some(FetchResult::Stored),
-            Err(error) => DownloadError::Store(error),
-        },
-        Err(broken) => broken,
-    };
-    let Download {
-        source_url,
-        received,
-        ..
-    } = download;
-    match stopped {
-        DownloadError::Store(ContentError::NotProved { .. }) => {
-            tracing::warn!(%source_url, %digest,
-                "the file at a URL does not match its digest; fetching the file from the master"
-            );
-        }
-        DownloadError::Store(why) => {
-            tracing::warn!(%why, "cannot store a large file");
-            return Some(FetchResult::DiskFull);
-        }
-        DownloadError::Curl(why) => {
-            tracing::info!(%source_url, %digest, received, %why, "a download from a URL failed; fetching the rest from the master");
-        }
-        DownloadError::Unproved => {
-            tracing::info!(%source_url, %digest, received, "the master returned no proof for the contents of a URL");
-        }
-    }
-    guard.has_failed = true;
-    None
+        guard.has_failed = true;
+        None
+    })
 }
 
 async fn ask_source_url(master: &Link, digest: Digest) -> Result<Option<SourceUrl>, TransferError> {

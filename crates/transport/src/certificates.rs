@@ -13,6 +13,7 @@ use crate::clock::wall_ms;
 use crate::endpoint::certificate_requests::{ask_any, connect};
 use crate::identity::requests::{Applicant, issued_ms, trusted_by_token};
 use crate::identity::{Credentials, IdentityError, Token};
+use crate::tasks::BoxFuture;
 
 /// Joins a federation by an invitation: makes a key, and asks at `addresses` in turn for a certificate. `role` is the expected one,
 /// and `name` is used if the invitation has none.
@@ -179,21 +180,23 @@ enum Answer {
 }
 
 /// Asks at the addresses until one answers otherwise than that it reaches no authority.
-async fn ask_all(
-    applicant: &Applicant,
-    addresses: &[SocketAddr],
-    request: &CertificateRequest,
-) -> Result<Answer, IdentityError> {
-    let reply = ask_any(addresses, &applicant.credentials()?, request).await;
-    match reply.map_err(IdentityError::Unreachable)? {
-        CertificateReply::Issued(leaf, trust) => Ok(Answer::Issued(leaf, trust)),
-        CertificateReply::Refused(refusal) => Err(IdentityError::Refused(refusal)),
-        CertificateReply::Reserve(pem, trust) => {
-            let shared = Credentials::from_pem(&pem).map_err(IdentityError::Unusable)?;
-            trust.map(|trust| shared.trusted().learn(&trust));
-            Ok(Answer::Reserve(shared))
+fn ask_all<'a>(
+    applicant: &'a Applicant,
+    addresses: &'a [SocketAddr],
+    request: &'a CertificateRequest,
+) -> BoxFuture<'a, Result<Answer, IdentityError>> {
+    Box::pin(async move {
+        let reply = ask_any(addresses, &applicant.credentials()?, request).await;
+        match reply.map_err(IdentityError::Unreachable)? {
+            CertificateReply::Issued(leaf, trust) => Ok(Answer::Issued(leaf, trust)),
+            CertificateReply::Refused(refusal) => Err(IdentityError::Refused(refusal)),
+            CertificateReply::Reserve(pem, trust) => {
+                let shared = Credentials::from_pem(&pem).map_err(IdentityError::Unusable)?;
+                trust.map(|trust| shared.trusted().learn(&trust));
+                Ok(Answer::Reserve(shared))
+            }
         }
-    }
+    })
 }
 
 /// Returns the process that listens at `address`, as it names itself. Only a link proves that.

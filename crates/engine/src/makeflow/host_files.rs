@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use muster_frontend::describe::directory_entries;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::os_text;
+use muster_proto::sort::IndexSort as _;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;
 use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files};
@@ -137,7 +138,7 @@ fn directory_state(top: &str, own: &OwnFiles<'_>) -> DirectoryState {
             below.extend(
                 entries.map(|it| format!("{name}/{}", os_text::encode(it.file_name().as_bytes()))),
             );
-            below.sort();
+            below.index_sort();
         }
         // The time of a directory shows that a file is gone, unless rules write there.
         if name == "." || below.iter().any(|it| own.names.contains(plain_name(it))) {

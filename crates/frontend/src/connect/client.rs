@@ -33,7 +33,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use muster_proto::certificates::as_project_owner;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::keep_renewed;
-use muster_transport::tasks::Tasks;
+use muster_transport::tasks::{BoxFuture, Tasks};
 
 use crate::receive::result_places::ResultPlaces;
 
@@ -139,56 +139,58 @@ impl Client {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub async fn connect(options: ClientOptions) -> Result<Client, ClientError> {
-        let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
-        let failure = Arc::new(OnceLock::new());
-        let (connected, connected_receiver) = oneshot::channel();
-        let identity = IdentityCheck::default();
-        let address = Arc::new(MasterAddress::new(&options));
-        let files = Arc::new(FileTransfers::new(options.clone(), Arc::clone(&address)));
-        let session = Session::new(
-            options.clone(),
-            Arc::clone(&files),
-            receiver,
-            Arc::clone(&failure),
-            identity.clone(),
-        );
-        let outcome_digests = session.outcome_digests();
-        let mut tasks = Tasks::new();
-        tasks.spawn("client", session.run(connected));
-        let mut renewal = Tasks::new();
-        options.credentials.add_parent(options.address);
-        renewal.spawn("certificate", keep_renewed((*options.credentials).clone()));
-        let is_at_master = options.role == Role::Master;
-        let mut client = Client {
-            _renewal: renewal,
-            user: options.credentials.peer().clone(),
-            address: options.address,
-            requests,
-            submits: Mutex::new(SubmitSequence {
-                session: RandomState::new().hash_one(0),
-                sequence: 0,
-            }),
-            session_key: RandomState::new().hash_one(1),
-            files,
-            reads: AtomicU64::new(0),
-            writable: Mutex::default(),
-            failure,
-            identity,
-            outcome_digests,
-            tasks,
-        };
-        connected_receiver
-            .await
-            .map_err(|_| client.session_error())?;
-        client.address = address.get();
-        if is_at_master && client.user.role == Role::Submitter {
-            let owner = client.queue_info().await?.owner;
-            if let Some(user) = as_project_owner(&client.user, owner.as_deref()) {
-                client.user = user;
+    pub fn connect(options: ClientOptions) -> BoxFuture<'static, Result<Client, ClientError>> {
+        Box::pin(async move {
+            let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
+            let failure = Arc::new(OnceLock::new());
+            let (connected, connected_receiver) = oneshot::channel();
+            let identity = IdentityCheck::default();
+            let address = Arc::new(MasterAddress::new(&options));
+            let files = Arc::new(FileTransfers::new(options.clone(), Arc::clone(&address)));
+            let session = Session::new(
+                options.clone(),
+                Arc::clone(&files),
+                receiver,
+                Arc::clone(&failure),
+                identity.clone(),
+            );
+            let outcome_digests = session.outcome_digests();
+            let mut tasks = Tasks::new();
+            tasks.spawn("client", session.run(connected));
+            let mut renewal = Tasks::new();
+            options.credentials.add_parent(options.address);
+            renewal.spawn("certificate", keep_renewed((*options.credentials).clone()));
+            let is_at_master = options.role == Role::Master;
+            let mut client = Client {
+                _renewal: renewal,
+                user: options.credentials.peer().clone(),
+                address: options.address,
+                requests,
+                submits: Mutex::new(SubmitSequence {
+                    session: RandomState::new().hash_one(0),
+                    sequence: 0,
+                }),
+                session_key: RandomState::new().hash_one(1),
+                files,
+                reads: AtomicU64::new(0),
+                writable: Mutex::default(),
+                failure,
+                identity,
+                outcome_digests,
+                tasks,
+            };
+            connected_receiver
+                .await
+                .map_err(|_| client.session_error())?;
+            client.address = address.get();
+            if is_at_master && client.user.role == Role::Submitter {
+                let owner = client.queue_info().await?.owner;
+                if let Some(user) = as_project_owner(&client.user, owner.as_deref()) {
+                    client.user = user;
+                }
             }
-        }
-        Ok(client)
+            Ok(client)
+        })
     }
 
     /// Connects as [`Client::connect`] does, but waits for the first answer only until `timeout`.
@@ -524,9 +526,14 @@ impl Client {
     ///
     /// # Errors
     /// A file cannot be read or does not match its digest, or the master cannot be reached.
-    pub async fn put_files(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
-        self.check_allowed(FrameKind::Submit)?;
-        self.files.put(files).await
+    pub fn put_files<'a>(
+        &'a self,
+        files: &'a [(Digest, PathBuf)],
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            self.check_allowed(FrameKind::Submit)?;
+            self.files.put(files).await
+        })
     }
 
     /// Returns how many bytes of files this client has sent.
@@ -550,13 +557,15 @@ impl Client {
     ///
     /// # Errors
     /// The master lacks a file, a name cannot be written, or the master cannot be reached. Earlier files are in place.
-    pub async fn get_files(
-        &self,
-        root: &Path,
-        targets: &[DownloadTarget],
-    ) -> Result<(), ClientError> {
-        let files = Vec::from_iter(targets.iter().map(ResultFile::plain));
-        self.files.get(root, &files).await
+    pub fn get_files<'a>(
+        &'a self,
+        root: &'a Path,
+        targets: &'a [DownloadTarget],
+    ) -> BoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let files = Vec::from_iter(targets.iter().map(ResultFile::plain));
+            self.files.get(root, &files).await
+        })
     }
 
     /// Downloads results of tasks below `root`, as `places` allows. Those that cannot be written are noted there.
@@ -581,10 +590,12 @@ impl Client {
     }
 
     /// Closes the connection after the master has received all requests.
-    pub async fn close(mut self) {
-        drop(self.requests);
-        self.tasks.join().await;
-        self.files.close().await;
+    pub fn close(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            drop(self.requests);
+            self.tasks.join().await;
+            self.files.close().await;
+        })
     }
 
     /// Lets the master delete the sent files that no task names.

@@ -12,9 +12,11 @@ use muster_node::daemon::{StoppedMaster, host_name};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
+use muster_proto::sort::IndexSort as _;
 use muster_proto::text::quantity::counted;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, block_on};
+use muster_transport::tasks::BoxFuture;
 
 use crate::connect::address::{BadAddress, resolve_address};
 use crate::connect::joined;
@@ -177,45 +179,50 @@ impl MasterLocation {
     ///
     /// # Errors
     /// The master is not found, cannot be reached, or refuses.
-    pub async fn connect(&self, reconnect_timeout: Duration) -> Result<Client, CommandError> {
-        let run = self.find_run();
-        let keys = run.as_ref().map(|run| run.keys.clone());
-        let credentials = Arc::new(user_credentials(keys.or_else(|| self.keys_of_master()))?);
-        let address = match &run {
-            Some(run) => run.address,
-            None => self.find(&credentials).await?,
-        };
-        let options = ClientOptions {
-            durability: muster_store::Durability::Synced,
-            role: Role::Master,
-            address,
-            // The master may have been killed, and another one have its address.
-            project: match (&self.address, &run) {
-                (None, None) => Some(self.name()?),
-                _ => None,
-            },
-            relocation: if run.is_some() {
-                Relocation::None
-            } else {
-                self.relocation()
-            },
-            credentials,
-            reconnect_timeout: reconnect_timeout.max(CONNECT_TIMEOUT),
-            share_dir: ShareDir::PerUser,
-        };
-        let project = options.project.clone();
-        Client::connect_within(options, CONNECT_TIMEOUT)
-            .await
-            .map_err(|error| {
-                // A killed master leaves its registration, and a free port.
-                let is_killed = |name: &String| {
-                    find_on_this_host(name).is_ok_and(|it| it == Some(address))
-                        && std::net::UdpSocket::bind(address).is_ok()
-                };
-                project
-                    .filter(is_killed)
-                    .map_or_else(|| error.into(), |name| NoMaster::NotRunning { name }.into())
-            })
+    pub fn connect(
+        &self,
+        reconnect_timeout: Duration,
+    ) -> BoxFuture<'_, Result<Client, CommandError>> {
+        Box::pin(async move {
+            let run = self.find_run();
+            let keys = run.as_ref().map(|run| run.keys.clone());
+            let credentials = Arc::new(user_credentials(keys.or_else(|| self.keys_of_master()))?);
+            let address = match &run {
+                Some(run) => run.address,
+                None => self.find(&credentials).await?,
+            };
+            let options = ClientOptions {
+                durability: muster_store::Durability::Synced,
+                role: Role::Master,
+                address,
+                // The master may have been killed, and another one have its address.
+                project: match (&self.address, &run) {
+                    (None, None) => Some(self.name()?),
+                    _ => None,
+                },
+                relocation: if run.is_some() {
+                    Relocation::None
+                } else {
+                    self.relocation()
+                },
+                credentials,
+                reconnect_timeout: reconnect_timeout.max(CONNECT_TIMEOUT),
+                share_dir: ShareDir::PerUser,
+            };
+            let project = options.project.clone();
+            Client::connect_within(options, CONNECT_TIMEOUT)
+                .await
+                .map_err(|error| {
+                    // A killed master leaves its registration, and a free port.
+                    let is_killed = |name: &String| {
+                        find_on_this_host(name).is_ok_and(|it| it == Some(address))
+                            && std::net::UdpSocket::bind(address).is_ok()
+                    };
+                    project
+                        .filter(is_killed)
+                        .map_or_else(|| error.into(), |name| NoMaster::NotRunning { name }.into())
+                })
+        })
     }
 }
 
@@ -261,12 +268,14 @@ pub(crate) fn local_keys_of(project: &str, keys: Option<&Path>) -> Option<PathBu
 ///
 /// # Errors
 /// The catalog does not answer.
-pub async fn find_in_catalog(
+pub fn find_in_catalog<'a>(
     catalog: Vec<String>,
-    project: &str,
-    credentials: &Arc<Credentials>,
-) -> Result<Option<SocketAddr>, CatalogError> {
-    find_in_catalog_within(catalog, project, credentials, CONNECT_TIMEOUT).await
+    project: &'a str,
+    credentials: &'a Arc<Credentials>,
+) -> BoxFuture<'a, Result<Option<SocketAddr>, CatalogError>> {
+    Box::pin(
+        async move { find_in_catalog_within(catalog, project, credentials, CONNECT_TIMEOUT).await },
+    )
 }
 
 /// As [`find_in_catalog`], for a catalog that may be away for `timeout`.
@@ -429,7 +438,7 @@ fn stopped_projects() -> String {
     let names = entries.into_iter().flatten().flatten();
     let names = names.filter_map(|entry| entry.file_name().into_string().ok());
     let mut names = Vec::from_iter(names.filter(|name| is_name(name)));
-    names.sort();
+    names.index_sort();
     let name = match &names[..] {
         [] => return String::new(),
         [name] => name,
@@ -508,7 +517,7 @@ pub fn projects_here() -> Result<Vec<String>, CommandError> {
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| is_name(name))
         .collect();
-    names.sort();
+    names.index_sort();
     Ok(names)
 }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use muster_node::catalog::{self, CatalogError, addresses};
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::certificates::life_of_derived;
+use muster_proto::sort::IndexSort as _;
 use muster_proto::{Peer, Role};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{JoinedHost, KnownReplicas, block_on};
@@ -43,7 +44,7 @@ pub fn projects(keys: Option<&Path>) -> Vec<String> {
     if names.is_empty() {
         names.extend(host(keys).iter().flat_map(masters).map(|(_, name)| name));
     }
-    names.sort();
+    names.index_sort();
     names.dedup();
     *known = Some((keys.map(Path::to_owned), names.clone()));
     names

@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use muster_proto::sort::IndexSort as _;
 use muster_transport::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
@@ -111,7 +112,7 @@ impl StreamWriter {
             Some((name.ends_with(ENDINGS[1]), name, bytes))
         });
         let mut segments = Vec::from_iter(entries);
-        segments.sort();
+        segments.index_sort();
         let mut total: u64 = segments.iter().map(|(.., bytes)| bytes).sum();
         for (_, name, bytes) in segments {
             if total + 2 * self.bytes_max / SEGMENTS <= self.bytes_max {

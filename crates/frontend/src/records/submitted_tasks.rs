@@ -15,6 +15,7 @@ use std::time::Duration;
 use muster_executor::glob::is_pattern;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::sort::IndexSort as _;
 use muster_proto::submit::RowRun;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{Incarnation, MasterId, TaskId, os_text};
@@ -380,7 +381,7 @@ impl SubmittedTasks {
                         .is_some_and(|it| it.incarnation == *incarnation)
             });
         let mut rows = Vec::from_iter(found.map(|(_, (_, rows))| *rows));
-        rows.sort_by_key(|it| it.first);
+        rows.index_sort_by_key(|it| it.first);
         rows
     }
 

@@ -9,8 +9,8 @@ use muster_proto::task::Template;
 use muster_proto::task_set::tasks_of;
 use muster_proto::{Digest, Span, TaskId};
 use muster_transport::clock::Clock;
+use muster_transport::tasks::{BlockingTask, spawn_blocking};
 use tokio::sync::{mpsc, watch};
-use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::input_groups::InputGroups;
 use super::row_submitter::{RowSubmitter, UnsubmittedRows};
@@ -309,13 +309,13 @@ fn prepare(
     ensemble: &Arc<Ensemble>,
     mut input_files: InputFiles,
     rows: Range<u64>,
-) -> JoinHandle<PreparedPart> {
+) -> BlockingTask<PreparedPart> {
     let ensemble = Arc::clone(ensemble);
     spawn_blocking(move || (ensemble.readable_tasks(&mut input_files, rows), input_files))
 }
 
 /// Waits for a blocking task, and passes on its panic.
-async fn join_blocking<T>(task: JoinHandle<T>) -> T {
+async fn join_blocking<T: 'static>(task: BlockingTask<T>) -> T {
     match task.await {
         Ok(value) => value,
         Err(error) => std::panic::resume_unwind(error.into_panic()),

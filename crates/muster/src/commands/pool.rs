@@ -16,6 +16,7 @@ use muster_frontend::records::dirs;
 use muster_node::pools::{PoolDir, describe};
 use muster_pool::{Definition, Desired};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::sort::IndexSort as _;
 
 use crate::output::print;
 use crate::pool_site::{INTERVAL, PoolError, Site, ask_for_job, wait_for_removal};
@@ -99,7 +100,7 @@ impl SiteArgs {
             state_dir: entry.path(),
         });
         let mut sites: Vec<Site> = sites.collect();
-        sites.sort_by(|a, b| a.name.cmp(&b.name));
+        sites.index_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(sites)
     }
 }

@@ -23,6 +23,7 @@ use muster_frontend::records::submitted_tasks::{
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::sort::IndexSort as _;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{OptionChanges, QueueSize};
 use muster_proto::{Span, TaskId};
@@ -232,7 +233,7 @@ impl Retry<'_> {
             kept.into_iter()
                 .filter(|it| !retried.contains_key(&it.task)),
         );
-        others.sort_by_key(|it| it.task);
+        others.index_sort_by_key(|it| it.task);
         retried.extend(self.submit_again(&others, &amended)?);
         Ok(retried)
     }

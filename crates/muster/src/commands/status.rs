@@ -16,6 +16,7 @@ use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
+use muster_proto::sort::IndexSort as _;
 use muster_report::live::LiveProject;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Authority;
@@ -119,7 +120,9 @@ async fn group_unretried(client: &Client) -> Result<Vec<(u64, TaskRecord)>, Comm
         let page = page.unwrap_or_default();
         let Some(last) = page.last() else {
             let mut groups = Vec::from_iter(groups.into_values());
-            groups.sort_by_key(|(count, first): &(u64, TaskRecord)| (Reverse(*count), first.task));
+            groups.index_sort_by_key(|(count, first): &(u64, TaskRecord)| {
+                (Reverse(*count), first.task)
+            });
             return Ok(groups);
         };
         next = TaskId(last.task.0.saturating_add(1));

@@ -12,6 +12,7 @@ use muster_node::daemon::task_log_files;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::site_task::SiteTask;
+use muster_proto::sort::IndexSort as _;
 use muster_report::amounts::{count, number};
 use muster_report::escape::escape_control;
 use muster_report::table::Table;
@@ -83,7 +84,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     let numbers = ["tasks", "failed", "core hours", "CPU hours"].map(str::to_owned);
     let mut table = Table::new("Use of the sites", names.chain(numbers));
     let mut rows: Vec<(Vec<String>, Sum)> = sums.into_iter().collect();
-    rows.sort_by(|(_, a), (_, b)| b.core_s.total_cmp(&a.core_s));
+    rows.index_sort_by(|(_, a), (_, b)| b.core_s.total_cmp(&a.core_s));
     for (key, sum) in rows {
         let hours = [sum.core_s, sum.cpu_s].map(|seconds| number(seconds / 3_600.0));
         let numbers = [count(sum.tasks), count(sum.failed)]

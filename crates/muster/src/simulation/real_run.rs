@@ -7,6 +7,7 @@ use muster_frontend::local::embedded::{ChildProcesses, EmbeddedFederation, Feder
 use muster_frontend::{Client, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
+use muster_proto::sort::IndexSort as _;
 use muster_proto::task::TaskBody;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::StatusReply;
@@ -200,7 +201,7 @@ fn traffic(status: &StatusReply) -> Vec<LinkTraffic> {
             up_bytes: link.received_bytes,
         })
         .collect();
-    links.sort_by(|a, b| a.site.cmp(&b.site));
+    links.index_sort_by(|a, b| a.site.cmp(&b.site));
     links
 }
 

@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use crate::output::print_warnings;
 use muster_frontend::describe::arguments::read_measurements;
 use muster_proto::os_text;
+use muster_proto::sort::IndexSort as _;
 use muster_sim::scenario::{self, Override, Scenario};
 
 use super::error::SimError;
@@ -128,7 +129,7 @@ fn unknown(name: &str) -> SimError {
         .map(|(known, _)| (similarity(name, known), *known))
         .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
         .collect();
-    near.sort_by(|a, b| b.0.total_cmp(&a.0));
+    near.index_sort_by(|a, b| b.0.total_cmp(&a.0));
     SimError::Unknown {
         name: name.to_owned(),
         near: near

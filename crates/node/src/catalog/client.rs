@@ -26,7 +26,7 @@ use super::connection::{
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
+use muster_transport::tasks::{BoxFuture, Tasks};
 
 /// A client. Clones share one connection, which is opened at the first request and reopened when needed.
 #[derive(Clone, Debug)]
@@ -393,52 +393,54 @@ impl CatalogClient {
 
     /// Repeats a request until there is a response or the deadline has passed. Also returns whether the first try was
     /// answered.
-    async fn request(
+    fn request(
         &self,
         operation: CatalogOperation,
         until: Time,
-    ) -> Result<(Response, bool), CatalogError> {
-        let may_repeat = !matches!(operation, CatalogOperation::ChangeMembership(_));
-        let changes = matches!(
-            operation,
-            CatalogOperation::Command(Some(_), _) | CatalogOperation::ChangeMembership(_)
-        );
-        let mut backoff = Backoff::default();
-        let mut is_first = true;
-        let mut is_open = false;
-        loop {
-            let now = self.clock.now();
-            // A command takes the round trips of a connection, of a session and of itself.
-            let until = until + Span(3 * allowance(&self.learned).0);
-            let tried = self
-                .request_once(operation.clone(), until.min(now + TRY_TIMEOUT))
-                .await;
-            let why = match tried {
-                Ok(Response::Error(RequestError::NotLeader { .. } | RequestError::NoQuorum)) => {
-                    CatalogError::NoQuorum
+    ) -> BoxFuture<'_, Result<(Response, bool), CatalogError>> {
+        Box::pin(async move {
+            let may_repeat = !matches!(operation, CatalogOperation::ChangeMembership(_));
+            let changes = matches!(
+                operation,
+                CatalogOperation::Command(Some(_), _) | CatalogOperation::ChangeMembership(_)
+            );
+            let mut backoff = Backoff::default();
+            let mut is_first = true;
+            let mut is_open = false;
+            loop {
+                let now = self.clock.now();
+                // A command takes the round trips of a connection, of a session and of itself.
+                let until = until + Span(3 * allowance(&self.learned).0);
+                let tried = self
+                    .request_once(operation.clone(), until.min(now + TRY_TIMEOUT))
+                    .await;
+                let why = match tried {
+                    Ok(Response::Error(
+                        RequestError::NotLeader { .. } | RequestError::NoQuorum,
+                    )) => CatalogError::NoQuorum,
+                    Ok(Response::Error(RequestError::Busy)) => CatalogError::Busy,
+                    Ok(Response::Error(RequestError::OutcomeUnknown)) | Err(RequestLost::Sent) => {
+                        is_open |= changes;
+                        CatalogError::NoQuorum
+                    }
+                    Ok(response) => return Ok((response, is_first)),
+                    Err(RequestLost::NotSent(why)) => CatalogError::Unreachable(why),
+                };
+                if is_open && !may_repeat {
+                    return Err(CatalogError::OutcomeUnknown);
                 }
-                Ok(Response::Error(RequestError::Busy)) => CatalogError::Busy,
-                Ok(Response::Error(RequestError::OutcomeUnknown)) | Err(RequestLost::Sent) => {
-                    is_open |= changes;
-                    CatalogError::NoQuorum
+                let pause = backoff.next_wait().min(PAUSE_MAX);
+                if self.clock.now() + to_span(pause) >= until {
+                    return Err(if is_open {
+                        CatalogError::OutcomeUnknown
+                    } else {
+                        why
+                    });
                 }
-                Ok(response) => return Ok((response, is_first)),
-                Err(RequestLost::NotSent(why)) => CatalogError::Unreachable(why),
-            };
-            if is_open && !may_repeat {
-                return Err(CatalogError::OutcomeUnknown);
+                is_first = false;
+                sleep(pause).await;
             }
-            let pause = backoff.next_wait().min(PAUSE_MAX);
-            if self.clock.now() + to_span(pause) >= until {
-                return Err(if is_open {
-                    CatalogError::OutcomeUnknown
-                } else {
-                    why
-                });
-            }
-            is_first = false;
-            sleep(pause).await;
-        }
+        })
     }
 
     /// Sends a request once.

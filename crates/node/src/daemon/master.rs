@@ -12,6 +12,7 @@ use muster_proto::machine::Relation;
 use muster_proto::wire::QueueSize;
 use muster_proto::{Lsn, MasterId, Role};
 use muster_standby::PrimaryConfig;
+use muster_transport::tasks::spawn_blocking;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -269,7 +270,7 @@ async fn serve(
     };
     let ended = driver::run(master, setup).await.map(drop);
     // It writes what is left, which is lost if the disk hangs, and logged at the next start.
-    tokio::task::spawn_blocking(|| log_thread.join()).await.ok();
+    spawn_blocking(|| log_thread.join()).await.ok();
     Ok(ended?)
 }
 

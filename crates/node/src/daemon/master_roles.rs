@@ -17,7 +17,12 @@ use crate::driver::listen_for_shutdown;
 /// See [`DaemonError`].
 pub fn run_master(options: &MasterOptions) -> Result<(), DaemonError> {
     let shutdown = || listen_for_shutdown().map_err(DaemonError::System);
-    run(options, MasterKind::Daemon, shutdown, |_| {})
+    run(
+        options,
+        MasterKind::Daemon,
+        Box::new(shutdown),
+        Box::new(|_| {}),
+    )
 }
 
 /// Runs a master on the calling thread of a program that does other things as well, until `shutdown` is ready. No
@@ -31,7 +36,12 @@ pub fn run_embedded_master(
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), DaemonError> {
     let shutdown = || Ok(Box::pin(shutdown) as ShutdownFuture);
-    run(options, MasterKind::Embedded, shutdown, ready)
+    run(
+        options,
+        MasterKind::Embedded,
+        Box::new(shutdown),
+        Box::new(ready),
+    )
 }
 
 /// Is ready when a master has to stop.
@@ -80,11 +90,13 @@ impl RoleContext<'_> {
     }
 }
 
+/// The closures are boxed because a generic function would compile the whole master's driver again
+/// in each crate that embeds a master.
 fn run(
     options: &MasterOptions,
     kind: MasterKind,
-    shutdown: impl FnOnce() -> Result<ShutdownFuture, DaemonError>,
-    ready: impl FnOnce(SocketAddr),
+    shutdown: Box<dyn FnOnce() -> Result<ShutdownFuture, DaemonError>>,
+    ready: Box<dyn FnOnce(SocketAddr) + '_>,
 ) -> Result<(), DaemonError> {
     state::create_dir(&options.common.state_dir)?;
     // The files of an existing master stay where they are.
@@ -104,7 +116,7 @@ fn run(
         options,
         kind,
         is_stopping,
-        ready: Some(Box::new(ready)),
+        ready: Some(ready),
         port_file: PortFile(None),
     };
     let mut role = first_role(options)?;

@@ -9,9 +9,8 @@ use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, DataWritten, WriteFailure};
 use muster_proto::{Digest, RelPath};
 use muster_transfer::fetch::OwnSource;
-use muster_transport::tasks::Tasks;
+use muster_transport::tasks::{Tasks, spawn_blocking};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::spawn_blocking;
 
 use super::task_log::TaskLog;
 use crate::driver::LocalEffects;

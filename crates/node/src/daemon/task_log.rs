@@ -8,6 +8,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 
 use muster_proto::logs::site_task::SiteTask;
+use muster_proto::sort::IndexSort as _;
 use muster_transport::clock::wall_ms;
 
 /// Hands tasks to the thread that writes them.
@@ -67,7 +68,7 @@ fn rotate(path: &Path, now_ms: u64) -> io::Result<()> {
     for file in task_log_files(path.parent().unwrap_or(path))? {
         files.push((u64::try_from(file.metadata()?.mtime()).unwrap_or(0), file));
     }
-    files.sort();
+    files.index_sort();
     for (newer, (written_s, file)) in files.iter().rev().enumerate() {
         if newer >= FULL_FILES_MAX || written_s + AGE_MAX_S < now_ms / 1_000 {
             fs::remove_file(file)?;

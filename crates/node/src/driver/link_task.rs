@@ -339,7 +339,7 @@ impl LinkContext {
         };
         // Boxed, so that the links of a parent's children do not carry its state.
         let add_connections =
-            async { Box::pin(parallel::maintain(&link, &self.credentials, &self.store)).await };
+            async { parallel::maintain(&link, &self.credentials, &self.store).await };
         tokio::select! {
             () = serve(link.clone(), self.connections, self.store.clone()) => {}
             () = add_connections, if matches!(side, LinkSide::Dialer) => {}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::machine::Relation;
+use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::CloseCode;
 use muster_proto::{Peer, Role};
 use tokio::sync::watch;
@@ -156,7 +157,7 @@ async fn look_up_again(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
     if let Some(name) = &parent.name {
         let mut found = resolve(std::slice::from_ref(name)).await;
         // Earlier releases listen by IPv4 only.
-        found.sort_by_key(SocketAddr::is_ipv6);
+        found.index_sort_by_key(SocketAddr::is_ipv6);
         if !found.is_empty() {
             *addresses = found;
         }

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use muster_proto::sort::IndexSort as _;
+
 use super::axes::Axes;
 use super::event_marks::{self, EventMark};
 use super::figure::Figure;
@@ -110,7 +112,7 @@ impl Panels {
             .flat_map(|series| &series.points)
             .map(|point| point.0)
             .collect();
-        positions.sort_by(f64::total_cmp);
+        positions.index_sort_by(f64::total_cmp);
         positions.dedup();
         let every = positions.len().div_ceil(TABLE_ROWS_MAX).max(1);
         for &at in positions.iter().rev().step_by(every).rev() {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::sort::IndexSort as _;
+
 use super::History;
 use super::buckets::SlotChange;
 use super::prediction::{PredictedProgress, Prediction};
@@ -299,7 +301,7 @@ fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
         .iter()
         .filter(|(_, work)| work.done > 0)
         .collect();
-    categories.sort_by_key(|(_, work)| std::cmp::Reverse(work.done));
+    categories.index_sort_by_key(|(_, work)| std::cmp::Reverse(work.done));
     let limits = categories.into_iter().take(LIMITS_MAX).map(|(name, work)| {
         let factor = f64::from(work.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
         let limit = factor * work.run_times.mean();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::sort::IndexSort as _;
 use muster_proto::text::explanation_text::describe_named_loss;
 
 use super::prediction::Prediction;
@@ -175,7 +176,7 @@ pub fn failures(history: &History) -> Table {
         ],
     );
     let mut groups: Vec<_> = history.failures.iter().collect();
-    groups.sort_by_key(|(_, group)| std::cmp::Reverse(group.count));
+    groups.index_sort_by_key(|(_, group)| std::cmp::Reverse(group.count));
     for (_, group) in groups {
         let first = &group.first;
         table.push([

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_proto::sort::IndexSort as _;
 use muster_sim::run::RunReport;
 use muster_sim::scenario::{Bytes, Duration, Override, Rate};
 use serde_json::Value;
@@ -267,7 +268,7 @@ impl Sweep {
             }
         }
         for (_, points) in &mut lines {
-            points.sort_by(|a, b| a.x.total_cmp(&b.x));
+            points.index_sort_by(|a, b| a.x.total_cmp(&b.x));
         }
         LinePlot {
             x_title: axis.title.clone(),

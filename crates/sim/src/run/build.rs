@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::sort::IndexSort as _;
 use muster_proto::{MasterId, Peer, Resources, Role, Span, TaskId, Time};
 
 use crate::actor::{ActorId, ActorSpec};
@@ -314,7 +315,7 @@ impl ScenarioBuilder<'_> {
                     submitted += own.map(|it| it.tasks).sum::<u64>();
                     actions = submits::plan(&self.scenario.work, &spec.name, session);
                 }
-                actions.sort_by_key(|(at, _)| *at);
+                actions.index_sort_by_key(|(at, _)| *at);
                 for (_, act) in &actions {
                     self.world.observer.note_submit(act);
                 }

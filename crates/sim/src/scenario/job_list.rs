@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_proto::Span;
+use muster_proto::sort::IndexSort as _;
 
 use super::Duration;
 
@@ -124,7 +125,7 @@ pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
     let first = found.iter().map(|found| found.job.at).min();
     let offset = offset_of(first.ok_or(InvalidJobs::Empty)?);
     graph::link(&mut found)?;
-    found.sort_by_key(|found| found.job.at);
+    found.index_sort_by_key(|found| found.job.at);
     let mut kinds: BTreeMap<JobKind, Vec<ListedTask>> = BTreeMap::new();
     for FoundJob { kind, mut job, .. } in found {
         job.at = job.at - offset;

@@ -14,7 +14,6 @@ use muster_proto::wire::CloseCode;
 use muster_proto::{Span, Time};
 use quinn::{Connection, VarInt};
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::certificate_requests::{ASK_TIMEOUT, ask_any, read, write};
@@ -22,6 +21,7 @@ use super::{chain_of, log_refusal, trust_exchange};
 use crate::clock::Clock;
 use crate::identity::requests::{self, Applicant};
 use crate::identity::{Credentials, is_applicant, worker_tokens};
+use crate::tasks::spawn_blocking;
 
 /// The requests that a listener is answering.
 pub(super) struct CertificateService {

@@ -24,6 +24,7 @@ use super::unanswered_tries::{Reached, TCP_DELAY, tries_of};
 use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
+use crate::tasks::BoxFuture;
 
 /// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
@@ -76,17 +77,19 @@ pub enum DialError {
 ///
 /// # Panics
 /// Outside a tokio runtime.
-pub async fn dial(
+pub fn dial<'a>(
     address: SocketAddr,
-    credentials: &Credentials,
+    credentials: &'a Credentials,
     kind: LinkKind,
-    expected: &[Role],
-) -> Result<Link, DialError> {
-    let patience = Patience {
-        answer: HANDSHAKE_TIMEOUT,
-        before_tcp: Some(TCP_DELAY),
-    };
-    dial_within(address, credentials, kind, expected, patience).await
+    expected: &'a [Role],
+) -> BoxFuture<'a, Result<Link, DialError>> {
+    Box::pin(async move {
+        let patience = Patience {
+            answer: HANDSHAKE_TIMEOUT,
+            before_tcp: Some(TCP_DELAY),
+        };
+        dial_within(address, credentials, kind, expected, patience).await
+    })
 }
 
 /// Dials a parallel connection: a bulk connection for large files over a fast path. It goes by UDP,
@@ -94,19 +97,21 @@ pub async fn dial(
 ///
 /// # Errors
 /// As [`dial`].
-pub async fn dial_parallel(
+pub fn dial_parallel(
     address: SocketAddr,
     credentials: &Credentials,
     expected: Role,
-) -> Result<Link, DialError> {
-    let target = Target {
-        address,
-        credentials,
-        kind: LinkKind::Bulk,
-        expected: &[expected],
-        thread: Some(&next_runtime()),
-    };
-    target.dial_udp(HANDSHAKE_TIMEOUT).await
+) -> BoxFuture<'_, Result<Link, DialError>> {
+    Box::pin(async move {
+        let target = Target {
+            address,
+            credentials,
+            kind: LinkKind::Bulk,
+            expected: &[expected],
+            thread: Some(&next_runtime()),
+        };
+        target.dial_udp(HANDSHAKE_TIMEOUT).await
+    })
 }
 
 /// How long to wait for an answer.

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use muster_proto::sort::IndexSort as _;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
@@ -96,7 +97,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     let preferred = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider
         .cipher_suites
-        .sort_by_key(|it| it.suite() != preferred);
+        .index_sort_by_key(|it| it.suite() != preferred);
     Arc::new(provider)
 }
 

@@ -12,38 +12,40 @@ use muster_proto::wire::CloseCode;
 use muster_proto::{Digest, Peer, Role};
 use quinn::{Connection, SendStream};
 use tokio::sync::Semaphore;
-use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use super::certificate_requests::{connect, exchange, read, write};
 use super::{Link, chain_of};
 use crate::identity::requests::{Applicant, check_signer};
 use crate::identity::{Credentials, contacts, keys_of, members};
-use crate::tasks::Tasks;
+use crate::tasks::{BoxFuture, Tasks, spawn_blocking};
 
 /// Exchanges lists with the parents of `credentials` as long as the process runs.
-pub async fn keep_exchanging(credentials: Credentials) {
-    let mut tasks = Tasks::new();
-    let mut running: BTreeMap<SocketAddr, AbortHandle> = BTreeMap::new();
-    loop {
-        let parents = credentials.parents();
-        running.retain(|address, task| {
-            if !parents.contains(address) {
-                task.abort();
+pub fn keep_exchanging(credentials: Credentials) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut tasks = Tasks::new();
+        let mut running: BTreeMap<SocketAddr, AbortHandle> = BTreeMap::new();
+        loop {
+            let parents = credentials.parents();
+            running.retain(|address, task| {
+                if !parents.contains(address) {
+                    task.abort();
+                }
+                parents.contains(address)
+            });
+            for address in parents {
+                let start = || {
+                    tasks.spawn(
+                        "trust exchange",
+                        exchange_with(credentials.clone(), address),
+                    )
+                };
+                running.entry(address).or_insert_with(start);
             }
-            parents.contains(address)
-        });
-        for address in parents {
-            let start = || {
-                tasks.spawn(
-                    "trust exchange",
-                    exchange_with(credentials.clone(), address),
-                )
-            };
-            running.entry(address).or_insert_with(start);
+            sleep(INTERVAL).await;
         }
-        sleep(INTERVAL).await;
-    }
+    })
 }
 
 async fn exchange_with(credentials: Credentials, address: SocketAddr) {

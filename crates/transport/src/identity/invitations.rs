@@ -10,6 +10,7 @@ use std::str::FromStr;
 
 use muster_proto::certificates::CertificateRefusal;
 use muster_proto::peer::is_name;
+use muster_proto::sort::IndexSort as _;
 use muster_proto::{Digest, Role};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
@@ -363,7 +364,7 @@ impl Authority {
                 None => open.push((invitation, 1)),
             }
         }
-        open.sort_by_key(|(invitation, _)| invitation.expires_ms);
+        open.index_sort_by_key(|(invitation, _)| invitation.expires_ms);
         Ok(open)
     }
 

@@ -12,29 +12,33 @@ use super::block_on;
 use super::joined_host::{JoinedHost, Kept};
 use crate::certificates::renew;
 use crate::identity::{Credentials, IdentityError};
+use crate::tasks::BoxFuture;
 
 /// Renews and replaces the credentials of a process as long as it runs. On a host that has joined, a
 /// daemon also renews those of the host, of its commands and of its site's workers.
-pub async fn keep_renewed(credentials: Credentials) {
-    let mut host = HostUpkeep::load(&credentials);
-    // The first renewal takes long while the authority is down, and workers must not wait for it.
-    host.iter().for_each(|host| host.publish(&credentials));
-    loop {
-        credentials.trusted().reread();
-        if credentials.has_authority() {
-            credentials.certificate();
-        } else if credentials.is_due_for(need_of(&credentials, host.as_ref())) {
-            // Another process may have renewed them, or the host may have joined again.
-            host = HostUpkeep::load(&credentials);
-            let renewed = renew_all(&credentials, host.as_mut()).await;
-            credentials.note_attempt(need_of(&credentials, host.as_ref()), renewed.err().as_ref());
-        }
+pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut host = HostUpkeep::load(&credentials);
+        // The first renewal takes long while the authority is down, and workers must not wait for it.
         host.iter().for_each(|host| host.publish(&credentials));
-        timeout(CHECK_INTERVAL, credentials.trusted().changes().changed())
-            .await
-            .ok();
-        sleep(SETTLE).await;
-    }
+        loop {
+            credentials.trusted().reread();
+            if credentials.has_authority() {
+                credentials.certificate();
+            } else if credentials.is_due_for(need_of(&credentials, host.as_ref())) {
+                // Another process may have renewed them, or the host may have joined again.
+                host = HostUpkeep::load(&credentials);
+                let renewed = renew_all(&credentials, host.as_mut()).await;
+                credentials
+                    .note_attempt(need_of(&credentials, host.as_ref()), renewed.err().as_ref());
+            }
+            host.iter().for_each(|host| host.publish(&credentials));
+            timeout(CHECK_INTERVAL, credentials.trusted().changes().changed())
+                .await
+                .ok();
+            sleep(SETTLE).await;
+        }
+    })
 }
 
 /// Makes the credentials of a process that starts usable, if they are not. Blocks.

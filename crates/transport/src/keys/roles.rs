@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_proto::Role;
+use muster_proto::sort::IndexSort as _;
 
 use super::JoinedHost;
 use crate::identity::{Credentials, IdentityError};
@@ -24,7 +25,7 @@ pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
     {
         roles.extend(JoinedHost::open_role(&entry.path())?);
     }
-    roles.sort_by_key(|it| match it.credentials.peer().role {
+    roles.index_sort_by_key(|it| match it.credentials.peer().role {
         Role::User | Role::Submitter => 0,
         Role::Master => 1,
         Role::Observer => 2,

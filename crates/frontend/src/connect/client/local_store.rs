@@ -14,7 +14,7 @@ use muster_node::driver::CLEAN_REQUEST_FILE;
 use muster_proto::Digest;
 use muster_store::ContentStore;
 use muster_store::content::{BUFFER_BYTES, READ_BYTES};
-use tokio::task::{JoinHandle, spawn_blocking};
+use muster_transport::tasks::{BlockingTask, spawn_blocking};
 
 use super::write_files::{DownloadDir, ResultFile, TempFile, next_batch, publish_all};
 use muster_transfer::store_handle::blocking;
@@ -101,7 +101,7 @@ fn threads() -> usize {
     *THREADS
 }
 
-async fn finish(copy: JoinHandle<()>) {
+async fn finish(copy: BlockingTask<()>) {
     if let Err(error) = copy.await
         && error.is_panic()
     {

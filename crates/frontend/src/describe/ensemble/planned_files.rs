@@ -3,6 +3,8 @@
 use std::cell::OnceCell;
 use std::sync::PoisonError;
 
+use muster_proto::sort::IndexSort as _;
+
 use super::{Ensemble, escape_pattern, name_arguments};
 use crate::describe::arguments::{CommandPattern, Row};
 use crate::describe::command_files::{Declarations, DeclaredOutputs, NamedFile, SentFiles};
@@ -44,7 +46,7 @@ impl Ensemble {
                 .iter()
                 .flat_map(|row| self.own_plan(row)),
         );
-        inputs.sort();
+        inputs.index_sort();
         inputs.dedup_by(|next, input| next.name == input.name);
         inputs
     }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
+use muster_proto::sort::IndexSort as _;
 use muster_proto::task::OutputLocation;
 
 use super::task_identities::short_digest;
@@ -242,7 +243,7 @@ impl TaskVersions {
                         },
                     }),
             );
-            files.sort_by_key(|file| Reverse(file.state.changed));
+            files.index_sort_by_key(|file| Reverse(file.state.changed));
             SharedFiles {
                 digests: files
                     .iter()

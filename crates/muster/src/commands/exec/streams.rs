@@ -8,8 +8,8 @@ use std::path::Path;
 use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
+use muster_transport::tasks::{BlockingTask, spawn_blocking};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
-use tokio::task::{JoinHandle, spawn_blocking};
 
 /// The paths that the command's process opens as its standard streams.
 pub struct StreamPaths {
@@ -26,7 +26,7 @@ pub struct StreamPaths {
 struct Relay {
     /// Keeps the pipe open until the process has ended.
     pipe: File,
-    copying: JoinHandle<io::Result<u64>>,
+    copying: BlockingTask<io::Result<u64>>,
 }
 
 impl StreamPaths {

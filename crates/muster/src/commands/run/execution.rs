@@ -29,9 +29,9 @@ use muster_proto::task_set::tasks_of;
 use muster_proto::wire::ExplainSubject;
 use muster_proto::{Span, TaskId};
 use muster_report::escape::escape_control;
+use muster_transport::tasks::spawn_blocking;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::failure_limit::{AtFailureLimit, HaltCondition};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
 use muster_frontend::records::resume_file::ResumeFile;
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
+use muster_transport::tasks::spawn_blocking;
 
 use muster_frontend::records::signer::random_key;
 use muster_frontend::submit::submit_ensemble::SubmittedPart;
@@ -18,7 +19,6 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::submit::{RowRun, SubmitKey};
 use muster_proto::task::Template;
 use muster_proto::task_set::TaskSet;
-use tokio::task::spawn_blocking;
 
 use super::job_log::JobLog;
 use crate::args::describe_tasks;

@@ -11,6 +11,7 @@ use clap::ValueEnum;
 use muster_node::host::real_program;
 use muster_node::pools::run_command;
 use muster_pool::{BatchSystem, Definition};
+use muster_proto::sort::IndexSort as _;
 
 use super::UpError;
 
@@ -43,7 +44,7 @@ impl SystemName {
 pub fn detect() -> Result<BatchSystem, UpError> {
     let mut installed = Vec::from_iter(CANDIDATES.iter().filter(|it| it.is_installed()));
     // A loaded module says which one the user means.
-    installed.sort_by_key(|candidate| !candidate.has_variable());
+    installed.index_sort_by_key(|candidate| !candidate.has_variable());
     let mut silent = None;
     for candidate in installed {
         let system = candidate.name.system();

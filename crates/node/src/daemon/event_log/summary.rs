@@ -7,6 +7,7 @@ use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::logs::event::Event;
 use muster_proto::logs::load_history::{LoadHistory, LoadSample};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::sort::IndexSort as _;
 
 /// A fold of the log, of bounded size.
 #[derive(Debug, Default)]
@@ -50,7 +51,7 @@ impl Summary {
     /// Returns the largest groups of failures, the largest first.
     pub fn largest_failures(&self) -> Vec<&(u64, TaskRecord)> {
         let mut groups = Vec::from_iter(self.failures.values());
-        groups.sort_by_key(|(count, first)| (Reverse(*count), first.task));
+        groups.index_sort_by_key(|(count, first)| (Reverse(*count), first.task));
         groups.truncate(GROUPS_LISTED_MAX);
         groups
     }

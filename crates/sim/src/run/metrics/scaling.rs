@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::sort::IndexSort as _;
 use muster_proto::{Role, Span, Time};
 
 use super::RunMetrics;
@@ -62,7 +63,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         name: name.to_owned(),
         load,
     }));
-    loads.sort_by(|a, b| b.load.total_cmp(&a.load));
+    loads.index_sort_by(|a, b| b.load.total_cmp(&a.load));
     loads.truncate(LOADS_MAX);
     let greatest = loads
         .first()
@@ -118,7 +119,7 @@ fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, 
             linked.extend(job.links.as_ref().map(|it| (work.table, it, run_s)));
         }
     }
-    linked.sort_by_key(|(_, links, _)| links.depth);
+    linked.index_sort_by_key(|(_, links, _)| links.depth);
     let mut ends = BTreeMap::new();
     for (table, links, run_s) in linked {
         let start_s = links

@@ -109,7 +109,10 @@ fn replica_exchange() {
 
 #[test]
 fn the_published_figures_of_a_month_are_reproduced() {
-    let scenario = Scenario::load(shipped("folding-at-work").unwrap(), &[], &mut |_| Err(String::new())).unwrap();
+    let scenario = Scenario::load(shipped("folding-at-work").unwrap(), &[], &mut |_| {
+        Err(String::new())
+    })
+    .unwrap();
     let report = run(
         &scenario,
         &RunOptions {

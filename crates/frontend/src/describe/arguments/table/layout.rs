@@ -4,6 +4,8 @@
 //! uses, and rows of one width. Without such names, the kinds of the values show whether the first
 //! row is a header.
 
+use muster_proto::sort::IndexSort as _;
+
 use super::cells::{ValueKind, column_kind};
 use super::records::{Record, Separator, read_records};
 use super::{HeaderPlace, TableDoubt, TableOptions};
@@ -73,7 +75,7 @@ fn choose(
     doubts: &mut Vec<TableDoubt>,
 ) -> Option<Layout> {
     // The sort is stable, so the order of the separators decides among equals.
-    readings.sort_by_key(|it| std::cmp::Reverse(it.rank()));
+    readings.index_sort_by_key(|it| std::cmp::Reverse(it.rank()));
     let mut readings = readings.into_iter();
     let best = readings.next()?;
     let mut rival = readings.find(|it| it.width > 1 && it.rank() == best.rank());
