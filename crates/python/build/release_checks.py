@@ -25,7 +25,7 @@ int main(void) {
 def check(archive: Path, wheel: Path) -> None:
     """Runs the examples of the README with both, and a C program with the archive. Exits at the first fault."""
     command = between("cd examples/first-steps\n", "```")
-    printed = between("```text\n", "```")
+    printed = between(f"{command}```\n\n```text\n", "```")
     with tempfile.TemporaryDirectory() as temporary:
         home = Path(temporary)
         (home / "prefix").mkdir()
