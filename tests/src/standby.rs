@@ -59,10 +59,12 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
     let mut pair = start(&hosts);
     let (owner, losses, tasks) = (&pair.owner, if is_soak() { 5 } else { 2 }, 120);
     (1..=tasks).for_each(|n| owner.write(&format!("{n}.in"), &format!("input {n}\n")));
-    // Each primary has tasks that are open, running and finished when it is lost.
+    // Each primary has tasks that are open, running and finished when it is lost. The gates go by
+    // the number of runs, because a task whose input is delayed starts after later tasks.
+    owner.write("runs", "");
     let (home, share) = (owner.home.display(), tasks / (losses + 1));
     let script = format!(
-        "until [ -e {home}/gate$((({{}} - 1) / {share})) ]; do sleep 0.05; done; echo {{}} >> {home}/runs; cat {{}}.in {{}}.in > {{}}.out"
+        "until [ -e {home}/gate$(($(wc -l < {home}/runs) / {share})) ]; do sleep 0.05; done; echo {{}} >> {home}/runs; cat {{}}.in {{}}.in > {{}}.out"
     );
     let run = Running::start(owner.muster(format!(
         "run --on p --array 1-{tasks} --input {{}}.in --output {{}}.out -- {}",
