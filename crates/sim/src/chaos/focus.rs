@@ -4,6 +4,11 @@
 //! each seed therefore has a pair as its focus. The generator repeats its ordinary draws until they
 //! favour both features, so it produces nothing that the profile `default` could not produce.
 
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "most features need no steering"
+)]
+
 use muster_proto::Span;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::task::{Command, OutputLocation, Template};
