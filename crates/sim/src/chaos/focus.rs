@@ -76,6 +76,7 @@ pub const OPERATOR_FEATURES: &[Feature] = &[
 /// The features of tasks that wait for other tasks.
 pub const DEPENDENCY_FEATURES: &[Feature] = &[
     Feature::After,
+    Feature::Retry,
     Feature::InputFrom,
     Feature::CachedOutput,
     Feature::Recomputation,

@@ -78,7 +78,14 @@ impl TopologyBuilder {
                 4_000, 20_000, 500_000, 4_000_000, 4_000_000, 20_000_000, 90_000_000, 90_000_000,
             ])
         });
-        let mut template = focus.redraw(template_favours, || {
+        // Some pairs need an ordinary submit beside them. For example, a batch job is retried only
+        // as the successor of another task.
+        let template_focus = if self.tasks_made % 4 == 3 {
+            Focus::default()
+        } else {
+            focus
+        };
+        let mut template = template_focus.redraw(template_favours, || {
             draw_template(rng, context, self.tasks_made, slow)
         });
         let storage = draw_storage(self.tasks_made ^ slow, context, &template);
