@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
+use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -28,6 +29,36 @@ fn a_project_outlives_the_session_that_started_it_and_down_leaves_no_process() {
         with_mark(&host.fixture.mark()).is_empty()
     });
     assert_eq!(host.run("down").ended_with(0).stdout, "no project is up\n");
+}
+
+#[test]
+fn up_says_if_its_services_run_another_build() {
+    let host = host(&[("crontab", CRONTAB)]);
+    let first = host.run("up lab --pool local").ended_with(0);
+    let (usual, copy) = (
+        host.fixture.muster("up lab"),
+        host.fixture.path("other-muster"),
+    );
+    // With a copy by this process, a child of another test thread could hold the file open.
+    assert!(
+        Command::new("cp")
+            .arg(usual.get_program())
+            .arg(&copy)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let mut other = Command::new(copy);
+    let variables = usual
+        .get_envs()
+        .filter_map(|(name, value)| Some((name, value?)));
+    other.args(usual.get_args()).env_clear().envs(variables);
+
+    let second = host.finish(other).ended_with(0);
+    host.run("down").ended_with(0);
+
+    assert!(!first.stderr.contains("another build"), "{first:?}");
+    assert!(second.stderr.contains("runs another build"), "{second:?}");
 }
 
 #[test]

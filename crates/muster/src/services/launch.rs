@@ -56,11 +56,15 @@ impl Launch {
         }
     }
 
+    fn is_other_program(&self) -> bool {
+        std::env::current_exe().is_ok_and(|own| own != self.definition.program())
+    }
+
     /// Waits until the service has said that it is ready, and has not ended right after that. Returns
     /// its address.
     pub fn wait_until_ready(&mut self) -> Result<String, CommandError> {
         let (definition, clock) = (self.definition.clone(), Clock::start());
-        let is_other_program = std::env::current_exe().is_ok_and(|it| it != definition.program());
+        let is_other_program = self.is_other_program();
         let started = clock.now();
         self.wait(|| {
             let Some(address) = definition.ready_address() else {
@@ -76,6 +80,14 @@ impl Launch {
 
     /// Waits until `look` finds something. Fails if the service ends, or takes too long.
     pub fn wait<T>(&mut self, look: impl Fn() -> Option<T>) -> Result<T, CommandError> {
+        if self.is_other_program() {
+            eprintln!(
+                " note: the service {} runs another build of Muster, {}; to switch it to this build, \
+                 run `muster down` and `muster up`, or repeat `muster service install`",
+                self.definition.name(),
+                self.definition.program().display()
+            );
+        }
         let clock = Clock::start();
         let (started, mut seen) = (clock.now(), clock.now());
         loop {
