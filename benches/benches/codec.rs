@@ -68,6 +68,7 @@ fn assign(body: &TaskBody) -> Frame {
         body: body.clone(),
     };
     Frame::from(Assign {
+        scarce: Vec::new(),
         master: MasterId(u64::MAX),
         epoch: ROUND.epoch,
         templates: Vec::new(),

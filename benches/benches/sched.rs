@@ -7,7 +7,7 @@ use anyhow::Result;
 use muster_benches::{ns_each, shortest};
 use muster_proto::task::{FileRef, Policy};
 use muster_proto::{MasterId, Resources, Span, TaskId, TaskKey};
-use muster_sched::{ChildId, ChildKind, ClassSpec, Placement, QueueEnd, Scheduler, TaskInputs};
+use muster_sched::{ChildId, ChildKind, ClassSpec, Placement, Scheduler, TaskInputs};
 
 const TASKS: u64 = 200_000;
 /// The placements of one call, as in a driver's turn.
@@ -61,7 +61,7 @@ fn filled(children: u32, workers: u32) -> Scheduler {
             master: MasterId(1),
             task,
         };
-        sched.enqueue(key, class, QueueEnd::Back, None);
+        sched.enqueue(key, class, None);
     }
     sched
 }

@@ -183,6 +183,57 @@ fn secrets_are_in_their_files_only() {
 }
 
 #[test]
+fn s3_a_colleague_does_not_wait_for_the_whole_queue_and_views_count_each_person() {
+    let home = Home::new();
+    let mut master = Daemon::master(&home.fixture, "p");
+    let address = master.address();
+    home.join(&address, "colleague", "--role submitter --name colleague")
+        .ended_with(0);
+    let run = |line: String| home.fixture.run(line, SOON).ended_with(0).stdout;
+    let colleague = format!("--master {address} --keys {}", home.keys("colleague"));
+    let people = |address: &str| {
+        let status = run(format!("status --master {address} --json"));
+        serde_json::from_str::<serde_json::Value>(&status).expect("JSON")["people"].take()
+    };
+    run(format!(
+        "submit --master {address} --array 301-320 sleep {{}}"
+    ));
+    run(format!("submit {colleague} sleep 0.2"));
+    let queued = people(&address);
+    assert_eq!(
+        [&queued[0]["name"], &queued[1]["name"]],
+        ["colleague", "owner"]
+    );
+    assert_eq!([&queued[0]["queued"], &queued[1]["queued"]], [1, 20]);
+
+    let _worker = Daemon::worker(&home.fixture, "w", &address, 2);
+    run(format!("wait {colleague} 21"));
+
+    let hours = people(&address)[1]["core_hours"].take();
+    assert!(hours.as_f64() >= Some(0.2 / 3_600.0), "{hours}");
+    // This list is answered when the event log has the task.
+    run(format!("status --master {address} --tasks done"));
+    let report = run(format!("report {}", master.state_dir().display()));
+    let has_row = |cells: &[&str]| {
+        report
+            .lines()
+            .any(|line| line.split_whitespace().take(3).eq(cells.iter().copied()))
+    };
+    assert!(
+        has_row(&["colleague", "0", "1"]) && has_row(&["owner", "20", "0"]),
+        "{report}"
+    );
+    master.kill();
+    master.start();
+    let restarted = people(&master.address());
+    let mut all = restarted.as_array().expect("a list").iter();
+    assert!(
+        all.any(|person| person["core_hours"] == hours),
+        "{restarted}"
+    );
+}
+
+#[test]
 fn people_may_do_what_their_role_says() {
     let home = Home::new();
     let mut master = Daemon::master(&home.fixture, "p");

@@ -232,6 +232,7 @@ impl Machine for Foreman {
         if matches!(input, Input::Tick) {
             self.finish_turn(now, out);
         } else {
+            self.advance_time(now);
             self.route(now, input, out);
             self.needs_tick = true;
         }

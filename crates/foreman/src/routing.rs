@@ -25,7 +25,9 @@ impl Foreman {
             } => match relation {
                 Relation::Parent => self.connect_parent(now, link, peer, out),
                 Relation::Child => self.connect_child(link, peer, out),
-                Relation::User => {}
+                Relation::User => self
+                    .pools
+                    .connect_user(link, &peer, self.links.site.as_deref()),
             },
             Input::LinkDown { link } => self.disconnect(now, link, out),
             Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),

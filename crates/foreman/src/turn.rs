@@ -54,12 +54,17 @@ impl Foreman {
         self.needs_tick = self.leases.needs_turn;
     }
 
+    /// Tells the scheduler the time, which may begin or end drains.
+    pub(crate) fn advance_time(&mut self, now: Time) {
+        if self.leases.sched.advance_drains(now) {
+            masters::note_changed_drains(&mut self.leases, &mut self.links.parents);
+        }
+    }
+
     /// Begins and ends drains and quarantines, and returns the leases that no child can run.
     fn update_children(&mut self, now: Time) {
+        self.advance_time(now);
         let Self { leases, links, .. } = self;
-        if leases.sched.advance_drains(now) {
-            masters::note_changed_drains(leases, &mut links.parents);
-        }
         self.offers.end_quarantines(now, &mut leases.sched);
         losses::return_stranded(leases, &mut self.cache, links, &self.offers);
     }

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::machine::Output;
 use muster_proto::{Digest, Lsn, TemplateId};
 use muster_sched::JournalPosition;
@@ -18,6 +19,8 @@ pub(crate) struct MasterJournal {
     position: JournalPosition,
     /// Whether the driver keeps an event log.
     has_event_log: bool,
+    /// The core time of the tasks in the event log.
+    pub core_times: CoreTimes,
     /// Entries that the log lacks, because the last process was killed before it wrote them.
     unlogged: VecDeque<LogEntry>,
 }
@@ -42,8 +45,15 @@ impl MasterJournal {
             state.apply(&event);
         }
         state.take_unused_templates();
+        let mut core_times = CoreTimes::default();
+        // The log has counted the first of these records, or a part of it.
+        let counted = config.logged.map_or(0, |logged| logged.0 + 1);
+        for entry in unlogged.iter().filter(|entry| entry.lsn.0 > counted) {
+            entry.add_core_time(&mut core_times);
+        }
         MasterJournal {
             state,
+            core_times,
             position: JournalPosition::new(lsn),
             has_event_log: config.logged.is_some(),
             unlogged,
@@ -68,8 +78,10 @@ impl MasterJournal {
         let lsn = self.position.advance();
         if self.has_event_log {
             // First, because the entry of an outcome needs the open task that the event removes.
-            let entry = LogEntry::of(&self.state, lsn, &event);
-            out.extend(entry.map(|entry| Output::Local(LogRequest::Add(entry))));
+            if let Some(entry) = LogEntry::of(&self.state, lsn, &event) {
+                entry.add_core_time(&mut self.core_times);
+                out.push(Output::Local(LogRequest::Add(entry)));
+            }
         }
         self.state.apply(&event);
         out.push(Output::Record(event));

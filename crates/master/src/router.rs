@@ -24,6 +24,7 @@ mod submits;
 mod turn;
 
 use muster_proto::counted::Counted;
+use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::task::FileRef;
 use muster_proto::{Epoch, MasterId, Time};
 use muster_sched::{Scheduler, SiteGrace};
@@ -125,6 +126,11 @@ impl Master {
     pub fn with_project(mut self, name: String, owner: String) -> Self {
         self.project = Some(ProjectIdentity { name, owner });
         self
+    }
+
+    /// Adds the core time of the tasks that the event log has from earlier processes.
+    pub fn add_logged_core_times(&mut self, logged: &CoreTimes) {
+        self.journal.core_times.merge(logged);
     }
 
     /// Sets the bytes of unsent streams from which they go to the store.

@@ -35,7 +35,7 @@ impl Pool {
     }
 
     /// Returns the number of workers that it can still start, those on their way included.
-    /// A full pool with an idle worker can start one, in its place, for tasks that need another.
+    /// A full pool can start one in the place of another, for tasks that need a different worker.
     pub fn room(&self, now: WallMs, definition: &Definition) -> u32 {
         let jobs = u32::try_from(self.jobs_max(now, definition)).unwrap_or(u32::MAX);
         let most = if self.ceiling.is_some() {
@@ -44,8 +44,7 @@ impl Pool {
             definition.max_workers
         };
         let room = most.saturating_sub(self.jobs.values().map(Job::connected_workers).sum());
-        let is_idle = |job: &Job| job.live.idle_since_ms.is_some() && !job.is_lasting;
-        room.max(self.jobs.values().any(is_idle).into())
+        room.max((!self.jobs.is_empty()).into())
     }
 
     /// Takes a refusal for a ceiling, unless it may concern the job itself. Returns whether it has.

@@ -44,7 +44,7 @@ pub struct Definition {
     pub min_workers: u32,
     /// Workers at most, jobs that wait and jobs of which nothing is known included.
     pub max_workers: u32,
-    /// Jobs that may wait in the batch queue at a time. More may if the queue is slow.
+    /// Jobs that may wait in the batch queue until a worker has connected.
     pub backlog: u32,
     /// The time after which a job that has not started is cancelled.
     pub queue_time_ms: u64,

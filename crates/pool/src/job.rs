@@ -88,6 +88,10 @@ pub(crate) struct LiveJob {
     pub active_ms: WallMs,
     /// The last time at which they had tasks.
     pub busy_ms: WallMs,
+    /// Whether its workers have had no task since they first connected.
+    pub is_unused: bool,
+    /// The time since which its workers should get no more tasks.
+    pub retired_ms: Option<WallMs>,
 }
 
 /// How far a job has come.

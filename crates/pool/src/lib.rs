@@ -19,6 +19,7 @@ mod definition;
 mod event;
 mod exclusions;
 mod expected_worker;
+mod growth;
 mod hold;
 mod job;
 mod job_ends;
@@ -28,6 +29,7 @@ mod plan;
 mod pool;
 mod prolog;
 mod refusal;
+mod retirement;
 mod script;
 pub mod systems;
 

@@ -3,7 +3,8 @@
 //! [`Pool::plan`] starts from the waiting tasks:
 //!
 //! 1. `cover` subtracts what queued jobs and idle workers will take, so that no task gets two jobs.
-//! 2. `cancel_jobs` ends the jobs that are late, useless or no longer needed.
+//! 2. `retire_jobs` drains the workers that have to make way, and `cancel_jobs` ends the jobs that
+//!    are drained, late, useless or no longer needed.
 //! 3. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
 //! 4. `is_list_due` decides whether to ask the batch system for its jobs.
 //!
@@ -31,7 +32,8 @@ pub struct PoolPlan {
 }
 
 impl Pool {
-    /// Decides what to do now. `waiting` are the tasks for which no other pool has workers on their way.
+    /// Decides what to do now. `waiting` has the tasks for which no other pool has workers on their
+    /// way, in the order of service.
     pub fn plan(
         &mut self,
         now: WallMs,
@@ -45,22 +47,29 @@ impl Pool {
             .filter(|tasks| tasks.count > 0)
             .filter_map(|tasks| self.propose(now, definition, tasks).err());
         self.misfit = misfits.next().unwrap_or_default();
+        let queued_max = self.queued_jobs_max(now, definition, waiting);
         let mut waiting = waiting.to_vec();
         let unneeded = self.cover(now, definition, &mut waiting);
         let mut plan = PoolPlan::default();
-        let displaced = self.displaced_job(now, definition, &waiting);
-        self.cancel_jobs(now, definition, &unneeded, displaced, &mut plan);
-        if definition.desired == Desired::Running && !self.hold.is_on(now) {
-            self.submit_jobs(now, definition, waiting, &mut plan);
+        for (number, job) in &mut self.jobs {
+            job.unneeded_ms = unneeded
+                .contains(number)
+                .then(|| job.unneeded_ms.unwrap_or(now));
         }
-        plan.list = self.is_list_due(now, definition, displaced);
+        self.retire_jobs(now, definition, &waiting);
+        self.cancel_jobs(now, definition, &mut plan);
+        if definition.desired == Desired::Running && !self.hold.is_on(now) {
+            self.submit_jobs(now, definition, waiting, queued_max, &mut plan);
+        }
+        plan.list = self.is_list_due(now, definition);
         if plan.list {
             self.asked_ms = now;
         }
         plan
     }
 
-    /// Takes out of `waiting` what the workers on their way can run. Returns the queued jobs that are left without tasks.
+    /// Takes out of `waiting` what the workers on their way can run. Returns the jobs that are left
+    /// without tasks and have never had any.
     pub fn cover(
         &self,
         now: WallMs,
@@ -87,75 +96,21 @@ impl Pool {
                 continue;
             }
             let taken = self.take(now, definition, job, workers, waiting);
-            if taken == 0 && job.is_queued() {
+            if taken == 0 && (job.is_queued() || job.live.is_unused) {
                 unneeded.push(*number);
             }
         }
         unneeded
     }
 
-    /// Returns an idle job that keeps a full pool from starting a worker for `waiting`, which its own
-    /// workers cannot run.
-    fn displaced_job(
-        &self,
-        now: WallMs,
-        definition: &Definition,
-        waiting: &[WaitingTasks],
-    ) -> Option<u64> {
-        let is_wanted = |tasks: &&WaitingTasks| {
-            tasks.count > 0
-                && self
-                    .propose(now, definition, tasks)
-                    .is_ok_and(|it| !it.is_guess)
-        };
-        // No job has to go if there is room, if none could be submitted in its place, or if one is
-        // leaving already.
-        if self.jobs.len() < self.jobs_max(now, definition)
-            || self.hold.is_on(now)
-            || self.jobs.values().any(|job| job.cancelled_ms.is_some())
-        {
-            return None;
-        }
-        let mut wanted = Vec::from_iter(waiting.iter().filter(is_wanted).cloned());
-        let mut is_in_the_way = |job: &Job| {
-            let is_idle = job
-                .live
-                .idle_since_ms
-                .is_some_and(|since| since + SETTLE_MS <= now);
-            is_idle
-                && job.connected_ms.is_some()
-                && !job.is_lasting
-                && self.take(now, definition, job, 1, &mut wanted) == 0
-                && wanted.iter().any(|tasks| tasks.count > 0)
-        };
-        let mut jobs = self.jobs.iter();
-        jobs.find(|(_, job)| is_in_the_way(job))
-            .map(|(number, _)| *number)
-    }
-
-    fn cancel_jobs(
-        &mut self,
-        now: WallMs,
-        definition: &Definition,
-        unneeded: &[u64],
-        displaced: Option<u64>,
-        plan: &mut PoolPlan,
-    ) {
+    fn cancel_jobs(&mut self, now: WallMs, definition: &Definition, plan: &mut PoolPlan) {
         let mut spare = self.jobs.len().saturating_sub(definition.min_jobs());
         // If others have started, the fault is that of a job and not of the batch system.
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
         let mut late = None;
         // Newest first: if only some are spare, those that have queued longest stay.
         for (number, job) in self.jobs.iter_mut().rev() {
-            job.unneeded_ms = if unneeded.contains(number) {
-                job.unneeded_ms.or(Some(now))
-            } else {
-                None
-            };
-            // A short gap between two batches of tasks must not cost a job its place in the queue.
-            let is_unneeded = job
-                .unneeded_ms
-                .is_some_and(|since| now.saturating_sub(since) >= UNNEEDED_MS);
+            let is_unneeded = job.is_queued() && job.is_surplus(now);
             let is_late = job.waits_ms(now) > Some(definition.queue_time_ms);
             let is_over = match definition.desired {
                 Desired::Removed => true,
@@ -163,7 +118,7 @@ impl Pool {
                 Desired::Paused => job.is_queued(),
                 Desired::Running => {
                     is_late
-                        || displaced == Some(*number)
+                        || job.is_drained(now)
                         || job.is_useless(now, definition)
                         || is_unneeded && spare > 0 && !job.is_lasting
                 }
@@ -203,6 +158,7 @@ impl Pool {
         now: WallMs,
         definition: &Definition,
         mut waiting: Vec<WaitingTasks>,
+        queued_max: usize,
         plan: &mut PoolPlan,
     ) {
         // As long as one submission is in doubt, another could double it.
@@ -214,7 +170,7 @@ impl Pool {
         }
         for at in 0..waiting.len() {
             while waiting[at].count > 0
-                && self.has_room(now, definition)
+                && self.has_room(now, definition, queued_max)
                 && let Some(job) = self.job_for(now, definition, &waiting[at])
                 && self.take(
                     now,
@@ -233,7 +189,7 @@ impl Pool {
             is_guess: false,
         };
         while self.lacks_lasting_job(definition)
-            && self.has_room(now, definition)
+            && self.has_room(now, definition, queued_max)
             && let Some(job) = self.place(now, definition, &smallest)
         {
             plan.submit.push(self.add_job(now, definition, job));
@@ -241,7 +197,7 @@ impl Pool {
     }
 
     /// Whether one more job may be submitted.
-    fn has_room(&self, now: WallMs, definition: &Definition) -> bool {
+    fn has_room(&self, now: WallMs, definition: &Definition, queued_max: usize) -> bool {
         let queued = self.jobs.values().filter(|job| job.is_queued()).count();
         // After a refusal, one job shows whether the batch system works again.
         let is_probe = |job: &Job| {
@@ -256,7 +212,7 @@ impl Pool {
             && self.jobs.values().all(|job| job.connected_ms.is_none());
         self.jobs.len() < self.jobs_max(now, definition)
             && !is_cut_off
-            && queued < self.backlog(definition) as usize
+            && queued < queued_max
             && !self.jobs.values().any(is_probe)
     }
 
@@ -323,22 +279,6 @@ impl Pool {
         each.take_while(|taken| *taken > 0).sum()
     }
 
-    /// The number of jobs that may wait in the queue: in a slow one as many as are needed to replace workers in time.
-    fn backlog(&self, definition: &Definition) -> u32 {
-        let life = definition.time_limit_ms.unwrap_or(USUAL_LIFE_MS).max(1);
-        // A full pool loses `max_jobs / life` jobs per unit of time, and each replacement spends
-        // `queue_wait_ms` in the queue.
-        let needed = definition.max_jobs() as u64 * self.queue_wait_ms / life;
-        let needed = u32::try_from(needed).unwrap_or(u32::MAX);
-        let has_queue = definition.system.hosts().is_none();
-        let backlog = if has_queue {
-            definition.backlog.max(1)
-        } else {
-            u32::MAX
-        };
-        backlog.max(needed)
-    }
-
     /// Returns the job of a proposal. It is on the host with the fewest workers, if the pool starts
     /// them itself; none if no host is free.
     fn place(
@@ -368,19 +308,20 @@ impl Pool {
         Some(Job::new(now, proposal.request, Some(chosen.to_owned())))
     }
 
-    fn is_list_due(&self, now: WallMs, definition: &Definition, displaced: Option<u64>) -> bool {
+    fn is_list_due(&self, now: WallMs, definition: &Definition) -> bool {
         let usual = definition.system.list_interval_ms();
         let in_doubt = self.jobs.values().any(|job| {
             // A job is cancelled only after a list has shown it.
             job.id.is_none()
                 || job.missing > 0
                 || job.cancelled_ms.is_some()
+                || !job.live.is_listed && (job.is_drained(now) || job.is_surplus(now))
                 || job.is_useless(now, definition)
         });
         let is_leaving = definition.desired == Desired::Removed;
         let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none());
         let interval = match (
-            in_doubt || displaced.is_some() || is_leaving || self.awaits_reason(now),
+            in_doubt || is_leaving || self.awaits_reason(now),
             is_waiting,
         ) {
             (true, _) => usual.min(DOUBT_INTERVAL_MS),
@@ -407,6 +348,13 @@ impl Definition {
 }
 
 impl Job {
+    /// Whether no task has needed it for a while. A short gap between two batches of tasks must not
+    /// cost a job its place in the queue.
+    pub(crate) fn is_surplus(&self, now: WallMs) -> bool {
+        self.unneeded_ms
+            .is_some_and(|since| now.saturating_sub(since) >= UNNEEDED_MS)
+    }
+
     /// Whether it will run no more tasks, and does not end by itself.
     fn is_useless(&self, now: WallMs, definition: &Definition) -> bool {
         let idle_ms = self
@@ -461,16 +409,14 @@ fn times(one: &Resources, count: u64) -> Resources {
 /// The time that an instance of EC2 has to connect its worker.
 pub(crate) const INSTANCE_START_MS: u64 = 30 * 60_000;
 /// The time after which a new worker has its tasks. Until then they count as waiting, and the worker as coming.
-const SETTLE_MS: u64 = 5_000;
+pub(crate) const SETTLE_MS: u64 = 5_000;
 /// Jobs whose workers may fail to reach the foreman before no more are submitted. One may be on a
 /// bad node.
 const CUT_OFF_JOBS_MAX: usize = 2;
-/// The time for which a queued job stays although no task needs it.
+/// The time for which an unused job stays although no task needs it.
 const UNNEEDED_MS: u64 = 20_000;
 /// The time that a cancelled job has to end.
 const CANCEL_GRACE_MS: u64 = 60_000;
-/// The assumed life of a worker without a time limit.
-const USUAL_LIFE_MS: u64 = 4 * 3_600_000;
 /// Time between two lists while it is in doubt which jobs there are.
 const DOUBT_INTERVAL_MS: u64 = 5_000;
 /// Time between two lists while every job has a connected worker.

@@ -56,8 +56,9 @@ pub struct Pool {
     pub(crate) samples: Vec<Sample>,
     /// The greatest number of a job.
     pub(crate) last: u64,
-    /// The usual time in the queue.
-    pub(crate) queue_wait_ms: u64,
+    /// The time since which tasks have waited although the pool has had a worker.
+    #[serde(skip)]
+    pub(crate) growing_since_ms: Option<WallMs>,
     /// One-core tasks that a worker has run side by side.
     pub(crate) worker_slots: u32,
     /// The time at which it last asked for a list; 0 if it is to ask at once.
@@ -176,6 +177,7 @@ impl Pool {
                 self.ends.remove(*number);
                 job.connect_error.clear();
             }
+            job.live.is_unused = worker.tasks == 0 && (job.live.is_unused || !job.has_connected);
             if worker.tasks > 0 {
                 job.live.busy_ms = now;
             }
@@ -183,8 +185,6 @@ impl Pool {
                 job.live.active_ms = now;
             }
             if !job.has_connected {
-                let waited = now.saturating_sub(job.submitted_ms);
-                self.queue_wait_ms = (3 * self.queue_wait_ms + waited) / 4;
                 self.failed_starts = 0;
                 self.hold.succeed();
                 self.request_holds
@@ -306,7 +306,7 @@ impl Pool {
     pub fn is_like(&self, other: &Pool) -> bool {
         let without_time = |pool: &Pool| {
             let mut pool = pool.clone();
-            pool.ends = JobEnds::default();
+            (pool.ends, pool.growing_since_ms) = Default::default();
             let jobs = pool.jobs.values_mut();
             jobs.for_each(|job| (job.time, job.live) = Default::default());
             pool

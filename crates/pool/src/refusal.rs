@@ -104,7 +104,10 @@ impl Pool {
             .iter()
             .find(|(held, hold)| *held == request && hold.is_on(now))
         {
-            Some((_, hold)) => Err(format!("a job for them was refused: {}", hold.reason)),
+            Some((_, hold)) => Err(format!(
+                "the job that some waiting tasks need was refused: {}",
+                hold.reason
+            )),
             None => Ok(ProposedJob {
                 request,
                 hosts: None,

@@ -13,7 +13,7 @@ use muster_proto::limits::WORKER_DISK_BYTES;
 use muster_proto::rng::Rng;
 use muster_proto::task::{FileRef, Policy};
 use muster_proto::{Capabilities, MasterId, Resources, Span, TaskId, TaskKey, Time};
-use muster_sched::{ChildId, ChildKind, ClassSpec, QueueEnd, Scheduler, TaskInputs};
+use muster_sched::{ChildId, ChildKind, ClassSpec, Scheduler, TaskInputs};
 
 /// What a worker finds on its node if its script does not say. Pools do not know it.
 #[derive(Debug)]
@@ -159,7 +159,6 @@ fn scheduler_with_task(class: &ClassSpec) -> Scheduler {
             task: TaskId(1),
         },
         class,
-        QueueEnd::Back,
         None,
     );
     sched

@@ -22,7 +22,11 @@ fn a_refusal_beside_working_jobs_is_a_ceiling_in_any_words() {
     site.pass(10 * 3_600);
     assert_eq!(site.jobs.len(), 2);
     assert!(site.refused < 20, "{} refusals", site.refused);
-    assert_eq!(site.pool.room(site.now, &site.definition), 0);
+    assert_eq!(
+        site.pool.room(site.now, &site.definition),
+        1,
+        "only for a replacement"
+    );
 
     site.jobs.clear();
     site.pass(40);
@@ -35,22 +39,59 @@ fn a_refusal_beside_working_jobs_is_a_ceiling_in_any_words() {
 }
 
 #[test]
-fn a_full_pool_has_room_for_a_larger_worker_in_the_place_of_an_idle_one() {
+fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.pass(60);
-    assert_eq!(site.pool.room(site.now, &site.definition), 0);
-
-    (site.is_busy, site.tasks.resources) = (false, Resources::cores(2));
-    site.pass(10);
-
+    assert_eq!(site.pool.retired_jobs().count(), 0);
     // Without room, masters would not tell it of the task.
     assert_eq!(site.pool.room(site.now, &site.definition), 1);
-    let cancelled = site
-        .pool
-        .jobs
-        .values()
-        .filter(|it| it.cancelled_ms.is_some());
-    assert_eq!(cancelled.count(), 1);
+
+    (site.tasks.resources, site.tasks.count) = (Resources::cores(2), 1);
+    site.pass(600);
+    assert_eq!(Vec::from_iter(site.pool.retired_jobs()), [1]);
+    assert_eq!(site.cancelled(), [0; 0]);
+
+    site.is_busy = false;
+    site.pass(10);
+    assert_eq!(site.cancelled(), [1]);
+
+    site.jobs.remove(&1);
+    site.pass(30);
+    assert_eq!(site.pool.jobs[&5].shape.cores_milli, 2_000);
+    assert_eq!(site.accepted, 5);
+}
+
+#[test]
+fn a_draining_worker_returns_to_service_when_the_wider_task_is_gone() {
+    let mut site = Site::new(BatchSystem::Slurm);
+    site.pass(60);
+    for (cores, retired) in [(2, 1), (1, 0)] {
+        site.tasks.resources = Resources::cores(cores);
+        site.pass(10);
+        assert_eq!(site.pool.retired_jobs().count(), retired);
+    }
+}
+
+#[test]
+fn s4_a_pool_exceeds_its_backlog_once_a_worker_has_connected() {
+    let mut site = Site::new(BatchSystem::Slurm);
+    site.definition.max_workers = 60;
+    site.pass(1);
+    assert_eq!(site.accepted, 2);
+    site.pass(5);
+    assert_eq!(site.accepted, 60);
+}
+
+#[test]
+fn workers_whose_tasks_went_elsewhere_are_cancelled_but_used_workers_stay() {
+    for (was_busy, cancelled) in [(false, &[2, 3, 4][..]), (true, &[])] {
+        let mut site = Site::new(BatchSystem::Slurm);
+        site.is_busy = was_busy;
+        site.pass(4);
+        (site.is_busy, site.tasks.count) = (false, 0);
+        site.pass(35);
+        assert_eq!(site.cancelled(), cancelled);
+    }
 }
 
 #[test]
@@ -436,6 +477,15 @@ impl Site {
             jobs: jobs.collect(),
             ..JobListing::default()
         }
+    }
+
+    fn cancelled(&self) -> Vec<u64> {
+        let jobs = self
+            .pool
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.cancelled_ms.is_some());
+        jobs.map(|(number, _)| *number).collect()
     }
 
     fn why_not(&self) -> Option<String> {

@@ -216,7 +216,7 @@ fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
             ..WaitingTasks::default()
         }];
         let mut count = 0;
-        for _ in 0..5 {
+        for _ in 0..8 {
             kept.now += 2_000;
             kept.pool.observe(kept.now, &kept.definition, &idle);
             count += kept

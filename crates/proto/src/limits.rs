@@ -253,6 +253,8 @@ pub const FAN_OUT_ROWS_MAX: usize = 4096;
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
 /// Bytes of a task's output in one reply: little enough to delay no other frame.
 pub const OUTPUT_CHUNK_BYTES_MAX: usize = 64 << 10;
+/// People in one status.
+pub const PEOPLE_LISTED_MAX: usize = 200;
 /// Pools in one status or summary.
 pub const POOLS_MAX: usize = 256;
 /// Sites in the activity of a foreman, and in a status.

@@ -3,6 +3,7 @@
 //! When a task ends, its master logs an [`event`] with its [`task_record`], and its foreman a
 //! [`site_task`]. Logs drop old lines, so no outcome depends on them.
 
+pub mod core_times;
 pub mod event;
 pub mod load_history;
 pub mod site_task;

@@ -18,4 +18,4 @@ pub use explanation::{
 };
 pub use note::{HostFailure, IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart};
 pub use sentence::{HasSentence, Kinds, Sentence};
-pub use wait::{Wait, WaitCause};
+pub use wait::{TasksAhead, Wait, WaitCause};

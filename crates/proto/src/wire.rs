@@ -71,8 +71,8 @@ pub use project::ProjectInfo;
 pub use retry::{OptionChanges, RetryChanged};
 pub use site_data::{DataPaths, DataUnavailable, FindData, FoundData};
 pub use status::{
-    CacheStatus, FileStatistics, LinkStatus, SiteStatus, StandbyState, StandbyStatus, Status,
-    StatusReply, TaskCounts,
+    CacheStatus, FileStatistics, LinkStatus, PersonUsage, SiteStatus, StandbyState, StandbyStatus,
+    Status, StatusReply, TaskCounts,
 };
 pub use submits::{QuerySubmit, SubmitInfo, SubmitRecord};
 pub use take_over::{CopyStarted, RaiseEpoch, RunningMaster};

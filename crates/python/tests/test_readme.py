@@ -34,6 +34,6 @@ def test_the_examples_of_the_guide_run(tmp_path):
 
 
 def test_the_package_and_the_program_have_the_version_of_the_changelog():
-    version = re.search(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[1]
+    version = re.search(r"^## (\d\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[1]
     assert muster.__version__ == importlib.metadata.version("muster-federation") == version
     assert subprocess.check_output([find(), "version"], text=True) == f"muster {version}\n"

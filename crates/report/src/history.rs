@@ -6,6 +6,7 @@
 mod buckets;
 pub mod figures;
 pub mod page;
+pub mod people;
 mod pools;
 pub mod prediction;
 mod run_times;
@@ -65,6 +66,8 @@ pub struct History {
     pub pools: PoolSizes,
     /// The work of each site.
     pub sites: BTreeMap<String, Work>,
+    /// The work of each person.
+    pub people: people::People,
     /// The work of each category.
     pub categories: BTreeMap<String, Work>,
     /// Equal failures, by what they have in common.
@@ -147,8 +150,10 @@ impl History {
                 first,
                 count,
                 submitted_ms,
-                ..
+                submitter,
             } => {
+                self.people
+                    .add_submit(first.unwrap_or_default(), *count, submitter.as_deref());
                 let next = first.map_or(0, |first| first.0.saturating_add(*count));
                 self.next_task = self.next_task.max(next);
                 self.add_submitted(*count, *submitted_ms);
@@ -156,6 +161,9 @@ impl History {
             Event::TasksRetried { tasks, retried_ms } => {
                 // Those that a command has submitted again are counted already.
                 let repeated = tasks.iter().filter(|(_, new)| new.0 >= self.next_task);
+                for (failed, new) in repeated.clone() {
+                    self.people.add_retry(*failed, *new);
+                }
                 self.add_submitted(repeated.count() as u64, *retried_ms);
             }
             Event::AttemptRepeated { cause, .. } => {
@@ -234,6 +242,7 @@ impl History {
         sites.add(record, core_s);
         let categories = bounded(&mut self.categories, record.category.clone(), GROUPS_MAX);
         categories.add(record, core_s);
+        self.people.add_ended(record, core_s);
         if record.state == TaskState::Failed {
             self.add_failure(record);
         }

@@ -1,12 +1,13 @@
 //! Gives tasks to a child: first the templates that its link has not carried, then the tasks, cut into frames.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_proto::batch::cut;
 use muster_proto::machine::Output;
 use muster_proto::task::Template;
 use muster_proto::wire::{Assign, Assigned, Frame};
-use muster_proto::{Epoch, Lsn, MasterId, Peer, TaskKey};
+use muster_proto::{Epoch, Lsn, MasterId, Peer, TaskId, TaskKey};
 
 use crate::{ChildId, ChildRegistry, send_after};
 
@@ -19,6 +20,8 @@ pub struct Assignment {
     pub epoch: Epoch,
     /// The tasks.
     pub tasks: Vec<Assigned>,
+    /// The tasks among them that need scarce workers, if the child is a foreman.
+    pub scarce: BTreeSet<TaskId>,
 }
 
 impl ChildRegistry {
@@ -54,6 +57,7 @@ impl ChildRegistry {
             master,
             epoch,
             tasks,
+            scarce,
         } = assignment;
         let mut templates = Vec::new();
         for task in &tasks {
@@ -66,8 +70,10 @@ impl ChildRegistry {
                 templates.extend(template_of(task).map(|template| (task.template, template)));
             }
         }
-        let mut send = |templates, tasks| {
+        let mut send = |templates, tasks: Vec<Assigned>| {
+            let numbers = tasks.iter().map(|task| task.task);
             let frame = Frame::from(Assign {
+                scarce: numbers.filter(|task| scarce.contains(task)).collect(),
                 master,
                 epoch,
                 templates,
@@ -85,4 +91,4 @@ impl ChildRegistry {
 }
 
 /// The most bytes that an assigned task takes beside its body.
-const ASSIGNED_BYTES: usize = 40;
+const ASSIGNED_BYTES: usize = 50;

@@ -17,7 +17,7 @@
 //! | go on with a full disk | `admission` | [`Admission`] |
 //! | spread a large file among workers | `broadcast_tree` | [`BroadcastTrees`] |
 //! | answer users' questions about the sites below | `user_queries`, `status` | [`UserQueries`] |
-//! | divide waiting tasks among the pools of sites | `demand_shares` | [`DemandShares`] |
+//! | know which pools can start workers | `pool_rooms` | [`PoolRooms`] |
 //! | find out why the jobs of workers have ended | `job_ends` | [`JobEnds`] |
 //! | know what children run | `activity_table`, `debounce` | [`ActivityTable`], [`Debounce`] |
 //! | count workers by site and pool | `pool_table` | [`PoolTable`] |
@@ -32,7 +32,6 @@ mod broadcast_tree;
 pub mod cache;
 mod child_registry;
 mod debounce;
-mod demand_shares;
 mod fan_out;
 mod forwarded_requests;
 mod inventory;
@@ -40,6 +39,7 @@ mod job_ends;
 mod journal_position;
 mod linger;
 mod outbox;
+mod pool_rooms;
 mod pool_table;
 mod pool_tracker;
 mod recall_timer;
@@ -62,20 +62,20 @@ pub use broadcast_tree::BroadcastTrees;
 pub use cache::{Cache, FetchCompletion, InputState, input_bytes};
 pub use child_registry::{ChildRegistry, ExpiredChild};
 pub use debounce::Debounce;
-pub use demand_shares::DemandShares;
 pub use inventory::{AwaitedInventories, send_inventory, send_results};
 pub use job_ends::{Departure, JobEnds};
 pub use journal_position::JournalPosition;
 pub use linger::{LINGER_DEADLINE, Linger};
 pub use outbox::{Gates, Outbox, send_after, send_now};
+pub use pool_rooms::PoolRooms;
 pub use pool_table::PoolTable;
 pub use pool_tracker::PoolTracker;
 pub use recall_timer::RecallTimer;
 pub use run_clock::RunClock;
 pub use scheduler::{
     Candidate, ChildId, ChildKind, ClassId, ClassSpec, Counts, HostRun, HostVerdict, LimitGroup,
-    MoveScope, Placement, PlacementPolicy, PlacementProgress, Quarantine, QueueEnd, QueuedTasks,
-    Scheduler, Stragglers, TaskInputs, WaitReason,
+    MoveScope, Placement, PlacementPolicy, PlacementProgress, Quarantine, QueuedTasks, Scheduler,
+    Stragglers, TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;

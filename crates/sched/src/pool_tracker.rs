@@ -1,17 +1,21 @@
 //! What a master or foreman knows of the pools below it.
 
-use muster_proto::LinkId;
-use muster_proto::limits::DRAINS_MAX;
+use std::collections::BTreeSet;
+
+use muster_proto::limits::{DRAINS_MAX, SHAPES_MAX};
 use muster_proto::wire::{Demand, Offer, PoolNote, PoolSummary, Pools, WaitingTasks};
+use muster_proto::{LinkId, Peer, Role};
 
 use crate::worker_samples::WorkerSamples;
-use crate::{ChildRegistry, DemandShares, PoolTable, Scheduler};
+use crate::{ChildRegistry, PoolRooms, PoolTable, Scheduler};
 
 /// The workers that pools can still start, and the jobs and workers that they have.
 #[derive(Debug, Default)]
 pub struct PoolTracker {
-    shares: DemandShares,
+    rooms: PoolRooms,
     samples: WorkerSamples,
+    /// The links whose peers may retire workers.
+    operators: BTreeSet<LinkId>,
     /// The notes of the pools, as far as they hold for all links.
     notes: Vec<PoolNote>,
     have_notes_changed: bool,
@@ -27,22 +31,25 @@ impl PoolTracker {
 
     /// Notes how many workers the pools behind a link can still start.
     pub fn set_room(&mut self, link: LinkId, workers: u32) {
-        self.shares.set_room(link, workers);
+        self.rooms.set_room(link, workers);
         self.update_notes();
     }
 
     /// Returns whether the pools behind a link would start a worker for any waiting task.
     pub fn is_ready(&self, link: LinkId) -> bool {
-        self.shares.is_ready(link)
+        self.rooms.is_ready(link)
     }
 
     /// Returns how many workers all pools can still start.
     pub fn total_room(&self) -> u32 {
-        self.shares.total()
+        self.rooms.total()
     }
 
-    /// Returns the part of the waiting tasks for which the pools behind a link start workers. A link
-    /// that is no child's leads to the pools of this process, which also learn of their workers.
+    /// Returns the waiting tasks for which the pools behind a link may start workers.
+    ///
+    /// Every site hears of all tasks, because nobody knows whose batch queue will move first (S4). A
+    /// link that is no child's leads to the pools of this process, which get the tasks in the order
+    /// of service and also learn of their workers.
     pub fn demand(
         &mut self,
         link: LinkId,
@@ -52,8 +59,15 @@ impl PoolTracker {
     ) -> Demand {
         let is_own = children.child_at(link).is_none();
         let site = children.child_at(link).and_then(|it| children.peer_of(it));
-        let mut tasks = self.shares.share(link, waiting);
-        tasks.retain(|it| site.is_none_or(|peer| !it.excluded.contains(&peer.site)));
+        let is_wanted = |tasks: &&WaitingTasks| {
+            tasks.count > 0
+                && self.rooms.has_room(link)
+                && site.is_none_or(|peer| !tasks.excluded.contains(&peer.site))
+        };
+        let mut tasks = Vec::from_iter(waiting.iter().filter(is_wanted).take(SHAPES_MAX).cloned());
+        if is_own {
+            tasks = sched.sort_demand(tasks);
+        }
         let mut drained = sched.drained_names();
         // No job should start on a host that all waiting tasks exclude.
         let excluded = tasks.first().into_iter().flat_map(|it| &it.excluded);
@@ -89,10 +103,26 @@ impl PoolTracker {
         }
     }
 
+    /// Notes a new link of a user's command. The pools of this process connect in that way: with the
+    /// owner's keys, or with the keys of a host of `site`. Only they may retire workers.
+    pub fn connect_user(&mut self, link: LinkId, peer: &Peer, site: Option<&str>) {
+        if peer.role == Role::User || Some(peer.site.as_str()) == site {
+            self.operators.insert(link);
+        }
+    }
+
     /// Notes what a peer reports about its pools.
-    pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
-        self.shares
-            .set_notes(link, std::mem::take(&mut frame.notes));
+    pub fn set_reported(
+        &mut self,
+        link: LinkId,
+        mut frame: Pools,
+        children: &ChildRegistry,
+        sched: &mut Scheduler,
+    ) {
+        if self.operators.contains(&link) {
+            sched.set_retiring_jobs(&frame.retiring);
+        }
+        self.rooms.set_notes(link, std::mem::take(&mut frame.notes));
         self.update_notes();
         if let Some(table) = &mut self.table {
             table.set_reported(link, frame, children);
@@ -101,10 +131,11 @@ impl PoolTracker {
 
     /// Forgets a link. Returns whether that may have changed the total room.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
+        self.operators.remove(&link);
         if let Some(table) = &mut self.table {
             table.disconnect(link);
         }
-        let had_pools = self.shares.disconnect(link);
+        let had_pools = self.rooms.disconnect(link);
         if had_pools || !self.notes.is_empty() {
             self.update_notes();
         }
@@ -117,7 +148,7 @@ impl PoolTracker {
     }
 
     fn update_notes(&mut self) {
-        let notes = self.shares.notes();
+        let notes = self.rooms.notes();
         self.have_notes_changed |= notes != self.notes;
         self.notes = notes;
     }

@@ -18,6 +18,8 @@ pub struct RecallTimer {
     next_search: Time,
     /// The time of the next search, if tasks may wait at children.
     due: Option<Time>,
+    /// The time of the next search for leases behind slow links.
+    slow_links: Option<Deadline>,
     /// The time at which the same tasks are asked for again, and the wait before it.
     next_repeat: Time,
     wait: Span,
@@ -25,23 +27,27 @@ pub struct RecallTimer {
     asked: BTreeSet<Placement>,
     /// Those of the request before, whose answers may still be on their way.
     asked_before: BTreeSet<Placement>,
-    /// Those that were asked for because a larger task needs their worker, or a parent wants them.
+    /// Those that were asked for because a larger task needs their worker, their inputs are slow to
+    /// arrive, or a parent wants them.
     wanted: BTreeSet<Placement>,
 }
 
 impl RecallTimer {
     /// When children are asked again.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.due.map(|at| Deadline {
+        let search = self.due.map(|at| Deadline {
             at,
             why: "children may return what they have not begun",
-        })
+        });
+        search.into_iter().chain(self.slow_links).min()
     }
 
     /// Returns the tasks to ask for now, each with the child that holds it. Called in each turn.
     pub fn take_due(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
         let mut held = sched.held_at_reserved();
+        held.extend(sched.held_behind_slow_links(now, RECALLED_MAX));
         self.note_wanted(&held);
+        self.slow_links = sched.slow_link_deadline();
         self.due = None;
         if !sched.may_have_unstarted() {
             self.wait = Span::ZERO;

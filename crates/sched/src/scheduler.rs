@@ -10,9 +10,9 @@
 //!               └──── enqueue ────┴──────── remove ────────┘
 //! ```
 //!
-//! [`Scheduler::place`] serves the masters by what they have received (see `shares`), and the classes of each by priority, then by the
-//! arrival of their first task. A class whose first task fits nowhere lets others pass, except at one worker, which is kept for it (see
-//! `reservation`).
+//! [`Scheduler::place`] serves the classes in the order of `service_order`, at the children that
+//! `eligibility` allows. A class whose first task fits nowhere lets others pass, except at the workers
+//! that are kept for it (see `reservation`).
 //!
 //! A task fits a child only if one shape of the child's offer holds its request. Slots in which a task can start at
 //! once are filled first, at all children. Then children get prefetched tasks, so that they are not idle for a round
@@ -21,6 +21,7 @@
 //!
 //! A child that fails whatever it is given gets work at growing intervals; see `quarantine`. One that fails one kind of tasks
 //! gets no more of them; see `host_faults`. Tasks that wait at a child beside a free slot are taken back; see `recall`.
+//! So are tasks whose inputs crawl over a slow link; see `transfers`.
 //!
 //! The scheduler is deterministic: integers, ordered sets, ties broken by the order of joining, one seeded generator.
 //! Callers pass the time. Attempts, retries, links and journals are not its business.
@@ -33,6 +34,7 @@ mod child_table;
 mod class;
 mod demand;
 mod drains;
+mod eligibility;
 mod explain;
 mod file_groups;
 mod host_faults;
@@ -48,12 +50,16 @@ mod recall;
 mod reservation;
 mod resource_sum;
 mod run_times;
+mod scarcity;
+mod service_order;
 mod shares;
 mod speculation;
 mod stragglers;
 mod suitability;
+mod task_queue;
 mod task_table;
 mod too_large;
+mod transfers;
 
 pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
@@ -73,18 +79,22 @@ use muster_proto::task::{Algorithm, FileRef};
 use muster_proto::{MasterId, Resources, Span, TaskKey, TemplateId, Time};
 
 use self::child_table::{ChildRef, ChildTable};
-use self::class::{Class, ClassTable, Rank};
-use self::drains::Drain;
+use self::class::{Class, ClassTable};
+use self::drains::Drains;
 use self::file_groups::FileGroups;
 use self::host_faults::HostFaults;
 use self::interruptions::Affinity;
 use self::limits::Limits;
+use self::placement::Pass;
 use self::project_resources::ProjectResources;
-use self::reservation::Reservation;
+use self::reservation::Reservations;
 use self::resource_sum::ResourceSum;
 use self::run_times::{Categories, RunTimes};
+use self::scarcity::WorkerCensus;
+use self::service_order::{Rank, ServiceOrder};
 use self::stragglers::Aborts;
-use self::task_table::{NO_TASK, SchedulingState, TaskList, TaskTable};
+use self::task_table::{NO_TASK, SchedulingState, TaskTable, usual_position};
+use self::transfers::Transfers;
 
 /// Classes, children, and the tasks that wait or are leased.
 #[derive(Debug)]
@@ -94,20 +104,18 @@ pub struct Scheduler {
     children: ChildTable,
     categories: Categories,
     file_groups: FileGroups,
-    /// Every class with ready tasks, in the order of service.
-    service_order: BTreeSet<Rank>,
-    /// The same without the `parked` classes, which no child could run.
-    open_order: BTreeSet<Rank>,
-    parked: BTreeSet<u32>,
+    order: ServiceOrder,
+    pass: Pass,
+    reservations: Reservations,
+    census: WorkerCensus,
+    transfers: Transfers,
+    drains: Drains,
     /// The classes with names of `--exclude`.
     excluding: BTreeSet<u32>,
     host_faults: HostFaults,
     /// The tasks that avoid a site, by the end of that.
     avoiding: VecDeque<(Time, TaskKey)>,
     counts: Counts,
-    /// The next arrival numbers at the back and at the front. They start in the middle and move apart.
-    arrival_back: u64,
-    arrival_front: u64,
     /// The unfinished tasks that were aborted as stragglers.
     aborts: BTreeMap<TaskKey, Aborts>,
     affinities: BTreeMap<TaskKey, Affinity>,
@@ -121,14 +129,8 @@ pub struct Scheduler {
     watched_classes: BTreeSet<u32>,
     /// The time of the last turn.
     now: Time,
-    /// Times in which masters' tasks are kept away from hosts.
-    drains: BTreeMap<Option<MasterId>, Vec<Drain>>,
     /// Children in quarantine, by its end.
     quarantined: BTreeSet<(Time, u32)>,
-    /// The worker that is kept for a task that needs more room than there is.
-    reservation: Option<Reservation>,
-    /// Classes whose first task a foreman gets although it has no room, each with that foreman.
-    handed_over: Vec<(u32, u32)>,
     /// The sum of all shapes.
     total: ResourceSum,
     /// Leases that wait at their child for others to end.
@@ -137,13 +139,8 @@ pub struct Scheduler {
     backlogged: BTreeSet<ChildId>,
     /// Children that are foremen.
     foremen: u32,
-    /// Since when, and until when slots are kept for a master that has received less than others.
-    held_from: Option<Time>,
-    held_until: Option<Time>,
     rng: Rng,
     own_policy: Option<std::sync::Arc<dyn PlacementPolicy>>,
-    /// Classes that the current call of `place` found without a slot.
-    blocked_classes: Vec<u32>,
     /// Children with a slot for the task at hand; kept to reuse its memory.
     candidates: Vec<ChildRef>,
 }
@@ -157,15 +154,6 @@ pub struct Counts {
     pub leased: u64,
 }
 
-/// The end of a queue at which a task enters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum QueueEnd {
-    /// After all others.
-    Back,
-    /// Before all others: another attempt at a task that has waited already.
-    Front,
-}
-
 impl Scheduler {
     /// Creates a scheduler without children and tasks. `seed` determines the choices of `Algorithm::Random`.
     pub fn new(seed: u64) -> Self {
@@ -175,15 +163,16 @@ impl Scheduler {
             children: ChildTable::default(),
             categories: Categories::default(),
             file_groups: FileGroups::default(),
-            service_order: BTreeSet::new(),
-            open_order: BTreeSet::new(),
-            parked: BTreeSet::new(),
+            order: ServiceOrder::default(),
+            pass: Pass::default(),
+            reservations: Reservations::default(),
+            census: WorkerCensus::default(),
+            transfers: Transfers::default(),
+            drains: Drains::default(),
             excluding: BTreeSet::new(),
             host_faults: HostFaults::default(),
             avoiding: VecDeque::new(),
             counts: Counts::default(),
-            arrival_back: 1 << 63,
-            arrival_front: (1 << 63) - 1,
             aborts: BTreeMap::new(),
             affinities: BTreeMap::new(),
             too_small: BTreeMap::new(),
@@ -192,19 +181,13 @@ impl Scheduler {
             run_twice: BTreeSet::new(),
             watched_classes: BTreeSet::new(),
             now: Time(0),
-            drains: BTreeMap::new(),
             quarantined: BTreeSet::new(),
-            reservation: None,
-            handed_over: Vec::new(),
             total: ResourceSum::default(),
             prefetched: 0,
             backlogged: BTreeSet::new(),
             foremen: 0,
-            held_from: None,
-            held_until: None,
             rng: Rng::new(seed),
             own_policy: None,
-            blocked_classes: Vec::new(),
             candidates: Vec::new(),
         }
     }
@@ -216,7 +199,8 @@ impl Scheduler {
         let needs = spec.needs;
         let number = self.classes.acquire(&spec).unwrap_or_else(|| {
             let category = self.categories.acquire(&spec.category);
-            let number = self.classes.insert(spec, category);
+            let supply = self.census.supply_for(&spec.request.resources);
+            let number = self.classes.insert(spec, category, supply);
             self.limits
                 .add_class(number, &self.classes.get(number).spec);
             self.apply_excluded_names(number);
@@ -293,13 +277,15 @@ impl Scheduler {
                 self.children.get_mut(number).offering_since = since;
             }
             let classes = &mut self.classes;
-            // Other shapes change which leases can run and which wait, so the child leaves both
+            // Other shapes change which leases can run and which wait, so the child leaves the
             // sums and enters them again.
             self.total.subtract_sum(self.children.get(number).total());
+            self.census.subtract(&self.children.get(number).shapes);
             self.prefetched -= self.children.get(number).prefetched_leases();
             self.children
                 .change(number, |child| child.set_offer(shapes, classes));
             self.total.add_sum(self.children.get(number).total());
+            self.census.add(&self.children.get(number).shapes);
             self.prefetched += self.children.get(number).prefetched_leases();
             self.exclude_unsupported(number);
             self.exclude_by_name(number);
@@ -311,6 +297,7 @@ impl Scheduler {
         if let Some(number) = self.children.find(child) {
             let holder = self.children.get_mut(number);
             holder.files.insert(file, holder.kind.files_max());
+            self.transfers.add_file(number, file);
         }
     }
 
@@ -318,6 +305,7 @@ impl Scheduler {
     pub fn remove_file(&mut self, child: ChildId, file: FileRef) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).files.remove(file);
+            self.transfers.remove_file(number, file);
         }
     }
 
@@ -374,20 +362,25 @@ impl Scheduler {
             self.remove(*key);
         }
         self.forget_quarantine(number);
+        self.reservations.forget_child(number);
+        self.transfers.forget_child(number);
         self.backlogged.remove(&child);
         self.total.subtract_sum(self.children.get(number).total());
+        self.census.subtract(&self.children.get(number).shapes);
         self.foremen -= u32::from(self.children.get(number).kind == ChildKind::Foreman);
         self.children.remove(number);
         held
     }
 
-    /// Puts a task into the queue of its class. It goes to `avoid` only if no other child could ever run it, or once
+    /// Puts a task into the queue of its class, at the place that its number gives it.
+    ///
+    /// It goes to `avoid` only if no other child could ever run it, or once
     /// that one has offered nothing and then something again; to a foreman also after a while. A task
     /// that is known stays as it is.
     ///
     /// # Panics
     /// If `class` has no user.
-    pub fn enqueue(&mut self, key: TaskKey, class: ClassId, end: QueueEnd, avoid: Option<ChildId>) {
+    pub fn enqueue(&mut self, key: TaskKey, class: ClassId, avoid: Option<ChildId>) {
         if self.tasks.find(key).is_some() {
             return;
         }
@@ -398,65 +391,43 @@ impl Scheduler {
         let avoid = avoid
             .and_then(|child| self.children.find(child))
             .map(|number| self.children.get(number).offering_since);
-        // `service_order` is sorted by the first task of each class. Its entry can only be found by
-        // the rank from before the change.
-        let old = self.rank(class.0);
-        let queue = &mut self.classes.get_mut(class.0).queue;
-        let task = match end {
-            QueueEnd::Back => {
-                let arrival = self.arrival_back;
-                self.arrival_back += 1;
-                let state = SchedulingState::Ready { arrival, avoid };
-                let task = self.tasks.insert(key, class.0, state);
-                self.tasks.push_back(queue, task);
-                task
-            }
-            QueueEnd::Front => {
-                let arrival = self.arrival_front;
-                self.arrival_front -= 1;
-                let state = SchedulingState::Ready { arrival, avoid };
-                let task = self.tasks.insert(key, class.0, state);
-                self.tasks.push_front(queue, task);
-                task
-            }
-        };
-        if self.classes.get(class.0).spec.policy.algorithm == Algorithm::CachedFiles {
-            self.file_groups.note_new(task);
-        }
-        self.counts.ready += 1;
-        self.update_rank(class.0, old);
+        let position = usual_position(key);
+        let task = self
+            .tasks
+            .insert(key, class.0, SchedulingState::Ready { position, avoid });
+        self.enter_queue(task);
     }
 
-    /// Moves all waiting tasks of a class into another one of the same master, which they enter in the order of their arrival.
-    ///
-    /// Costs O(waiting tasks of both).
+    /// Moves a ready task before the other tasks of its person and priority.
+    pub fn move_to_front(&mut self, key: TaskKey) {
+        if let Some(task) = self.tasks.find(key)
+            && let SchedulingState::Ready { avoid, .. } = self.tasks.get(task).state
+        {
+            self.dequeue(task);
+            self.file_groups.forget(task);
+            let position = key.task.0;
+            self.tasks.get_mut(task).state = SchedulingState::Ready { position, avoid };
+            self.enter_queue(task);
+        }
+    }
+
+    /// Moves all waiting tasks of a class into another class of the same master.
     pub fn move_waiting(&mut self, from: ClassId, to: ClassId) {
         if from == to {
             return;
         }
         let ranks = [from, to].map(|class| self.rank(class.0));
-        let mut waiting: Vec<(u64, u32)> = Vec::new();
-        for class in [to, from] {
-            let queue = &mut self.classes.get_mut(class.0).queue;
-            let tasks = std::mem::replace(queue, TaskList::EMPTY);
-            let arrivals =
-                self.tasks
-                    .iter(&tasks)
-                    .filter_map(|task| match self.tasks.get(task).state {
-                        SchedulingState::Ready { arrival, .. } => Some((arrival, task)),
-                        SchedulingState::Free
-                        | SchedulingState::Leased { .. }
-                        | SchedulingState::Running { .. }
-                        | SchedulingState::Straggling { .. } => None,
-                    });
-            waiting.extend(arrivals);
-        }
-        // Two sorted parts are merged in linear time.
-        waiting.sort();
-        let queue = &mut self.classes.get_mut(to.0).queue;
-        for (_, task) in waiting {
+        while self.classes.get(from.0).queue.length > 0 {
+            let task = self.classes.get(from.0).queue.first;
+            self.classes
+                .get_mut(from.0)
+                .queue
+                .remove(&mut self.tasks, task);
             self.tasks.get_mut(task).class = to.0;
-            self.tasks.push_back(queue, task);
+            self.classes
+                .get_mut(to.0)
+                .queue
+                .insert(&mut self.tasks, task);
         }
         for (class, rank) in [from, to].into_iter().zip(ranks) {
             self.update_rank(class.0, rank);
@@ -481,7 +452,10 @@ impl Scheduler {
             .expect("a child is added before it lists tasks");
         match self.tasks.find(key) {
             None => {
-                let state = SchedulingState::Leased { child: number };
+                let state = SchedulingState::Leased {
+                    child: number,
+                    since: self.now,
+                };
                 let task = self.tasks.insert(key, class.0, state);
                 self.begin_lease(task, number);
             }
@@ -514,7 +488,7 @@ impl Scheduler {
             return;
         };
         self.count_start(now, task);
-        let SchedulingState::Leased { child } = self.tasks.get(task).state else {
+        let SchedulingState::Leased { child, .. } = self.tasks.get(task).state else {
             return;
         };
         self.watch(task, child, now);
@@ -525,12 +499,13 @@ impl Scheduler {
         let Some(task) = self.tasks.find(key) else {
             return;
         };
-        let class = self.classes.get(self.tasks.get(task).class);
-        let (category, master) = (class.category, class.master);
         let number = self.tasks.get(task).class;
+        let category = self.classes.get(number).category;
+        self.transfers.complete(self.now, task, wall);
         // There is a fresh run time to judge by, so the class may be prefetched again.
         self.classes.get_mut(number).was_recalled = false;
-        self.classes.shares.add_run(master, wall);
+        self.classes
+            .change_shares(number, |share, _| share.run_times.add(wall));
         self.categories.get_mut(category).run_times.add(wall);
         if let Some(child) = self.tasks.get(task).state.child() {
             // Each child has its own run times too, which `Algorithm::FastestTime` compares.
@@ -570,12 +545,12 @@ impl Scheduler {
     /// Sets the weight of a master: its part of the children while other masters have tasks, too, in thousandths of the usual
     /// one.
     pub fn set_weight(&mut self, master: MasterId, weight: u32) {
-        self.classes.shares.set_weight(master, weight);
+        self.classes.projects.set_weight(master, weight);
     }
 
     /// Returns the percentage that each master uses of what all masters use, and the one that it is due; nothing for a single one.
     pub fn shares(&self) -> Vec<(MasterId, u64, u64)> {
-        self.classes.shares.parts(&self.total)
+        self.classes.projects.parts(&self.total)
     }
 
     /// Returns the numbers of waiting and of leased tasks.
@@ -616,12 +591,16 @@ impl Scheduler {
 
     /// Leases a task that is on no list to `child`.
     fn begin_lease(&mut self, task: u32, child: u32) {
-        self.tasks.get_mut(task).state = SchedulingState::Leased { child };
+        self.tasks.get_mut(task).state = SchedulingState::Leased {
+            child,
+            since: self.now,
+        };
         if !self.affinities.is_empty() {
             self.affinities.remove(&self.tasks.get(task).key);
         }
         self.count_run(task, child);
         let number = self.tasks.get(task).class;
+        self.reservations.note_lease(number, child);
         let class = self.classes.get_mut(number);
         class.leased += 1;
         self.project.occupy(&class.spec.of_project);
@@ -649,9 +628,10 @@ impl Scheduler {
         self.unwatch(task);
         self.count_end(task);
         let number = self.tasks.get(task).class;
-        let master = self.classes.get(number).master;
-        // Its master may answer the result with a new task; see `place_by_share`.
-        self.classes.shares.note_end(master, self.now);
+        self.transfers.end_lease(self.now, task);
+        // Its master may answer the result with a new task; see `replying_master`.
+        self.classes
+            .change_shares(number, |share, _| share.ended = self.now);
         self.classes.get_mut(number).leased -= 1;
         self.counts.leased -= 1;
         let holder = self.children.get_mut(child);
@@ -673,6 +653,35 @@ impl Scheduler {
         self.children.mark_changed(child);
     }
 
+    /// Returns the recent mean run time of a class's category.
+    fn usual_run_time(&self, class: u32) -> Option<Span> {
+        self.categories
+            .get(self.classes.get(class).category)
+            .run_times
+            .recent()
+    }
+
+    /// Returns the time within which a task of a class should end: its time limit, or else twice
+    /// the usual run time.
+    fn run_time_bound(&self, class: u32) -> Option<Span> {
+        let limit = self.classes.get(class).spec.policy.wall_max;
+        limit.or_else(|| self.usual_run_time(class).map(|usual| usual + usual))
+    }
+
+    /// Puts a ready task that is on no list into its queue.
+    fn enter_queue(&mut self, task: u32) {
+        let number = self.tasks.get(task).class;
+        // The class's entry in the order of service can only be found by its previous rank.
+        let old = self.rank(number);
+        let class = self.classes.get_mut(number);
+        class.queue.insert(&mut self.tasks, task);
+        if class.spec.policy.algorithm == Algorithm::CachedFiles {
+            self.file_groups.note_new(task);
+        }
+        self.counts.ready += 1;
+        self.update_rank(number, old);
+    }
+
     /// Takes a ready task out of its queue.
     fn dequeue(&mut self, task: u32) {
         let class = self.tasks.get(task).class;
@@ -684,8 +693,10 @@ impl Scheduler {
     /// Takes a ready task out of its queue. The rank of its class may be another afterwards.
     fn leave_queue(&mut self, task: u32) {
         let class = self.tasks.get(task).class;
-        self.tasks
-            .unlink(&mut self.classes.get_mut(class).queue, task);
+        self.classes
+            .get_mut(class)
+            .queue
+            .remove(&mut self.tasks, task);
         self.file_groups.leave_queue(task);
         self.counts.ready -= 1;
     }
@@ -707,7 +718,10 @@ impl Scheduler {
         let Some(Class { category, spec, .. }) = self.classes.remove_unused(number) else {
             return;
         };
-        self.parked.remove(&number);
+        self.order.unpark(number, None);
+        self.pass.blocked.retain(|blocked| *blocked != number);
+        self.reservations
+            .trim(|class| if class == number { 0 } else { u32::MAX });
         self.excluding.remove(&number);
         self.limits.remove_class(self.now, number, &spec);
         let forgotten = self.categories.release(category);
@@ -721,20 +735,14 @@ impl Scheduler {
         if first == NO_TASK {
             return None;
         }
-        match self.tasks.get(first).state {
-            SchedulingState::Ready { arrival, .. } => Some(Rank {
-                master: class.master,
-                priority: Reverse(class.spec.policy.priority),
-                arrival,
-                class: number,
-            }),
-            SchedulingState::Free
-            | SchedulingState::Leased { .. }
-            | SchedulingState::Running { .. }
-            | SchedulingState::Straggling { .. } => {
-                unreachable!("only ready tasks are queued")
-            }
-        }
+        Some(Rank {
+            supply: class.supply,
+            master: class.master,
+            priority: Reverse(class.spec.policy.priority),
+            person: class.person,
+            position: self.tasks.position(first),
+            class: number,
+        })
     }
 
     /// Moves a class in the order of service after its queue changed; `old` was its rank before.
@@ -743,15 +751,9 @@ impl Scheduler {
         if new == old {
             return;
         }
-        if let Some(old) = old {
-            self.service_order.remove(&old);
-            self.open_order.remove(&old);
-        }
-        if let Some(new) = new {
-            self.service_order.insert(new);
-            if !self.parked.contains(&number) {
-                self.open_order.insert(new);
-            }
-        }
+        self.order.replace(old, new);
+        self.classes.change_shares(number, |share, _| {
+            share.queues = share.queues + u32::from(new.is_some()) - u32::from(old.is_some());
+        });
     }
 }

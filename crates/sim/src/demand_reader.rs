@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_proto::machine::{Deadline, Gate, Input, Machine, Output};
-use muster_proto::wire::{Frame, PoolCapacity, WaitingTasks};
+use muster_proto::wire::{Frame, PoolCapacity, Pools, WaitingTasks};
 use muster_proto::{LinkId, Span, Time};
 
 use crate::actor::{LocalEffect, LocalInput};
@@ -13,6 +13,9 @@ use crate::actor::{LocalEffect, LocalInput};
 pub struct DemandReader {
     /// Workers that its pool can still start.
     pub room: u32,
+    /// The workers that should get no more tasks, and whether the last report had any.
+    pub retiring: Vec<String>,
+    had_retiring: bool,
     next_at: Time,
     waiting: BTreeMap<LinkId, Vec<WaitingTasks>>,
 }
@@ -22,6 +25,8 @@ impl DemandReader {
     pub fn new(now: Time, room: u32) -> DemandReader {
         DemandReader {
             room,
+            retiring: Vec::new(),
+            had_retiring: false,
             next_at: now,
             waiting: BTreeMap::new(),
         }
@@ -30,6 +35,14 @@ impl DemandReader {
     /// Returns the tasks for which the pool may start workers, as last said.
     pub fn waiting(&self) -> Vec<WaitingTasks> {
         self.waiting.values().flatten().cloned().collect()
+    }
+
+    fn send(&self, frame: &Frame, out: &mut Vec<Output<Vec<u8>, LocalEffect>>) {
+        out.extend(self.waiting.keys().map(|link| Output::Send {
+            link: *link,
+            frame: frame.clone(),
+            gate: Gate::Now,
+        }));
     }
 }
 
@@ -41,12 +54,19 @@ impl Machine for DemandReader {
         match input {
             Input::Tick => {
                 self.next_at = now + INTERVAL;
-                let frame = Frame::from(PoolCapacity { workers: self.room });
-                out.extend(self.waiting.keys().map(|link| Output::Send {
-                    link: *link,
-                    frame: frame.clone(),
-                    gate: Gate::Now,
-                }));
+                self.send(&PoolCapacity { workers: self.room }.into(), out);
+                if self.had_retiring || !self.retiring.is_empty() {
+                    let retiring = self.retiring.clone();
+                    self.send(
+                        &Pools {
+                            retiring,
+                            ..Pools::default()
+                        }
+                        .into(),
+                        out,
+                    );
+                }
+                self.had_retiring = !self.retiring.is_empty();
             }
             Input::LinkUp { link, .. } => {
                 self.waiting.insert(link, Vec::new());

@@ -76,6 +76,8 @@ pub enum RoleConfig {
         features: BTreeSet<String>,
         /// Its counted resources.
         counted: Counted,
+        /// The time from its start in which it runs tasks, if its batch job has a limit.
+        time_limit: Option<muster_proto::Span>,
         /// The size limit of its cache.
         cache_bytes_max: u64,
     },
@@ -293,6 +295,7 @@ impl RoleStateMachine for RoleMachine {
                 shape,
                 features,
                 counted,
+                time_limit,
                 cache_bytes_max,
             } => {
                 let config = muster_worker::WorkerConfig {
@@ -300,7 +303,7 @@ impl RoleStateMachine for RoleMachine {
                     name,
                     shape,
                     cache_bytes_max,
-                    ends: None,
+                    ends: time_limit.map(|limit| now + limit),
                     people: ServedPeople::default(),
                     features,
                 };

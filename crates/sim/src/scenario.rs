@@ -155,6 +155,12 @@ pub struct WorkSpec {
     pub category: String,
     /// Cores of one task, in whole cores.
     pub cores: u32,
+    /// The GPUs of one task.
+    pub gpus: u32,
+    /// The run time after which a task fails.
+    pub time_limit: Option<Duration>,
+    /// The person who submits the tasks, unless that is the project's owner.
+    pub submitter: Option<String>,
     /// The memory of one task.
     pub memory: Bytes,
     /// The run time on a machine of speed 1; the same for every attempt of a task.
@@ -261,6 +267,8 @@ pub struct PoolSpec {
     pub speed: Option<SpeedDistribution>,
     /// Cores of one worker.
     pub cores: u32,
+    /// GPUs of one worker.
+    pub gpus: u32,
     /// Memory of one worker.
     pub memory: Bytes,
     /// The size of one worker's cache and sandboxes.

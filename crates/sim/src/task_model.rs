@@ -87,7 +87,19 @@ impl TaskModel {
         self.time_left(run, speed)
             .into_iter()
             .chain(run.stop_after)
+            .chain(self.time_to_limit(run))
             .min()
+    }
+
+    /// Returns the time after which a run exceeds its task's time limit. A recorded run keeps its
+    /// result.
+    fn time_to_limit(&self, run: &SimulatedRun) -> Option<Span> {
+        let limit = run
+            .template
+            .policy
+            .wall_max
+            .filter(|_| !matches!(self, TaskModel::Recorded(_)))?;
+        Some((limit - run.saved_time()).max(Span(1)))
     }
 
     /// Returns the time that a run needs beyond its checkpoint, at least a microsecond; none if it hangs.
@@ -114,9 +126,13 @@ impl TaskModel {
         let wall = left
             .into_iter()
             .chain(run.stop_after)
+            .chain(self.time_to_limit(run))
             .min()
             .unwrap_or_default();
         let mut ran = match self {
+            _ if left != Some(wall) && self.time_to_limit(run) == Some(wall) => {
+                RunResult::without_run(String::new(), Err(Failure::TimeLimit))
+            }
             TaskModel::Random(alike) | TaskModel::Listed(alike, _) if left != Some(wall) => alike
                 .stopped_result(
                     run,

@@ -67,6 +67,7 @@ impl Worker {
             epoch,
             templates,
             tasks,
+            ..
         } = assign;
         if !self.note_epoch(now, master, epoch) {
             return;
@@ -164,13 +165,14 @@ impl Worker {
         }
     }
 
-    /// Returns attempts that wait for resources.
+    /// Returns attempts that wait for resources or inputs.
     pub(crate) fn return_waiting(&mut self, recall: &Recall, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &recall.attempts {
             let id = AttemptId::new(recall.master, *task, *attempt_no);
             let attempt = self.attempts.get(&id.key);
             let is_waiting = attempt.is_some_and(|attempt| {
-                attempt.attempt_no == id.attempt_no && attempt.stage == AttemptStage::Waiting
+                attempt.attempt_no == id.attempt_no
+                    && !matches!(attempt.stage, AttemptStage::Running { .. })
             });
             if is_waiting {
                 self.drop_attempt(id.key, out);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use muster_proto::outcome::RunResult;
 use muster_proto::{AttemptId, Time};
-use muster_sched::{Cache, HostRun, HostVerdict, MoveScope, QueueEnd};
+use muster_sched::{Cache, HostRun, HostVerdict, MoveScope};
 
 use crate::attempts::leases::SiteLeases;
 use crate::links::site_rules::SitePolicy;
@@ -49,7 +49,7 @@ pub(crate) fn move_if_host_fails(
     if verdict == HostVerdict::Move {
         leases.counts.add_move();
         leases.sched.remove(key);
-        leases.enqueue(cache, key, QueueEnd::Front, None);
+        leases.enqueue(cache, key, None);
         return true;
     }
     if ran.result.is_err() {

@@ -13,7 +13,7 @@ use muster_proto::{
 };
 use muster_sched::cache::inputs;
 use muster_sched::{
-    Admission, AttemptCounts, Cache, ChildId, ClassId, ClassSpec, QueueEnd, RunClock, Scheduler,
+    Admission, AttemptCounts, Cache, ChildId, ClassId, ClassSpec, RunClock, Scheduler,
 };
 use rustc_hash::FxHashMap;
 
@@ -82,6 +82,8 @@ pub(crate) struct AssignedTask {
     pub template_id: TemplateId,
     pub template: Arc<Template>,
     pub body: TaskBody,
+    /// Whether the parent has served it early, because few workers can run it.
+    pub is_scarce: bool,
 }
 
 /// The state of a leased task.
@@ -198,6 +200,12 @@ impl AssignedTask {
         Some(input.name.clone())
     }
 
+    /// Returns whether an input is still on its way to the site.
+    pub fn awaits_input(&self, cache: &Cache) -> bool {
+        let mut digests = inputs(&self.template, &self.body).into_keys();
+        digests.any(|digest| cache.is_being_fetched(digest))
+    }
+
     /// Returns the scheduler's class of its template, which is acquired on first use.
     fn class(
         &self,
@@ -230,13 +238,7 @@ impl SiteLeases {
     }
 
     /// Puts a lease whose inputs are all here into the scheduler's queue. It goes to `avoid` only if no other child could run it.
-    pub fn enqueue(
-        &mut self,
-        cache: &mut Cache,
-        key: TaskKey,
-        end: QueueEnd,
-        avoid: Option<ChildId>,
-    ) {
+    pub fn enqueue(&mut self, cache: &mut Cache, key: TaskKey, avoid: Option<ChildId>) {
         let Some(lease) = self.by_task.get_mut(&key) else {
             return;
         };
@@ -246,6 +248,7 @@ impl SiteLeases {
             self.needs_turn = true;
             return self.park(cache, key);
         }
+        let is_scarce = task.is_scarce;
         if !task.body.dependencies.is_empty() {
             lease.stage = LeaseStage::Waiting { child: None };
             return self.successors.note_staged(key);
@@ -253,7 +256,10 @@ impl SiteLeases {
         let class = task.class(key.master, &mut self.classes, &mut self.sched);
         lease.stage = LeaseStage::Ready;
         self.may_have_stranded = true;
-        self.sched.enqueue(key, class, end, avoid);
+        self.sched.enqueue(key, class, avoid);
+        if is_scarce {
+            self.sched.move_to_front(key);
+        }
     }
 
     /// Returns the scheduler's class of a lease, unless it was adopted.

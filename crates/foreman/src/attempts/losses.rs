@@ -2,7 +2,7 @@
 
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::{AttemptId, LinkId, TaskKey};
-use muster_sched::{Cache, ChildId, QueueEnd};
+use muster_sched::{Cache, ChildId};
 
 use crate::attempts::arrivals;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
@@ -64,7 +64,7 @@ pub(crate) fn retry_or_return(
     if is_tried_here && leases.may_place_again(policy, key) {
         leases.counts.add_loss(loss);
         leases.sched.remove(key);
-        leases.enqueue(cache, key, QueueEnd::Front, Some(child));
+        leases.enqueue(cache, key, Some(child));
     } else if loss == Loss::NotServed {
         // The parent must not conclude that the whole site refuses it.
         leases.lose(cache, links, key, Loss::Evicted);

@@ -84,7 +84,17 @@ pub(crate) fn assign(
             body,
         })
     };
+    let is_foreman = leases.sched.is_foreman(child);
+    let is_scarce = |key: &&TaskKey| {
+        is_foreman
+            && (leases.sched.is_scarce(**key)
+                || by_task
+                    .get(*key)
+                    .and_then(|lease| lease.assigned())
+                    .is_some_and(|task| task.is_scarce))
+    };
     let assignment = Assignment {
+        scarce: keys.iter().filter(is_scarce).map(|key| key.task).collect(),
         master,
         epoch: known.map(|known| known.epoch).unwrap_or_default(),
         tasks: keys.iter().filter_map(assigned).collect(),

@@ -8,7 +8,7 @@ use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Recall;
 use muster_proto::{AttemptId, AttemptNo, LinkId, MasterId, TaskId, TaskKey, Time};
-use muster_sched::{Cache, ChildId, ChildRegistry, Placement, QueueEnd, RecallTimer, send_after};
+use muster_sched::{Cache, ChildId, ChildRegistry, Placement, RecallTimer, send_after};
 
 use crate::Effect;
 use crate::attempts::leases::{LeaseStage, SiteLeases};
@@ -44,7 +44,7 @@ impl PendingRecalls {
         send_recalls(children, journal, frames, out);
     }
 
-    /// Notes the attempts that a parent wants back if they wait for a slot.
+    /// Notes the attempts that a parent wants back if they wait for a slot or for inputs.
     pub fn note_recall(&mut self, parents: &ParentLinks, link: LinkId, recall: &Recall) {
         if parents.brings(link, recall.master) {
             let attempts = recall
@@ -84,13 +84,22 @@ impl PendingRecalls {
                 continue;
             };
             let is_waiting = !lease.dependencies().is_empty();
+            // A worker gets a task as soon as its inputs have begun to arrive at the site.
+            let is_fetching = || {
+                lease
+                    .assigned()
+                    .is_some_and(|task| task.awaits_input(cache))
+            };
             match lease.holder() {
-                Some(child) if is_waiting || leases.sched.is_foreman(child) => {
+                Some(child) if is_waiting || is_fetching() || leases.sched.is_foreman(child) => {
                     let attempts = passed_on.entry((child, key.master)).or_default();
                     attempts.push((key.task, attempt_no));
                 }
                 None if is_waiting
-                    || matches!(lease.stage, LeaseStage::Ready | LeaseStage::Parked) =>
+                    || matches!(
+                        lease.stage,
+                        LeaseStage::Ready | LeaseStage::Parked | LeaseStage::Staging { .. }
+                    ) =>
                 {
                     leases.lose(cache, links, key, Loss::Evicted);
                 }
@@ -123,7 +132,7 @@ impl PendingRecalls {
         if is_returned {
             leases.counts.undo_lease();
             leases.sched.remove(key);
-            leases.enqueue(cache, key, QueueEnd::Front, leases.sched.busy_site(child));
+            leases.enqueue(cache, key, leases.sched.busy_site(child));
         }
         is_returned
     }

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::{AttemptId, Digest, Span, TaskKey, Time};
-use muster_sched::{Admission, Cache, ChildRegistry, QueueEnd, input_bytes};
+use muster_sched::{Admission, Cache, ChildRegistry, input_bytes};
 
 use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};
 use crate::attempts::leases_ahead;
@@ -162,7 +162,7 @@ pub(crate) fn try_larger_disk(
     let (needed, is_paced) = (*needed, leases.by_task[&key].is_paced());
     if leases.sched.may_find_room(key) && leases.may_place_again(policy, key) && !is_paced {
         leases.sched.remove(key);
-        leases.enqueue(cache, key, QueueEnd::Front, None);
+        leases.enqueue(cache, key, None);
     } else {
         give_up_too_large(leases, cache, links, key, needed);
     }

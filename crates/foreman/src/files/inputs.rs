@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
 use muster_proto::{Digest, LinkId, Role, TaskKey};
-use muster_sched::{Cache, QueueEnd};
+use muster_sched::Cache;
 
 use crate::Effect;
 use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};
@@ -77,7 +77,7 @@ pub(crate) fn add_input(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey
     if let Some(LeaseStage::Staging { missing }) = lease.map(|lease| &mut lease.stage) {
         *missing -= 1;
         if *missing == 0 {
-            leases.enqueue(cache, key, QueueEnd::Back, None);
+            leases.enqueue(cache, key, None);
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_proto::TaskKey;
-use muster_sched::{Cache, QueueEnd};
+use muster_sched::Cache;
 
 use crate::Effect;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
@@ -76,7 +76,7 @@ pub(crate) fn stage(
     lease.stage = LeaseStage::Staging { missing };
     lease.pins_inputs = true;
     if missing == 0 {
-        leases.enqueue(cache, key, QueueEnd::Back, None);
+        leases.enqueue(cache, key, None);
     }
 }
 

@@ -67,7 +67,8 @@ impl Foreman {
         if self.links.children.child_at(link).is_none() {
             self.job_ends.accept(&frame);
         }
-        self.pools.set_reported(link, frame, &self.links.children);
+        self.pools
+            .set_reported(link, frame, &self.links.children, &mut self.leases.sched);
     }
 
     /// Reconciles the attempts that a child lists with those that it should hold.

@@ -103,6 +103,7 @@ impl Foreman {
             epoch,
             templates,
             tasks,
+            scarce,
         } = assign;
         let new_bringer = match self.links.parents.peer_at(link) {
             _ if self.links.parents.brings(link, master) => None,
@@ -146,12 +147,20 @@ impl Foreman {
             send_results(&self.journal, link, &peer, out);
         }
         for task in tasks {
-            self.take_lease(now, master, task, out);
+            let is_scarce = scarce.contains(&task.task);
+            self.take_lease(now, master, task, is_scarce, out);
         }
     }
 
     /// Takes a lease. It replaces one of an earlier attempt at the same task, unless that is far ahead.
-    fn take_lease(&mut self, now: Time, master: MasterId, task: Assigned, out: &mut Vec<Effect>) {
+    fn take_lease(
+        &mut self,
+        now: Time,
+        master: MasterId,
+        task: Assigned,
+        is_scarce: bool,
+        out: &mut Vec<Effect>,
+    ) {
         let Self {
             leases,
             cache,
@@ -198,6 +207,7 @@ impl Foreman {
         let moves = body.progress.as_ref().map_or(0, |it| it.moves);
         leases.sched.note_moves(key, moves);
         let task = AssignedTask {
+            is_scarce,
             template_id,
             template,
             body,

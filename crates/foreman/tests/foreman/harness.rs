@@ -256,6 +256,7 @@ impl Harness {
         self.receive(
             link,
             Assign {
+                scarce: Vec::new(),
                 master,
                 epoch: Epoch(epoch),
                 templates: vec![(number, template)],

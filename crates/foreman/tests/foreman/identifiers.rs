@@ -33,6 +33,7 @@ fn workers_get_a_template_again_whose_number_an_older_master_has_reused() {
         harness.receive(
             parent,
             Assign {
+                scarce: Vec::new(),
                 master: MASTER,
                 epoch: Epoch(epoch),
                 templates,

@@ -152,6 +152,7 @@ fn a_child_foreman_cannot_assign_tasks() {
     harness.receive(
         below,
         Assign {
+            scarce: Vec::new(),
             master: MASTER,
             epoch: Epoch(1),
             templates: Vec::new(),

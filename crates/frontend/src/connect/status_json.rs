@@ -57,6 +57,12 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "cache": cache_json(&status.cache),
         "sites": status.sites.iter().map(site_json).collect::<Vec<_>>(),
         "pools": status.pools,
+        "people": status.people.iter().map(|person| json!({
+            "name": person.name,
+            "queued": person.queued,
+            "running": person.running,
+            "core_hours": person.core_time.as_secs_f64() / 3_600.0,
+        })).collect::<Vec<_>>(),
         "notes": note_texts(&status.notes),
         "typed_notes": typed_notes(&status.notes),
         "owner": status.owner,

@@ -179,7 +179,12 @@ impl Leases {
         self.record_lessee(journal, child, out);
         variants.record_numbers(journal, out);
         let state = journal.state();
+        let is_foreman = self.sched.is_foreman(child);
+        let numbers = tasks.iter().map(|task| task.task);
         let assignment = Assignment {
+            scarce: numbers
+                .filter(|task| is_foreman && self.sched.is_scarce(state.key(*task)))
+                .collect(),
             master: state.master,
             epoch: state.epoch,
             tasks,

@@ -74,7 +74,7 @@ impl Attempts {
         None
     }
 
-    /// Ends the current attempt of a task without an outcome. The task goes back to the head of its
+    /// Ends the current attempt of a task without an outcome. The task goes back to its place in its
     /// queue. Returns its outcome instead after too many losses.
     #[must_use]
     pub fn lose_attempt(

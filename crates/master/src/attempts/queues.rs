@@ -3,7 +3,7 @@
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, RunResult};
 use muster_proto::{TaskId, TemplateId, Time};
-use muster_sched::{ChildId, ChildRegistry, ClassId, QueueEnd, Scheduler};
+use muster_sched::{ChildId, ChildRegistry, ClassId, Scheduler};
 
 use crate::attempts::checkpoints::BackOffs;
 use crate::attempts::job_ends::CutTasks;
@@ -93,7 +93,7 @@ impl Queues {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Puts an open task back at the head of its queue, unless it has to wait for something else.
+    /// Puts an open task back into its queue, unless it has to wait for something else.
     pub fn requeue(
         &mut self,
         state: &DurableState,
@@ -114,7 +114,7 @@ impl Queues {
             return recovery.avoid(task, avoid);
         }
         if state.open.contains_key(&task) && !self.suspects.hold_back(&leases.tasks, task, avoid) {
-            self.enqueue(state, leases, task, QueueEnd::Front, avoid);
+            self.enqueue(state, leases, task, avoid);
         }
     }
 
@@ -124,11 +124,10 @@ impl Queues {
         state: &DurableState,
         leases: &mut Leases,
         task: TaskId,
-        end: QueueEnd,
         avoid: Option<ChildId>,
     ) {
         if let Some(class) = self.class_for(state, leases, task) {
-            leases.sched.enqueue(state.key(task), class, end, avoid);
+            leases.sched.enqueue(state.key(task), class, avoid);
         }
     }
 
@@ -234,7 +233,7 @@ impl Queues {
             } else if leases.tasks.holder_of(task).is_none()
                 && awaited_outputs.input_of(state, task).is_none()
             {
-                self.enqueue(state, leases, task, QueueEnd::Back, avoid);
+                self.enqueue(state, leases, task, avoid);
             }
         }
         // The journal does not say when the last task with `--delay` has started.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use muster_proto::{AttemptId, AttemptNo, Span, TaskId, Time};
-use muster_sched::{ChildId, QueueEnd, RunClock};
+use muster_sched::{ChildId, RunClock};
 
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
@@ -191,10 +191,8 @@ impl Attempts {
             .history
             .add(now, task, TaskEvent::Returned(attempt_no));
         leases.withdraw_successors(state, task);
-        // At the back, where it would be without a lease ahead.
         if !self.queues.is_recovering(task) && !state.is_dependent(task) {
-            self.queues
-                .enqueue(state, leases, task, QueueEnd::Back, None);
+            self.queues.enqueue(state, leases, task, None);
         }
     }
 }

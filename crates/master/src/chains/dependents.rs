@@ -14,7 +14,6 @@ use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Dependency, DependencyKind, MadeInput, TaskBody};
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::KnownState;
-use muster_sched::QueueEnd;
 
 use crate::attempts::Attempts;
 use crate::attempts::checkpoints::PROGRESS_BYTES;
@@ -320,12 +319,11 @@ pub(crate) fn await_or_enqueue(
     attempts: &mut Attempts,
     dependents: &mut Dependents,
     task: TaskId,
-    end: QueueEnd,
 ) {
     if !dependents.add(task, state.dependencies(task)) {
         attempts
             .queues
-            .enqueue(state, &mut attempts.leases, task, end, None);
+            .enqueue(state, &mut attempts.leases, task, None);
     }
 }
 

@@ -36,7 +36,10 @@ impl Machine for Master {
                 relation,
             } => match relation {
                 Relation::Child => self.connect_child(now, link, peer, out),
-                Relation::User => self.users.watchers.connect(link, Person::of(&peer)),
+                Relation::User => {
+                    self.views.pools.connect_user(link, &peer, None);
+                    self.users.watchers.connect(link, Person::of(&peer));
+                }
                 Relation::Parent => out.push(Output::Close {
                     link,
                     code: CloseCode::WrongRole,
@@ -190,7 +193,9 @@ impl Master {
                 if leases.children.child_at(link).is_none() {
                     self.attempts.queues.cut_tasks.workers.accept(&frame);
                 }
-                views.pools.set_reported(link, frame, &leases.children);
+                views
+                    .pools
+                    .set_reported(link, frame, &leases.children, &mut leases.sched);
             }
             Frame::Status(_) => views.queries.ask_status(now, link, &leases.children, out),
             Frame::StatusReply(reply) => views.queries.add_status(link, reply, &leases.children),

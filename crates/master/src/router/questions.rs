@@ -176,6 +176,7 @@ impl Master {
 
     fn status_view(&self) -> StatusView<'_> {
         StatusView {
+            core_times: &self.journal.core_times,
             phases: self.phase_view(),
             recovery: self.attempts.queues.recovery(),
             cut_tasks: &self.attempts.queues.cut_tasks,

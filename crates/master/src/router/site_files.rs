@@ -2,7 +2,7 @@
 
 use muster_proto::wire::{DataUnavailable, DataWritten, FoundData, ReadOutputReply, WriteFailure};
 use muster_proto::{Digest, LinkId, TaskId, Time};
-use muster_sched::{ChildId, QueueEnd, send_after};
+use muster_sched::{ChildId, send_after};
 
 use crate::attempts::live_tasks::TaskStage;
 use crate::chains::recompute::plan_recomputation;
@@ -139,8 +139,10 @@ impl Master {
         let Some(submitted) = plan_recomputation(state, variants, digest) else {
             return false;
         };
+        let key = state.key(submitted.first);
+        self.accept_tasks(now, submitted, out);
         // The tasks that need the output have waited already.
-        self.accept_tasks(now, submitted, QueueEnd::Front, out);
+        self.attempts.leases.sched.move_to_front(key);
         true
     }
 

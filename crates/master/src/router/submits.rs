@@ -9,7 +9,7 @@ use muster_proto::wire::{
     self, CloseCode, Frame, KeyedTasks, Retried, RetryChanged, Submit, SubmitRefusal, TaskGroup,
 };
 use muster_proto::{LinkId, TaskId, Time};
-use muster_sched::{QueueEnd, send_after, send_now};
+use muster_sched::{send_after, send_now};
 
 use crate::users::accept_submit::{
     Sender, accept_tasks, answer_known_session, check_submit, number_group,
@@ -99,23 +99,17 @@ impl Master {
         let variants = &mut self.attempts.queues.variants;
         let submitted = number_group(&mut self.journal, variants, sender, group, out);
         let first = submitted.first;
-        self.accept_tasks(now, submitted, QueueEnd::Back, out);
+        self.accept_tasks(now, submitted, out);
         self.users
             .watchers
             .watch_new_tasks(self.journal.state(), first);
     }
 
     /// Records tasks and puts them into their queue.
-    pub(super) fn accept_tasks(
-        &mut self,
-        now: Time,
-        submitted: Submitted,
-        end: QueueEnd,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn accept_tasks(&mut self, now: Time, submitted: Submitted, out: &mut Vec<Effect>) {
         let (journal, attempts) = (&mut self.journal, &mut self.attempts);
         let dependents = &mut self.chains.dependents;
-        accept_tasks(now, journal, attempts, dependents, submitted, end, out);
+        accept_tasks(now, journal, attempts, dependents, submitted, out);
     }
 
     /// Submits those tasks of a group that continue no earlier one. Returns the task of each key.

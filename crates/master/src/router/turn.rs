@@ -2,7 +2,7 @@
 
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::{TaskId, Time};
-use muster_sched::{PlacementProgress, QueueEnd};
+use muster_sched::PlacementProgress;
 
 use crate::attempts::Attempts;
 use crate::attempts::recall::recall_tasks;
@@ -144,7 +144,7 @@ impl Master {
                     outcomes.extend(self.accept_arrived(now, task, out));
                 } else if !queues.is_recovering(task) {
                     // One of an earlier epoch is released by the recovery.
-                    queues.enqueue(self.journal.state(), leases, task, QueueEnd::Back, None);
+                    queues.enqueue(self.journal.state(), leases, task, None);
                 }
             }
         }

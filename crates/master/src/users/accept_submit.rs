@@ -6,7 +6,7 @@ use muster_proto::machine::Output;
 use muster_proto::task::{Dependency, TaskBody, Template};
 use muster_proto::wire::{self, CloseCode, QueueSize, Submit, SubmitRefusal, TaskGroup};
 use muster_proto::{Capabilities, LinkId, TaskId, Time};
-use muster_sched::{QueueEnd, send_after};
+use muster_sched::send_after;
 
 use crate::attempts::Attempts;
 use crate::attempts::variants::Variants;
@@ -119,7 +119,6 @@ pub(crate) fn accept_tasks(
     attempts: &mut Attempts,
     dependents: &mut Dependents,
     submitted: Submitted,
-    end: QueueEnd,
     out: &mut Vec<Effect>,
 ) {
     let (template, first, count) = (submitted.template, submitted.first, submitted.tasks.len());
@@ -146,9 +145,9 @@ pub(crate) fn accept_tasks(
         let leases = &mut attempts.leases;
         leases.history.add(now, task, TaskEvent::Submitted);
         if is_plain {
-            leases.sched.enqueue(state.key(task), class, end, None);
+            leases.sched.enqueue(state.key(task), class, None);
         } else {
-            await_or_enqueue(state, attempts, dependents, task, end);
+            await_or_enqueue(state, attempts, dependents, task);
         }
     }
 }

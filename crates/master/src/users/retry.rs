@@ -6,7 +6,6 @@ use muster_proto::limits::{FAILED_TASK_AGE_MAX, TASK_NUMBER_MAX};
 use muster_proto::machine::Deadline;
 use muster_proto::task::{Checkpoint, FileRef};
 use muster_proto::{Digest, Span, TaskId, Time};
-use muster_sched::QueueEnd;
 
 use crate::attempts::Attempts;
 use crate::attempts::arrivals::Arrivals;
@@ -171,7 +170,7 @@ pub(crate) fn record_retried(
                 .history
                 .add(now, task, TaskEvent::SubmittedAgain(new));
             attempts.leases.history.add(now, new, TaskEvent::Submitted);
-            await_or_enqueue(journal.state(), attempts, dependents, new, QueueEnd::Back);
+            await_or_enqueue(journal.state(), attempts, dependents, new);
         }
     }
 }

@@ -239,7 +239,7 @@ impl Explainer<'_> {
             },
             WaitReason::NotServed => WaitCause::NotServed { is_call },
             WaitReason::Paced => WaitCause::Paced,
-            WaitReason::Behind { tasks } => WaitCause::Behind { tasks },
+            WaitReason::Behind(ahead) => ahead.into(),
             WaitReason::Quarantined { until } => WaitCause::Quarantined {
                 wait: until.since(now),
             },

@@ -1,7 +1,13 @@
 //! Reports the master's status, and finds the child that has the live output of a task.
 
+use std::collections::BTreeMap;
+
+use muster_proto::logs::core_times::CoreTimes;
+use muster_proto::peer::is_name;
 use muster_proto::reason::{NoteKind, Sentence};
-use muster_proto::wire::{Frame, OutputUnavailable, StatusReply, TaskCounts};
+use muster_proto::served_people::OWNER;
+use muster_proto::sort::IndexSort as _;
+use muster_proto::wire::{Frame, OutputUnavailable, PersonUsage, StatusReply, TaskCounts};
 use muster_proto::{LinkId, Role, TaskId, Time, WallStart};
 use muster_sched::{PoolTracker, SiteReplies, UserAnswer, host_notes};
 
@@ -25,6 +31,7 @@ pub(crate) struct StatusView<'a> {
     pub pools: &'a PoolTracker,
     pub owner: Option<&'a str>,
     pub wall: WallStart,
+    pub core_times: &'a CoreTimes,
 }
 
 impl StatusView<'_> {
@@ -75,6 +82,7 @@ impl StatusView<'_> {
             .collect();
         StatusReply {
             standby: None,
+            people: self.people().into(),
             activity,
             epoch: state.epoch.0,
             rss_bytes: 0,
@@ -96,6 +104,28 @@ impl StatusView<'_> {
             pools: self.pools.summaries().into(),
         }
         .cut()
+    }
+
+    /// Returns the people who have tasks or have had any. People with open tasks come first.
+    fn people(&self) -> Vec<PersonUsage> {
+        let mut people: BTreeMap<&str, PersonUsage> = BTreeMap::new();
+        for (name, time) in self.core_times.iter() {
+            people.entry(name).or_default().core_time = time;
+        }
+        for (name, (queued, running)) in self.phases.leases.sched.tasks_by_person() {
+            let person = people
+                .entry(if name.is_empty() { OWNER } else { name })
+                .or_default();
+            person.queued += queued;
+            person.running += running;
+        }
+        let named = people.into_iter().map(|(name, usage)| PersonUsage {
+            name: name.to_owned(),
+            ..usage
+        });
+        let mut people = Vec::from_iter(named.filter(|person| is_name(&person.name)));
+        people.index_sort_by_key(|person| person.queued + person.running == 0);
+        people
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::logs::load_history::LoadSample;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::logs::task_work::TaskWork;
@@ -69,6 +70,8 @@ pub enum LogEvent {
         first: TaskId,
         /// Their number.
         count: u64,
+        /// The person who has submitted them, if that person was invited.
+        submitter: Option<String>,
     },
     /// Tasks were handed to a worker or foreman.
     Started {
@@ -155,6 +158,7 @@ impl TaskWithOutcome {
     pub fn record(&self, ended_ms: Option<u64>) -> TaskRecord {
         let mut record = TaskRecord::ended(&self.outcome, &self.argv, ended_ms);
         record.category.clone_from(&self.template.category);
+        record.submitter.clone_from(&self.template.submitter);
         record.batch_job.clone_from(&self.template.batch_job);
         record.cores_milli = self.template.resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
@@ -175,11 +179,31 @@ impl TaskWithOutcome {
 }
 
 impl LogEntry {
+    /// Adds the core time of the tasks that end with this entry.
+    pub(crate) fn add_core_time(&self, sums: &mut CoreTimes) {
+        let LogEvent::Ended(tasks) = &self.event else {
+            return;
+        };
+        for TaskWithOutcome {
+            outcome, template, ..
+        } in tasks
+        {
+            if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
+                sums.add(
+                    template.submitter.as_deref(),
+                    template.resources.cores_milli,
+                    ran.measured.wall,
+                );
+            }
+        }
+    }
+
     /// Returns the log entry for `event`, the record `lsn`, which has not been applied to `state` yet.
     pub(crate) fn of(state: &DurableState, lsn: Lsn, event: &MasterEvent) -> Option<LogEntry> {
         let event = match event {
             MasterEvent::Submitted(submitted) => LogEvent::Submitted {
                 first: submitted.first,
+                submitter: state.submitters.of(submitted.first).map(str::to_owned),
                 count: submitted.tasks.len() as u64,
             },
             MasterEvent::Accounted(outcomes) => {

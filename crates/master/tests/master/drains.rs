@@ -99,7 +99,7 @@ fn a_worker_gets_no_task_that_would_outlast_it() {
 }
 
 #[test]
-fn pools_get_shares_of_the_waiting_tasks_and_those_of_a_drained_site_none() {
+fn s4_every_site_that_is_not_drained_hears_of_all_waiting_tasks() {
     let mut harness = Harness::new();
     let sites = ["campus", "lab"].map(|site| {
         harness.connect(&Peer {
@@ -126,7 +126,7 @@ fn pools_get_shares_of_the_waiting_tasks_and_those_of_a_drained_site_none() {
             tasks.map(|tasks| tasks.count).sum::<u64>()
         })
     };
-    assert_eq!(ask(&mut harness), [15, 15]);
+    assert_eq!(ask(&mut harness), [30, 30]);
     let window = DrainWindow {
         name: "lab".to_owned(),
         begins_ms: now_ms(&harness),

@@ -16,7 +16,8 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     let carol = harness.connect(&peer(Role::Submitter, "carol"));
     harness.submit_as(carol, 8, 1, template(0), 2);
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 8));
-    let attempts = harness.take_assigned(worker);
+    let mut attempts = harness.take_assigned(worker);
+    attempts.sort_unstable();
     [0, 1, 4]
         .into_iter()
         .for_each(|at| harness.succeed(worker, attempts[at]));

@@ -28,7 +28,7 @@ pub struct PoolOptions {
     /// Workers at least, whether tasks wait or not
     #[arg(long, value_name = "N", default_value_t = 0)]
     min_workers: u32,
-    /// Jobs in the batch queue at a time; more if it is slow
+    /// Jobs in the batch queue until the first worker has connected
     #[arg(long, value_name = "N", default_value_t = 2)]
     backlog: u32,
     /// Time after which a job that has not started is cancelled, and other pools get their turn

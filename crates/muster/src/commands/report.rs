@@ -58,6 +58,7 @@ pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
         ("totals", tables::totals(&history, prediction)),
         ("categories", tables::summary(&history)),
         ("sites", tables::sites(&history)),
+        ("people", history.people.table()),
         ("attempts", tables::attempts(&history)),
         ("failures", tables::failures(&history)),
         ("slowest", tables::slowest(&history)),

@@ -79,7 +79,7 @@ pub fn jobs_of(
                 category: rule.category.to_string(),
                 cores: needs.cores.unwrap_or(1).clamp(1, 10_000) as u32,
                 memory_bytes: needs.memory.unwrap_or(0).saturating_mul(1_000_000),
-                priority: 0,
+                ..JobKind::default()
             },
             job: ListedTask {
                 run_time: Span(us.unwrap_or(0)),

@@ -13,6 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use muster_master::{LISTED_MAX, LogEntry, LogEvent};
+use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::logs::event::Event;
 use muster_proto::logs::load_history::{LoadHistory, LoadSample};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
@@ -48,6 +49,11 @@ struct IndexedLine {
     lsn: u64,
     task: Option<TaskId>,
     state: Option<TaskState>,
+    submitter: Option<String>,
+    #[serde(default)]
+    cores_milli: u32,
+    #[serde(default)]
+    wall: muster_proto::Span,
     ended_ms: Option<u64>,
     first: Option<TaskId>,
     count: Option<u64>,
@@ -78,6 +84,8 @@ pub(super) struct EventLog {
     drop_at: u64,
     index: Index,
     summary: Summary,
+    /// The core time of the tasks that the file had when it was read.
+    pub core_times: CoreTimes,
     /// Lines that could not be written yet.
     unwritten: Vec<u8>,
     /// The journal's record of the last line.
@@ -102,6 +110,7 @@ impl EventLog {
             drop_at: bytes_max,
             index: Index::default(),
             summary: Summary::default(),
+            core_times: CoreTimes::default(),
             unwritten: Vec::new(),
             logged: Lsn(0),
             logged_tasks: BTreeSet::new(),
@@ -125,6 +134,7 @@ impl EventLog {
     /// Reads which tasks the file has, and cuts an incomplete last line. Returns the time of the first line.
     fn read_index(&mut self) -> io::Result<Option<u64>> {
         (self.bytes, self.index, self.summary) = (0, Index::default(), Summary::default());
+        self.core_times = CoreTimes::default();
         let mut first = None;
         let mut reader = BufReader::new(File::open(&self.path)?);
         let mut line = Vec::new();
@@ -139,6 +149,8 @@ impl EventLog {
                 (TASK_ENDED, Some(task), ..) => {
                     self.index.add_ended(task, &(start..self.bytes));
                     self.logged_tasks.insert(task);
+                    self.core_times
+                        .add(found.submitter.as_deref(), found.cores_milli, found.wall);
                     if found.state == Some(TaskState::Failed) {
                         self.summary.add_line(&line);
                     }
@@ -178,12 +190,17 @@ impl EventLog {
         self.begin_record(entry.lsn);
         let (lsn, now_ms) = (entry.lsn.0, (!entry.is_replayed).then_some(at_ms));
         match &entry.event {
-            LogEvent::Submitted { first, count } => {
+            LogEvent::Submitted {
+                first,
+                count,
+                submitter,
+            } => {
                 self.index.add_submit(*first, *count, now_ms);
                 let event = Event::TasksSubmitted {
                     first: Some(*first),
                     count: *count,
                     submitted_ms: now_ms,
+                    submitter: submitter.clone(),
                 };
                 self.append(lsn, &event);
             }
@@ -537,7 +554,14 @@ mod tests {
         let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
         for (lsn, first, count) in [(1, 1, 2), (2, 3, 5)] {
             let first = TaskId(first);
-            let submitted = entry(lsn, LogEvent::Submitted { first, count });
+            let submitted = entry(
+                lsn,
+                LogEvent::Submitted {
+                    submitter: None,
+                    first,
+                    count,
+                },
+            );
             log.add(&submitted, wall_ms()).expect("a disk");
         }
         log.add(&ended(3, 2..9), wall_ms()).expect("a disk");

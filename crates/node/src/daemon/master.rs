@@ -167,7 +167,7 @@ pub(super) async fn run_primary(
     let master = Master::new(clock.now(), config, files.iter().copied(), events);
     let digests = files.into_iter().map(|it| it.digest);
     store.distrust(digests.filter(|it| !master.state().is_referenced(*it)));
-    let master = configure(master, clock, options, owner.clone());
+    let master = configure(master, clock, options, owner.clone(), event_log.as_ref());
     let primary = primary_config(options, &master, &config, &role);
     // The masters of programs and of single commands have a new id at each start.
     let is_standing = process.kind == MasterKind::Daemon && options.register.is_some();
@@ -395,7 +395,16 @@ async fn master_config(
 }
 
 /// Applies the options that are no part of a master's start.
-fn configure(master: Master, clock: Clock, options: &MasterOptions, owner: String) -> Master {
+fn configure(
+    mut master: Master,
+    clock: Clock,
+    options: &MasterOptions,
+    owner: String,
+    event_log: Option<&EventLog>,
+) -> Master {
+    if let Some(log) = event_log {
+        master.add_logged_core_times(&log.core_times);
+    }
     master
         .with_project(options.project.clone(), owner)
         .with_pool_table()

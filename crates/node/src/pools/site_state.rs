@@ -116,6 +116,12 @@ impl SiteLoad {
                 .flat_map(|(definition, pool)| pool.explained_ends(definition))
                 .take(BATCH_MAX)
                 .collect(),
+            retiring: (self.pools.values())
+                .flat_map(|(definition, pool)| {
+                    pool.retired_jobs().map(|job| definition.job_name(job))
+                })
+                .take(BATCH_MAX)
+                .collect(),
             growable: (self.pools.values())
                 .filter_map(|(definition, _)| definition.growable())
                 .take(POOLS_MAX)

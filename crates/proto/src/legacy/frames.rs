@@ -372,6 +372,7 @@ fn decode_assign(payload: &[u8]) -> Result<Frame, DecodeError> {
             body: body.into(),
         });
     Ok(Assign {
+        scarce: Vec::new(),
         master,
         epoch,
         templates,

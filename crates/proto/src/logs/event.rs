@@ -20,6 +20,8 @@ pub enum Event {
         first: Option<TaskId>,
         count: u64,
         submitted_ms: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        submitter: Option<String>,
     },
     TasksStarted {
         site: String,

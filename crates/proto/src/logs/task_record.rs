@@ -85,7 +85,7 @@ pub struct TaskRecord {
     /// Whether it is open and its attempts continue each other, or has ended and a retry can continue it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_checkpoints: bool,
-    /// The invited person who has submitted it, while it is open.
+    /// The invited person who has submitted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitter: Option<String>,
     /// Its phase while it is open, as far as that is known.

@@ -35,7 +35,7 @@ pub struct TaskWork {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LoggedSettings {
-    /// Priority, retries, stragglers and algorithm.
+    /// Priority, time limit, retries, stragglers and algorithm.
     pub policy: Policy,
     /// Whether a straggler runs a second time.
     pub speculation: bool,
@@ -43,6 +43,8 @@ pub struct LoggedSettings {
     pub running_max: Option<u32>,
     /// The memory that each task has asked for.
     pub memory_bytes: u64,
+    /// The GPUs that each task has asked for.
+    pub gpus: u32,
 }
 
 /// A number that is equal for equal contents, and their bytes.
@@ -67,10 +69,8 @@ impl TaskWork {
         let returned = ran.iter().flat_map(|it| it.travelling()).chain(direct);
         let staying = outputs().filter(|it| it.location.is_at_site());
         let settings = LoggedSettings {
-            policy: Policy {
-                wall_max: None,
-                ..template.policy.clone()
-            },
+            policy: template.policy.clone(),
+            gpus: template.resources.gpus,
             speculation: template.speculation,
             running_max: template.running_max,
             memory_bytes: template.resources.memory_bytes,

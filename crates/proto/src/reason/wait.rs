@@ -88,6 +88,31 @@ pub enum WaitCause {
     HostsFail { wait: Span },
     /// It has used up a whole `job`, and no worker has more.
     NoLargerJob { job: crate::wire::JobEnd },
+    /// Like `Behind`, if some of the tasks `ahead` have a higher priority or another submitter.
+    BehindOthers { ahead: TasksAhead },
+}
+
+/// The queued tasks of a project that are served before a task, by the reason.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TasksAhead {
+    /// The tasks with a higher priority.
+    pub higher_priority: u64,
+    /// The earlier tasks of the same person and priority.
+    pub earlier: u64,
+    /// The tasks of other people at the same priority, with which the task's submitter takes turns.
+    pub of_other_people: u64,
+}
+
+impl From<TasksAhead> for WaitCause {
+    fn from(ahead: TasksAhead) -> WaitCause {
+        if ahead.higher_priority == 0 && ahead.of_other_people == 0 {
+            WaitCause::Behind {
+                tasks: ahead.earlier,
+            }
+        } else {
+            WaitCause::BehindOthers { ahead }
+        }
+    }
 }
 
 impl From<WaitCause> for Wait {
@@ -102,6 +127,9 @@ impl From<WaitCause> for Wait {
 impl WaitCause {
     /// Whether the task only waits for its turn.
     pub fn is_turn(&self) -> bool {
-        matches!(self, WaitCause::Behind { .. } | WaitCause::Next)
+        matches!(
+            self,
+            WaitCause::Behind { .. } | WaitCause::BehindOthers { .. } | WaitCause::Next
+        )
     }
 }

@@ -9,7 +9,7 @@ use super::failure_text::{binary_bytes, describe_used_job};
 use super::note_text::{RAISE_RESOURCE, describe_project_resources};
 use super::quantity::counted;
 use crate::legacy::sentences::SERVER_REFUSED;
-use crate::reason::{Wait, WaitCause};
+use crate::reason::{TasksAhead, Wait, WaitCause};
 
 impl Display for Wait {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -121,6 +121,7 @@ impl Display for WaitCause {
             WaitCause::Behind { tasks } => {
                 write!(f, "it is queued behind {}", counted(tasks, "other task"))
             }
+            WaitCause::BehindOthers { ahead } => write!(f, "{ahead}"),
             WaitCause::Next => f.write_str("all suitable workers are busy"),
             WaitCause::NoDiskSpace { bytes } => write!(
                 f,
@@ -142,5 +143,34 @@ impl Display for WaitCause {
                 describe_used_job(job)
             ),
         }
+    }
+}
+
+impl fmt::Display for TasksAhead {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut before = Vec::new();
+        if self.higher_priority > 0 {
+            before.push(format!(
+                "{} with a higher priority",
+                counted(self.higher_priority, "task")
+            ));
+        }
+        if self.earlier > 0 {
+            before.push(format!(
+                "{} of the same person",
+                counted(self.earlier, "earlier task")
+            ));
+        }
+        let mut parts = Vec::new();
+        if !before.is_empty() {
+            parts.push(format!("is queued behind {}", before.join(" and ")));
+        }
+        if self.of_other_people > 0 {
+            parts.push(format!(
+                "takes turns with {} of other people",
+                counted(self.of_other_people, "queued task")
+            ));
+        }
+        write!(f, "it {}", parts.join(", and "))
     }
 }

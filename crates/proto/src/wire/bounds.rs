@@ -147,6 +147,8 @@ impl Bounded for StatusReply {
         let mut caches = below.chain([&*self.cache]);
         // A foreman may serve more links than a batch has elements; the frame's length bounds them.
         links
+            && self.people.len() <= crate::limits::PEOPLE_LISTED_MAX
+            && self.people.iter().all(|person| is_name(&person.name))
             && self.notes.iter().all(Bounded::within)
             && pools::are_within(&self.pools)
             && self
@@ -196,6 +198,7 @@ impl Bounded for Assign {
     fn within(&self) -> bool {
         all(&self.tasks)
             && all(&self.templates)
+            && all(&self.scarce)
             && self.tasks.iter().all(|task| task.body.within())
             && self.templates.iter().all(|(_, template)| template.within())
     }

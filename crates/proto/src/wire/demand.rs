@@ -10,8 +10,8 @@ use crate::limits::{
 };
 use crate::peer::is_name;
 use crate::resources::Resources;
-use crate::tagged_fields;
 use crate::time::Span;
+use crate::{MasterId, TaskId, tagged_fields};
 
 /// The number of workers that the pools of a user or foreman can still start. The reply is [`Demand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +62,13 @@ pub struct WaitingTasks {
     pub excluded: Vec<String>,
     /// The time that a worker must have left.
     pub time_need: Option<TimeNeed>,
+    /// The master of their project. With `priority`, `submitter` and `first`, it gives their place
+    /// in the order of service.
+    pub master: MasterId,
+    /// Their priority.
+    pub priority: i32,
+    /// The first of these tasks in the queue.
+    pub first: TaskId,
 }
 
 tagged_fields!(WaitingTasks {
@@ -74,7 +81,10 @@ tagged_fields!(WaitingTasks {
         submitter,
         place,
         excluded,
-        time_need
+        time_need,
+        master,
+        priority,
+        first
     ],
 });
 
@@ -99,6 +109,9 @@ impl WaitingTasks {
             span: self.time_limit().unwrap_or_default(),
             count: 0,
             is_estimate: false,
+            master: MasterId::default(),
+            priority: 0,
+            first: TaskId::default(),
             ..self.clone()
         }
     }

@@ -307,12 +307,15 @@ pub struct Assign {
     pub templates: Vec<(TemplateId, Arc<Template>)>,
     /// The tasks.
     pub tasks: Vec<Assigned>,
+    /// The tasks among them that need workers which are scarce in the federation. A site with only
+    /// such workers cannot know that.
+    pub scarce: Vec<TaskId>,
 }
 
 tagged_fields!(Assign {
     fixed: [master, epoch, templates, tasks],
     required: [],
-    ignorable: [],
+    ignorable: [scarce],
 });
 
 /// An assigned task.

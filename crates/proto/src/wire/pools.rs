@@ -24,12 +24,14 @@ pub struct Pools {
     pub ended: Vec<EndedPoolJob>,
     /// Its pools that may ask for more time or memory; at most [`POOLS_MAX`].
     pub growable: Vec<GrowablePool>,
+    /// The names of its jobs whose workers should get no more tasks; at most [`BATCH_MAX`].
+    pub retiring: Vec<String>,
 }
 
 tagged_fields!(Pools {
     fixed: [pools],
     required: [],
-    ignorable: [notes, paused, ended, growable],
+    ignorable: [notes, paused, ended, growable, retiring],
     kinds: note_kinds of notes,
 });
 
@@ -81,6 +83,7 @@ impl Pools {
             && self.paused.len() <= POOLS_MAX
             && self.paused.iter().all(|pool| is_name(pool))
             && self.ended.len() <= BATCH_MAX
+            && self.retiring.len() <= BATCH_MAX
             && self.growable.len() <= POOLS_MAX
             && self.notes.len() <= POOL_NOTES_MAX
             && self.notes.iter().all(is_within)

@@ -5,7 +5,7 @@ use thin_vec::ThinVec;
 
 use crate::digest::Digest;
 use crate::ids::MasterId;
-use crate::limits::BODY_BYTES_MAX;
+use crate::limits::{BODY_BYTES_MAX, PEOPLE_LISTED_MAX};
 use crate::peer::Peer;
 use crate::phase::PhaseCounts;
 use crate::protection::Protection;
@@ -58,6 +58,21 @@ pub struct StatusReply {
     pub standby: Option<Box<StandbyStatus>>,
     /// The tasks by phase and the sites that have them; none from an earlier release.
     pub activity: Option<Box<ActivitySummary>>,
+    /// The people who have tasks in a master's project; at most [`PEOPLE_LISTED_MAX`].
+    pub people: ThinVec<PersonUsage>,
+}
+
+/// The tasks of one person in a project, at all sites.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PersonUsage {
+    /// The person's name, or `owner`.
+    pub name: String,
+    /// The tasks that wait for a slot.
+    pub queued: u64,
+    /// The tasks that have a slot.
+    pub running: u64,
+    /// Run time times requested cores, for the ended tasks in the event log.
+    pub core_time: Span,
 }
 
 tagged_fields!(StatusReply {
@@ -71,7 +86,8 @@ tagged_fields!(StatusReply {
         protection,
         pool_notes,
         standby,
-        activity
+        activity,
+        people
     ],
     kinds: note_kinds of notes,
 });
@@ -136,6 +152,12 @@ impl StatusReply {
         let mut bytes: usize = pools
             .map(|pool| pool.site.len() + pool.name.len() + 64)
             .sum();
+        self.people.truncate(PEOPLE_LISTED_MAX);
+        bytes += self
+            .people
+            .iter()
+            .map(|person| person.name.len() + 32)
+            .sum::<usize>();
         // Version 9 gets some texts twice.
         bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();
         let sites = self.activity.iter().flat_map(|it| &it.sites);

@@ -149,6 +149,7 @@ fn assignment() -> Assign {
         },
     };
     Assign {
+        scarce: Vec::new(),
         master: MASTER,
         epoch: Epoch(2),
         templates: vec![(TemplateId(1), template())],

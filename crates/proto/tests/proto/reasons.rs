@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use muster_proto::TaskId;
 use muster_proto::limits::{EXPLAINED_BYTES_MAX, EXPLAINED_MAX, FRAME_BYTES_MAX, KIND_BYTES_MAX};
-use muster_proto::reason::{CurrentState, Explanation, Kinds, Note, NoteKind, Sentence, WaitCause};
+use muster_proto::reason::{
+    CurrentState, Explanation, Kinds, Note, NoteKind, Sentence, TasksAhead, WaitCause,
+};
 use muster_proto::tagged;
 use muster_proto::wire::{
     Answer, ExplainReply, Frame, FrameKind, Header, InspectReply, Overview, PoolNote, Pools,
@@ -38,8 +40,28 @@ fn the_samples_lack_no_kind_of_note_or_wait() {
     }
     assert!(is_variant::<NoteKind>(note_kinds().len() - 1));
     assert!(!is_variant::<NoteKind>(note_kinds().len()));
-    assert!(is_variant::<WaitCause>(wait_causes().len() - 1));
-    assert!(!is_variant::<WaitCause>(wait_causes().len()));
+    // `BehindOthers` is newer than the golden frames, and has the next test.
+    assert!(is_variant::<WaitCause>(wait_causes().len()));
+    assert!(!is_variant::<WaitCause>(wait_causes().len() + 1));
+}
+
+#[test]
+fn a_wait_behind_priorities_and_people_names_each_and_survives_the_wire() {
+    let ahead = TasksAhead {
+        higher_priority: 1,
+        earlier: 2,
+        of_other_people: 3,
+    };
+    assert_eq!(
+        ahead.to_string(),
+        "it is queued behind 1 task with a higher priority and 2 earlier tasks of the same person, \
+         and takes turns with 3 queued tasks of other people"
+    );
+    let line = state_of_t7(CurrentState::Waiting(WaitCause::from(ahead).into()));
+    let frame = Frame::from(ExplainReply {
+        lines: vec![line.into()],
+    });
+    assert_eq!(decoded(&encoded(&frame)), Some(frame));
 }
 
 #[test]

@@ -231,6 +231,7 @@ pub fn second_samples() -> Vec<Frame> {
     });
     vec![
         Frame::from(Assign {
+            scarce: Vec::new(),
             master: MASTER,
             epoch: Epoch(2),
             templates: vec![(TemplateId(1), Arc::clone(&template))],
@@ -280,6 +281,7 @@ pub fn third_samples() -> Vec<Frame> {
     };
     vec![
         Frame::from(Assign {
+            scarce: Vec::new(),
             master: MASTER,
             epoch: Epoch(2),
             templates: vec![(TemplateId(1), Arc::clone(&template))],
@@ -550,6 +552,7 @@ fn assign() -> Frame {
         body,
     };
     Frame::from(Assign {
+        scarce: Vec::new(),
         master: MASTER,
         epoch: Epoch(2),
         templates: every

@@ -50,6 +50,7 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&Predictio
                 tables::totals(history, prediction),
                 tables::summary(history),
                 tables::sites(history),
+                history.people.table(),
             ],
         ),
         section("Run times", [run_times.draw("run-times").html()]),

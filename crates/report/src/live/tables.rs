@@ -2,15 +2,39 @@
 
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
+use muster_proto::served_people::OWNER;
 use muster_proto::wire::{
     CacheStatus, PoolTime, SiteActivity, StatusReply, SubmitProgress, WorkerInfo, pool_of_worker,
 };
 use muster_proto::{Span, TaskId};
 
 use super::LiveProject;
-use crate::amounts::{about, bytes, count, percent, seconds};
+use crate::amounts::{about, bytes, count, number, percent, seconds};
 use crate::history::pool_label;
 use crate::table::Table;
+
+/// Returns the tasks and the core-hours of each person, unless the owner is alone.
+pub fn people(status: &StatusReply) -> Option<Table> {
+    let columns = ["person", "queued", "running", "core-hours"];
+    let mut table = Table::new(
+        "Each person, at all sites; core-hours count ended tasks",
+        columns,
+    );
+    for person in &status.people {
+        let hours = person.core_time.as_secs_f64() / 3_600.0;
+        table.push([
+            person.name.clone(),
+            count(person.queued),
+            count(person.running),
+            number(hours),
+        ]);
+    }
+    status
+        .people
+        .iter()
+        .any(|person| person.name != OWNER)
+        .then_some(table)
+}
 
 /// The workers and the tasks of each site.
 pub fn sites(sites: &[SiteActivity]) -> Table {

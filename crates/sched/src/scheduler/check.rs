@@ -31,21 +31,21 @@ impl Scheduler {
             for task in self.tasks.iter(&class.queue) {
                 let task = self.tasks.get(task);
                 assert_eq!(task.class, number, "a task waits in the queue of its class");
-                let SchedulingState::Ready { arrival, .. } = task.state else {
+                let SchedulingState::Ready { position, .. } = task.state else {
                     panic!("only ready tasks wait")
                 };
-                assert!(arrival > last, "a queue is in order of arrival");
-                last = arrival;
+                assert!(position >= last, "a queue is sorted");
+                last = position;
                 ready += 1;
             }
             if let Some(rank) = self.rank(number) {
                 assert!(
-                    self.service_order.contains(&rank),
+                    self.order.all().contains(&rank),
                     "a class with ready tasks is served"
                 );
                 assert_eq!(
-                    self.open_order.contains(&rank),
-                    !self.parked.contains(&number),
+                    self.order.open().contains(&rank),
+                    !self.order.parked().contains(&number),
                     "a class is placed unless it is parked"
                 );
                 ranks += 1;
@@ -67,7 +67,7 @@ impl Scheduler {
         assert_eq!(ready, self.counts.ready, "ready tasks are counted");
         assert_eq!(
             ranks,
-            self.service_order.len(),
+            self.order.all().len(),
             "only classes with ready tasks are served"
         );
     }

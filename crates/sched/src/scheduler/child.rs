@@ -20,7 +20,7 @@ use super::class::ClassTable;
 use super::host_faults::HostRecord;
 use super::quarantine::Health;
 use super::recall::SiteBacklog;
-use super::resource_sum::ResourceSum;
+use super::resource_sum::{Occupancy, ResourceSum};
 use super::run_times::RunTimes;
 use super::task_table::TaskList;
 use crate::small_map::SmallMap;
@@ -115,11 +115,6 @@ impl ClassLeases {
     pub fn has_few_prefetched(&self) -> bool {
         self.prefetched < self.slots
     }
-
-    /// Whether as many tasks run at the child as it could ever run at once.
-    pub fn has_all_slots(&self) -> bool {
-        self.running >= self.slots
-    }
 }
 
 /// A child.
@@ -147,18 +142,19 @@ pub(super) struct Child {
     pub number: u32,
     /// Whether no work may be given to it at present.
     pub is_paused: bool,
+    /// Whether its pool waits for it to become idle, in order to cancel its job.
+    pub is_retiring: bool,
     pub shapes: Vec<(Resources, u32)>,
     /// The number of one-core tasks for which the shapes have room.
     pub core_slots: u32,
     /// The sum of the shapes.
     total: ResourceSum,
     /// The sum of the running leases.
-    used: ResourceSum,
+    used: Occupancy,
     /// The workers among `shapes` that have counted resources.
     pub counted_workers: Vec<(CountedWorker, u32)>,
-    /// The sum of their counted resources, and of those of the running leases.
+    /// The sum of their counted resources.
     counted_total: Counted,
-    counted_used: Counted,
     by_class: SmallMap<u32, ClassLeases>,
     prefetched: u32,
     prefetched_ns: u64,
@@ -198,13 +194,13 @@ impl Child {
             offering_since: joined,
             number,
             is_paused: false,
+            is_retiring: false,
             shapes: Vec::new(),
             core_slots: 0,
             total: ResourceSum::default(),
-            used: ResourceSum::default(),
+            used: Occupancy::default(),
             counted_workers: Vec::new(),
             counted_total: Counted::NONE,
-            counted_used: Counted::NONE,
             by_class: SmallMap::new(),
             prefetched: 0,
             prefetched_ns: 0,
@@ -248,6 +244,12 @@ impl Child {
         slots(&self.shapes, &self.counted_workers, request)
     }
 
+    /// Returns [`Child::slots`] for a class, from the cache if possible.
+    pub fn class_slots(&self, class: u32, request: &Request) -> u32 {
+        let cached = self.by_class.get(class);
+        cached.map_or_else(|| self.slots(request), |leases| leases.slots)
+    }
+
     /// Returns the number of its leases of a class that are assumed to run.
     pub fn running_count(&self, class: u32) -> u32 {
         self.by_class.get(class).map_or(0, |leases| leases.running)
@@ -275,11 +277,10 @@ impl Child {
         }
     }
 
-    /// Whether it can start a task of `class` at once.
+    /// Whether it has room to start a task of `class` at once. The caller checks its eligibility.
     pub fn has_free_slot(&mut self, class: u32, request: &Request) -> bool {
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
         running < slots
-            && !self.excluded.contains(&class)
             && self.health.allows_lease(self.leases.length)
             && self.has_room_for(request)
             && self.leases.length < LEASES_PER_CHILD_MAX
@@ -308,7 +309,7 @@ impl Child {
         share: u64,
         has_several_masters: bool,
     ) -> bool {
-        if self.excluded.contains(&class) || !self.health.allows_lease(self.leases.length) {
+        if !self.health.allows_lease(self.leases.length) {
             return false;
         }
         let all_ns = self.prefetched_ns;
@@ -349,7 +350,7 @@ impl Child {
         let leases = self.class_leases(class, request);
         if fits && leases.running < leases.slots {
             leases.running += 1;
-            self.occupy(request);
+            self.used.add(request);
             return true;
         }
         // A task of unknown run time may take all the time there is.
@@ -381,7 +382,6 @@ impl Child {
         // If it was one that waited, another takes its place, and the counts are right again.
         leases.running -= 1;
         self.used.subtract(request);
-        self.counted_used.subtract(&request.counted, 1);
         classes.change_running(class, 0, 1);
         self.start_prefetched(classes);
     }
@@ -401,11 +401,11 @@ impl Child {
         for (shape, count) in &self.shapes {
             self.total.add(&(*shape).into(), *count);
         }
-        (self.counted_total, self.counted_used) = (Counted::NONE, Counted::NONE);
+        self.counted_total = Counted::NONE;
         for (worker, count) in &self.counted_workers {
             self.counted_total.add(&worker.counted, *count);
         }
-        self.used = ResourceSum::default();
+        self.used = Occupancy::default();
         self.by_class
             .retain(|_, leases| leases.running + leases.prefetched > 0);
         let mut by_class = std::mem::take(&mut self.by_class);
@@ -426,15 +426,6 @@ impl Child {
         self.by_class.remove(class);
         self.excluded.remove(&class);
         self.host_records.remove(class);
-    }
-
-    /// The classes of its running leases.
-    pub fn running_classes(&self) -> impl Iterator<Item = u32> {
-        let running = self
-            .by_class
-            .iter()
-            .filter(|(_, leases)| leases.running > 0);
-        running.map(|(class, _)| class)
     }
 
     /// The numbers of leases of each class that wait there for others to end.
@@ -475,23 +466,28 @@ impl Child {
 
     /// Cores that no running lease asks for, in thousandths.
     pub fn free_cores_milli(&self) -> u64 {
-        self.total.cores_milli - self.used.cores_milli
+        self.total.cores_milli - self.used.sum.cores_milli
+    }
+
+    /// Returns what its running leases occupy.
+    pub fn used(&self) -> &Occupancy {
+        &self.used
     }
 
     /// Whether a request fits beside the running leases.
-    #[inline]
     fn has_room_for(&self, request: &Request) -> bool {
-        self.used.leaves_room_for(&self.total, request)
+        self.has_room_beside(&self.used, request)
+    }
+
+    /// Whether a request would fit if `used` were occupied.
+    #[inline]
+    pub fn has_room_beside(&self, used: &Occupancy, request: &Request) -> bool {
+        used.sum.leaves_room_for(&self.total, request)
             && (request.counted.is_empty()
                 || request
                     .counted
-                    .times_beside(&self.counted_used, &self.counted_total)
+                    .times_beside(&used.counted, &self.counted_total)
                     > 0)
-    }
-
-    fn occupy(&mut self, request: &Request) {
-        self.used.add(request, 1);
-        self.counted_used.add(&request.counted, 1);
     }
 
     /// Counts a prefetched lease as running. Returns whether there was one that fits.
@@ -504,7 +500,7 @@ impl Child {
         }
         self.remove_prefetched(class);
         self.class_leases(class, request).running += 1;
-        self.occupy(request);
+        self.used.add(request);
         classes.change_running(class, 1, 0);
         classes.change_waiting(class, 0, 1);
         true
@@ -598,8 +594,11 @@ impl Child {
             (self.prefetched, self.prefetched_ns),
             "prefetched leases are counted"
         );
-        assert_eq!(used, self.used, "running leases are counted");
-        let shapes_hold = self.used.leaves_room_for(&self.total, &Request::default());
+        assert_eq!(used, self.used.sum, "running leases are counted");
+        let shapes_hold = self
+            .used
+            .sum
+            .leaves_room_for(&self.total, &Request::default());
         assert!(shapes_hold, "running leases fit the shapes together");
     }
 }

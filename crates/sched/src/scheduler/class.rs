@@ -1,6 +1,5 @@
 //! Classes: tasks with equal requirements wait in one queue, however many there are.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -15,8 +14,10 @@ use rustc_hash::FxBuildHasher;
 
 use super::child_table::ChildRef;
 use super::placement::SlotKind;
-use super::shares::Shares;
-use super::task_table::TaskList;
+use super::resource_sum::ResourceSum;
+use super::scarcity::Supply;
+use super::shares::{Share, Shares};
+use super::task_queue::TaskQueue;
 
 /// The number of a class, from [`crate::Scheduler::acquire_class`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -106,16 +107,6 @@ impl ClassSpec {
     }
 }
 
-/// A class's position in the order of service of its master: by priority, then by the arrival of its first task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rank {
-    /// The number of the master.
-    pub master: u32,
-    pub priority: Reverse<i32>,
-    pub arrival: u64,
-    pub class: u32,
-}
-
 /// A running attempt that may become a straggler; the longest running comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct WatchedAttempt {
@@ -132,11 +123,13 @@ pub(super) struct Class {
     /// What a child's release must be able to do for any of its tasks.
     pub needs: Capabilities,
     pub category: u32,
-    /// The number of its master.
+    /// The numbers of the shares of its project and of its submitter.
     pub master: u32,
+    pub person: u32,
+    pub supply: Supply,
     /// The number of times that it was acquired and not released.
     users: u64,
-    pub queue: TaskList,
+    pub queue: TaskQueue,
     pub leased: u32,
     /// Whether its tasks were asked back from children and none has ended since: they take longer than was known.
     pub was_recalled: bool,
@@ -207,7 +200,9 @@ pub(super) struct ClassTable {
     classes: Vec<Option<Class>>,
     free: Vec<u32>,
     by_spec: BTreeMap<Arc<ClassSpec>, u32>,
-    pub shares: Shares,
+    pub projects: Shares<MasterId>,
+    /// The people by project and name. The name of the owner is empty.
+    pub people: Shares<(MasterId, String)>,
 }
 
 impl ClassTable {
@@ -219,8 +214,11 @@ impl ClassTable {
     }
 
     /// Adds a class that does not exist, with one user.
-    pub fn insert(&mut self, spec: ClassSpec, category: u32) -> u32 {
-        let master = self.shares.acquire(spec.owner);
+    pub fn insert(&mut self, spec: ClassSpec, category: u32, supply: Supply) -> u32 {
+        let master = self.projects.acquire(spec.owner, 0);
+        let person = self
+            .people
+            .acquire((spec.owner, spec.submitter.clone()), master);
         let spec = Arc::new(spec);
         let number = self.free.pop().unwrap_or(self.classes.len() as u32);
         if number as usize == self.classes.len() {
@@ -232,8 +230,10 @@ impl ClassTable {
             needs: Capabilities::NONE,
             category,
             master,
+            person,
+            supply,
             users: 1,
-            queue: TaskList::EMPTY,
+            queue: TaskQueue::EMPTY,
             leased: 0,
             was_recalled: false,
             fitting_child: None,
@@ -262,26 +262,32 @@ impl ClassTable {
         }
         let class = self.classes[number as usize].take()?;
         self.by_spec.remove(&class.spec);
-        self.shares.release(class.master);
+        self.projects.release(&class.spec.owner);
+        self.people
+            .release(&(class.spec.owner, class.spec.submitter.clone()));
         self.free.push(number);
         Some(class)
     }
 
     /// Notes that tasks of a class have begun or ended.
     pub fn change_running(&mut self, number: u32, begun: u32, ended: u32) {
-        if let Some(class) = &self.classes[number as usize] {
-            let request = &class.spec.request;
-            self.shares
-                .change_running(class.master, request, begun, ended);
-        }
+        self.change_shares(number, |share, request| {
+            change_sum(&mut share.used, request, begun, ended)
+        });
     }
 
     /// Notes that tasks of a class wait at a child for others to end, or do not any more.
     pub fn change_waiting(&mut self, number: u32, more: u32, fewer: u32) {
+        self.change_shares(number, |share, request| {
+            change_sum(&mut share.waiting, request, more, fewer)
+        });
+    }
+
+    /// Applies a change to the accounts of a class's project and of its submitter.
+    pub fn change_shares(&mut self, number: u32, change: impl Fn(&mut Share, &Request)) {
         if let Some(class) = &self.classes[number as usize] {
-            let request = &class.spec.request;
-            self.shares
-                .change_waiting(class.master, request, more, fewer);
+            change(self.projects.get_mut(class.master), &class.spec.request);
+            change(self.people.get_mut(class.person), &class.spec.request);
         }
     }
 
@@ -305,4 +311,11 @@ impl ClassTable {
             .zip(&self.classes)
             .filter_map(|(number, class)| Some((number, class.as_ref()?)))
     }
+}
+
+fn change_sum(sum: &mut ResourceSum, request: &Request, more: u32, fewer: u32) {
+    sum.add(request, more);
+    let mut gone = ResourceSum::default();
+    gone.add(request, fewer);
+    sum.subtract_sum(&gone);
 }

@@ -4,12 +4,12 @@
 //! Before a drain begins, only tasks start that will have ended by then: by their time limit or, without one, by twice the
 //! recent run time of their category.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
-use muster_proto::fit::outlasts;
 use muster_proto::limits::DRAINS_MAX;
 use muster_proto::machine::Deadline;
-use muster_proto::wire::DrainWindow;
+use muster_proto::wire::{DrainWindow, job_of_worker};
 use muster_proto::{MasterId, Span, Time, WallStart};
 
 use super::child::Child;
@@ -17,17 +17,45 @@ use super::{ChildId, Scheduler};
 
 /// A time in which no task starts at the children of a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Drain {
+struct Drain {
     name: String,
     begins: Time,
     ends: Time,
 }
 
-impl Drain {
-    /// Whether a task that starts now and takes `span` may not start at `child`.
-    fn forbids(&self, now: Time, span: Span, child: &Child) -> bool {
-        let is_named = [&child.host, &child.site, &child.name].contains(&&self.name);
-        is_named && now + span >= self.begins && now < self.ends
+/// The present and future drains.
+#[derive(Debug, Default)]
+pub(super) struct Drains {
+    /// The drains of each master. The drains without a master apply to all masters.
+    windows: BTreeMap<Option<MasterId>, Vec<Drain>>,
+    /// Whether a pool may be replacing a worker.
+    has_retiring: bool,
+}
+
+impl Drains {
+    pub fn is_empty(&self) -> bool {
+        self.windows.is_empty()
+    }
+
+    /// Returns whether a task of `owner` may not be at `child` during `run`.
+    pub fn forbid(&self, owner: MasterId, run: RangeInclusive<Time>, child: &Child) -> bool {
+        let owners = [None, Some(owner)];
+        let mut drains = owners
+            .iter()
+            .filter_map(|owner| self.windows.get(owner))
+            .flatten();
+        drains.any(|drain| {
+            [&child.host, &child.site, &child.name].contains(&&drain.name)
+                && *run.end() >= drain.begins
+                && *run.start() < drain.ends
+        })
+    }
+
+    /// Returns the time at which the next drain begins or ends.
+    fn next_edge(&self, now: Time) -> Option<Time> {
+        let drains = self.windows.values().flatten();
+        let edges = drains.flat_map(|drain| [drain.begins, drain.ends]);
+        edges.filter(|at| *at > now && *at < Time(u64::MAX)).min()
     }
 }
 
@@ -44,7 +72,7 @@ impl Scheduler {
 
     /// Returns the names that are drained now for the tasks of all masters.
     pub fn site_drained_names(&self) -> impl Iterator<Item = &String> {
-        let drains = self.drains.get(&None).into_iter().flatten();
+        let drains = self.drains.windows.get(&None).into_iter().flatten();
         let present = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
         present.map(|drain| &drain.name)
     }
@@ -65,16 +93,16 @@ impl Scheduler {
         });
         let drains: Vec<Drain> = drains.filter(|drain| drain.ends > self.now).collect();
         if drains.is_empty() {
-            self.drains.remove(&owner)
+            self.drains.windows.remove(&owner)
         } else {
-            self.drains.insert(owner, drains)
+            self.drains.windows.insert(owner, drains)
         };
         self.children.mark_all_changed();
     }
 
     /// Returns the names that masters keep their tasks away from now, as many as may be told.
     pub fn drained_names(&self) -> Vec<String> {
-        let drains = self.drains.values().flatten();
+        let drains = self.drains.windows.values().flatten();
         let present = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
         let names: BTreeSet<&String> = present.map(|drain| &drain.name).collect();
         names.into_iter().take(DRAINS_MAX).cloned().collect()
@@ -82,11 +110,11 @@ impl Scheduler {
 
     /// Sets the time by which drains and exclusions are judged. Returns whether one has begun or ended.
     pub fn advance_drains(&mut self, now: Time) -> bool {
-        let edge = self.next_drain_edge();
+        let edge = self.drains.next_edge(self.now);
         self.now = now;
         let has_changed = edge.is_some_and(|edge| edge <= now);
         if has_changed {
-            self.drains.retain(|_, drains| {
+            self.drains.windows.retain(|_, drains| {
                 drains.retain(|drain| drain.ends > now);
                 !drains.is_empty()
             });
@@ -98,31 +126,28 @@ impl Scheduler {
 
     /// Returns the time at which the next drain begins or ends.
     pub(super) fn drain_deadline(&self) -> Option<Deadline> {
-        self.next_drain_edge().map(|at| Deadline {
+        self.drains.next_edge(self.now).map(|at| Deadline {
             at,
             why: "a drain begins or ends",
         })
     }
 
-    fn next_drain_edge(&self) -> Option<Time> {
-        let drains = self.drains.values().flatten();
-        let edges = drains.flat_map(|drain| [drain.begins, drain.ends]);
-        let later = edges.filter(|at| *at > self.now && *at < Time(u64::MAX));
-        later.min()
-    }
-
-    /// Whether a drain keeps tasks of a class away from a child now.
-    pub(super) fn is_drained(&self, class: u32, child: &Child) -> bool {
-        if self.drains.is_empty() {
-            return false;
+    /// Stops giving tasks to the workers of these batch jobs, because their pool will cancel the
+    /// jobs when they are idle. Replaces the previous list.
+    pub fn set_retiring_jobs(&mut self, jobs: &[String]) {
+        let had_any = std::mem::replace(&mut self.drains.has_retiring, !jobs.is_empty());
+        if !had_any && jobs.is_empty() {
+            return;
         }
-        let class = self.classes.get(class);
-        let owners = [None, Some(class.spec.owner)];
-        let mut drains = owners.iter().filter_map(|it| self.drains.get(it)).flatten();
-        let recent = self.categories.get(class.category).run_times.recent();
-        let usual = recent.map_or(Span::ZERO, |recent| recent + recent);
-        let span = class.spec.policy.wall_max.unwrap_or(usual);
-        drains.any(|drain| drain.forbids(self.now, span, child))
+        let jobs = BTreeSet::from_iter(jobs.iter().map(String::as_str));
+        for number in self.children.numbers() {
+            let child = self.children.get(number);
+            let is_retiring = jobs.contains(job_of_worker(&child.name));
+            if child.is_retiring != is_retiring {
+                self.children
+                    .change(number, |child| child.is_retiring = is_retiring);
+            }
+        }
     }
 
     /// Notes that a child will end by itself in so much time.
@@ -131,19 +156,6 @@ impl Scheduler {
             let ends = Some((now + left, left));
             self.children.change(number, |child| child.ends = ends);
         }
-    }
-
-    /// Whether a child ends before a task of a class would: by its time limit or, without one, by the recent run time of its
-    /// category. If the whole time of the child is less than the latter, the task is tried: it may be a short one.
-    pub(super) fn lacks_time(&self, class: u32, child: &Child) -> bool {
-        let Some((ends, whole)) = child.ends else {
-            return false;
-        };
-        let class = self.classes.get(class);
-        let usual = self.categories.get(class.category).run_times.recent();
-        let left = ends.since(self.now);
-        outlasts(class.spec.policy.wall_max, usual, left, whole)
-            || (class.spec.time_need).is_some_and(|need| need.exceeds(left, whole))
     }
 
     /// Returns the time at which a child ends by itself, if it has said so.

@@ -1,12 +1,15 @@
 //! Explains why a task waits, for `muster explain`.
 
+use std::collections::BTreeMap;
+
 use muster_proto::counted::CountedWorker;
 use muster_proto::fit::Request;
+use muster_proto::reason::TasksAhead;
 use muster_proto::{Capabilities, Resources, TaskKey, Time};
 
 use super::Scheduler;
 use super::child::Child;
-use super::placement::first_rank;
+use super::eligibility::Ineligible;
 use super::task_table::SchedulingState;
 
 /// The reason why a ready task is not placed.
@@ -60,10 +63,7 @@ pub enum WaitReason {
     /// Tasks like it start at intervals.
     Paced,
     /// Others are served before it.
-    Behind {
-        /// Their number at most: all tasks of classes that are served first, and those before it in its own.
-        tasks: u64,
-    },
+    Behind(TasksAhead),
     /// It is next, and every child that could run it is busy.
     NoRoom,
 }
@@ -77,7 +77,7 @@ impl WaitReason {
                 | WaitReason::Quarantined { .. }
                 | WaitReason::AtLimit { .. }
                 | WaitReason::Paced
-                | WaitReason::Behind { .. }
+                | WaitReason::Behind(_)
                 | WaitReason::NoRoom
         )
     }
@@ -97,7 +97,7 @@ pub struct QueuedTasks {
 impl Scheduler {
     /// Returns the queues that have tasks, in the order of service.
     pub fn queues(&self) -> impl Iterator<Item = QueuedTasks> {
-        let queues = (self.service_order.iter()).map(|rank| &self.classes.get(rank.class).queue);
+        let queues = (self.order.all().iter()).map(|rank| &self.classes.get(rank.class).queue);
         queues
             .filter(|queue| queue.length > 0)
             .map(|queue| QueuedTasks {
@@ -136,6 +136,26 @@ impl Scheduler {
         class.map_or(0, |class| class.spec.request.resources.cores_milli)
     }
 
+    /// Returns the number of each submitter's tasks that wait for a slot here or below, and of those
+    /// that have a slot. The owner's name is empty.
+    pub fn tasks_by_person(&self) -> BTreeMap<&str, (u64, u64)> {
+        let waiting_below = self.waiting_at_children();
+        let mut people: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+        for (number, class) in self
+            .classes
+            .iter()
+            .filter(|(_, class)| class.queue.length > 0 || class.leased > 0)
+        {
+            let below = waiting_below
+                .get(&number)
+                .map_or(0, |count| class.leased.min(*count));
+            let (queued, running) = people.entry(&class.spec.submitter).or_default();
+            *queued += u64::from(class.queue.length + below);
+            *running += u64::from(class.leased - below);
+        }
+        people
+    }
+
     /// Returns the reason why a task waits; none if it does not. Costs O(tasks before it + children).
     pub fn explain_wait(&self, key: TaskKey) -> Option<WaitReason> {
         let task = self.tasks.find(key)?;
@@ -143,53 +163,77 @@ impl Scheduler {
             return None;
         };
         let number = self.tasks.get(task).class;
-        let class = self.classes.get(number);
-        let request = &class.spec.request;
+        let spec = &self.classes.get(number).spec;
+        if self.project.limit_of(&spec.of_project) == Some(WaitReason::ProjectHasTooFew) {
+            return Some(WaitReason::ProjectHasTooFew);
+        }
+        if let Some(reason) = self
+            .explain_ineligibility(number)
+            .or_else(|| self.limit_of(number))
+        {
+            return Some(reason);
+        }
+        let ahead = self.tasks_ahead(task);
+        Some(if ahead == TasksAhead::default() {
+            WaitReason::NoRoom
+        } else {
+            WaitReason::Behind(ahead)
+        })
+    }
+
+    /// Returns why no child may run a class, by the child that passes the most rules.
+    fn explain_ineligibility(&self, class: u32) -> Option<WaitReason> {
+        let request = &self.classes.get(class).spec.request;
         let placeable = || self.children.iter().filter(|child| child.is_placeable());
-        if placeable().all(|child| child.slots(request) == 0)
+        let mut nearest = None;
+        for child in placeable() {
+            nearest = nearest.max(Some(self.eligibility(class, None, child).err()?));
+        }
+        if nearest <= Some(Ineligible::TooSmall)
             && let Some(until) = self.first_quarantine_end(request)
         {
             return Some(WaitReason::Quarantined { until });
         }
-        if self.project.limit_of(&class.spec.of_project) == Some(WaitReason::ProjectHasTooFew) {
-            return Some(WaitReason::ProjectHasTooFew);
+        Some(match nearest {
+            None | Some(Ineligible::Quarantined | Ineligible::Paused) => WaitReason::NoChild,
+            Some(Ineligible::TooSmall) => explain_misfit(request, placeable()),
+            Some(Ineligible::Refused) => {
+                let refusing = placeable().filter(|child| {
+                    self.eligibility(class, None, child) == Err(Ineligible::Refused)
+                });
+                self.explain_refusal(class, &Vec::from_iter(refusing))
+            }
+            Some(Ineligible::Drained) => WaitReason::Drained,
+            Some(Ineligible::NoTime) => WaitReason::NoTime,
+            Some(
+                Ineligible::Retiring | Ineligible::DiskTooSmall | Ineligible::BetterHostExists,
+            ) => return None,
+        })
+    }
+
+    /// Counts the ready tasks of its project that a ready task waits behind, or takes turns with.
+    fn tasks_ahead(&self, task: u32) -> TasksAhead {
+        let own = self.classes.get(self.tasks.get(task).class);
+        let mut ahead = TasksAhead::default();
+        for rank in self
+            .order
+            .open()
+            .iter()
+            .filter(|rank| rank.master == own.master && rank.supply <= own.supply)
+        {
+            let queue = &self.classes.get(rank.class).queue;
+            if rank.priority.0 > own.spec.policy.priority {
+                ahead.higher_priority += u64::from(queue.length);
+            } else if rank.priority.0 < own.spec.policy.priority {
+                continue;
+            } else if rank.person == own.person {
+                ahead.earlier +=
+                    u64::from(queue.count_before(&self.tasks, self.tasks.position(task), u32::MAX));
+            } else {
+                ahead.of_other_people += u64::from(queue.length);
+            }
         }
-        if placeable().next().is_none() {
-            return Some(WaitReason::NoChild);
-        }
-        if placeable().all(|child| child.slots(request) == 0) {
-            return Some(explain_misfit(request, placeable()));
-        }
-        let is_excluded = |child: &Child| child.excluded.contains(&number);
-        if placeable().all(|child| child.slots(request) == 0 || is_excluded(child)) {
-            let fitting = placeable().filter(|child| child.slots(request) > 0);
-            return Some(self.explain_refusal(number, &Vec::from_iter(fitting)));
-        }
-        let may_run = |child: &Child| {
-            child.slots(request) > 0 && !is_excluded(child) && !self.is_drained(number, child)
-        };
-        if !placeable().any(may_run) {
-            return Some(WaitReason::Drained);
-        }
-        if !placeable().any(|child| may_run(child) && !self.lacks_time(number, child)) {
-            return Some(WaitReason::NoTime);
-        }
-        if let Some(limit) = self.limit_of(number) {
-            return Some(limit);
-        }
-        let before = self
-            .service_order
-            .range(first_rank(class.master)..self.rank(number)?)
-            .map(|rank| self.classes.get(rank.class).queue.length);
-        let in_class = self
-            .tasks
-            .iter(&class.queue)
-            .take_while(|other| *other != task)
-            .count() as u64;
-        match in_class + before.map(u64::from).sum::<u64>() {
-            0 => Some(WaitReason::NoRoom),
-            tasks => Some(WaitReason::Behind { tasks }),
-        }
+        ahead
     }
 
     /// Returns why none of the children that a class fits takes it.

@@ -8,10 +8,10 @@ use rustc_hash::FxHashMap;
 
 use super::child::file_prefix;
 
-/// A group: tasks of one master with one priority, and the first bytes of their file's digest.
+/// A group: tasks of one person with one priority, and the first bytes of their file's digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct GroupKey {
-    pub master: u32,
+    pub person: u32,
     pub priority: Reverse<i32>,
     pub file: u64,
 }
@@ -22,7 +22,7 @@ pub(super) struct Group {
     pub bytes: u64,
     /// The number of its tasks.
     tasks: u32,
-    /// Its tasks that wait, by arrival.
+    /// Its tasks that wait, by position.
     waiting: BTreeSet<(u64, u32)>,
     /// Its tasks that a child holds.
     pub leased: u32,
@@ -35,13 +35,13 @@ impl Group {
     }
 }
 
-/// A group's position among those of a master and a priority: most waiting tasks for each leased one first.
+/// A group's position among those of a person and a priority: most waiting tasks for each leased one first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
-    master: u32,
+    person: u32,
     priority: Reverse<i32>,
     waiting_per_lease: Reverse<u64>,
-    first_arrival: u64,
+    first_position: u64,
     file: u64,
 }
 
@@ -49,7 +49,7 @@ struct Position {
 #[derive(Debug, Default)]
 pub(super) struct FileGroups {
     groups: FxHashMap<GroupKey, Group>,
-    /// The group and the arrival of each task that is in one.
+    /// The group and the position of each task that is in one.
     of_task: FxHashMap<u32, (GroupKey, u64)>,
     order: BTreeSet<Position>,
     /// Tasks that wait since the last call of [`FileGroups::take_new`].
@@ -71,8 +71,8 @@ impl FileGroups {
     pub fn add(
         &mut self,
         task: u32,
-        arrival: u64,
-        master: u32,
+        position: u64,
+        person: u32,
         priority: Reverse<i32>,
         inputs: &[FileRef],
     ) {
@@ -81,11 +81,11 @@ impl FileGroups {
             return;
         };
         let key = GroupKey {
-            master,
+            person,
             priority,
             file: file_prefix(*file),
         };
-        if self.of_task.insert(task, (key, arrival)).is_none() {
+        if self.of_task.insert(task, (key, position)).is_none() {
             self.groups.entry(key).or_insert_with(|| Group {
                 bytes: file.bytes,
                 tasks: 0,
@@ -94,7 +94,7 @@ impl FileGroups {
             });
             self.change(key, |group| {
                 group.tasks += 1;
-                group.waiting.insert((arrival, task));
+                group.waiting.insert((position, task));
             });
         }
     }
@@ -112,30 +112,30 @@ impl FileGroups {
     /// The group with the most waiting tasks for each leased one, beside another with this key.
     pub fn least_served(&self, beside: GroupKey) -> Option<&Group> {
         let GroupKey {
-            master, priority, ..
+            person, priority, ..
         } = beside;
         let least = Position {
-            master,
+            person,
             priority,
             waiting_per_lease: Reverse(u64::MAX),
-            first_arrival: 0,
+            first_position: 0,
             file: 0,
         };
         let first = self.order.range(least..).next()?;
         let key = GroupKey {
-            master,
+            person,
             priority,
             file: first.file,
         };
-        let is_beside = (first.master, first.priority) == (master, priority);
+        let is_beside = (first.person, first.priority) == (person, priority);
         self.groups.get(&key).filter(|_| is_beside)
     }
 
     /// Notes that a task has left its queue.
     pub fn leave_queue(&mut self, task: u32) {
-        if let Some((key, arrival)) = self.of_task.get(&task).copied() {
+        if let Some((key, position)) = self.of_task.get(&task).copied() {
             self.change(key, |group| {
-                group.waiting.remove(&(arrival, task));
+                group.waiting.remove(&(position, task));
             });
         }
     }
@@ -179,13 +179,13 @@ impl FileGroups {
 
 /// Returns the position of a group; none if no task of it waits.
 fn position(key: GroupKey, group: &Group) -> Option<Position> {
-    let (first_arrival, _) = *group.waiting.first()?;
+    let (first_position, _) = *group.waiting.first()?;
     let waiting = group.waiting.len() as u64 * WAITING_PARTS;
     Some(Position {
-        master: key.master,
+        person: key.person,
         priority: key.priority,
         waiting_per_lease: Reverse(waiting / (u64::from(group.leased) + 1)),
-        first_arrival,
+        first_position,
         file: key.file,
     })
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::{Span, TaskKey};
 
+use super::child::Child;
 use super::child_table::ChildRef;
 use super::placement::SlotKind;
 use super::task_table::SchedulingState;
@@ -21,10 +22,10 @@ impl Scheduler {
     /// Notes that an attempt has ended. It keeps its slot until [`Scheduler::interrupt`].
     pub fn hold_slot(&mut self, key: TaskKey) {
         if let Some(task) = self.tasks.find(key)
-            && let SchedulingState::Running { child, .. } = self.tasks.get(task).state
+            && let SchedulingState::Running { child, since } = self.tasks.get(task).state
         {
             self.unwatch(task);
-            self.tasks.get_mut(task).state = SchedulingState::Leased { child };
+            self.tasks.get_mut(task).state = SchedulingState::Leased { child, since };
         }
     }
 
@@ -63,24 +64,26 @@ impl Scheduler {
 
     /// Returns the leases that a child is assumed to run: of each class the earliest.
     pub fn running_at(&self, child: ChildId) -> Vec<TaskKey> {
-        let Some(child) = self
+        let child = self
             .children
             .find(child)
-            .map(|number| self.children.get(number))
-        else {
-            return Vec::new();
-        };
+            .map(|number| self.children.get(number));
+        let running = child
+            .into_iter()
+            .flat_map(|child| self.running_leases(child));
+        running.map(|task| self.tasks.get(task).key).collect()
+    }
+
+    /// Returns the numbers of the tasks of [`Scheduler::running_at`].
+    pub(super) fn running_leases(&self, child: &Child) -> Vec<u32> {
         let mut left: BTreeMap<u32, u32> = BTreeMap::new();
         let mut running = Vec::new();
-        for task in self
-            .tasks
-            .iter(&child.leases)
-            .map(|task| self.tasks.get(task))
-        {
+        for task in self.tasks.iter(&child.leases) {
+            let class = self.tasks.get(task).class;
             let left = left
-                .entry(task.class)
-                .or_insert_with(|| child.running_count(task.class));
-            running.extend((*left > 0).then_some(task.key));
+                .entry(class)
+                .or_insert_with(|| child.running_count(class));
+            running.extend((*left > 0).then_some(task));
             *left = left.saturating_sub(1);
         }
         running
@@ -101,7 +104,7 @@ impl Scheduler {
         };
         let number = self.children.find(*child)?;
         let joined = self.children.get(number).joined;
-        (!self.shuns(task, number)
+        (self.could_run_task(task, number)
             && self.has_slot(class, ChildRef { joined, number }, SlotKind::Running))
         .then_some(number)
     }

@@ -28,17 +28,30 @@ impl Scheduler {
             spec.group.is_none()
                 && spec.of_project.is_empty()
                 && !prefers_other
+                && (spec.policy.algorithm != Algorithm::FastestTime
+                    || self.is_fastest(class.0, number))
                 && self.could_run(class.0, child)
         })
+    }
+
+    /// Whether every other child that could run a class is known to be no faster than `child`.
+    fn is_fastest(&self, class: u32, child: u32) -> bool {
+        let own = self.run_time_at(class, child);
+        let mut others = self
+            .children
+            .iter()
+            .filter(|other| other.number != child && self.could_run(class, other));
+        others.all(|other| own.is_some() && self.run_time_at(class, other.number) >= own)
     }
 
     /// Returns the highest priority of the tasks that wait for a slot which this child could give.
     pub fn waiting_priority(&self, child: ChildId) -> Option<i32> {
         let child = self.children.get(self.children.find(child)?);
-        let mut classes = self.service_order.iter().take(CLASSES_MAX);
-        let first =
-            classes.find(|it| self.limit_of(it.class).is_none() && self.could_run(it.class, child));
-        first.map(|rank| rank.priority.0)
+        let ranks = self.order.open().iter().take(CLASSES_MAX);
+        let waiting = ranks.filter(|rank| {
+            self.limit_of(rank.class).is_none() && self.could_run(rank.class, child)
+        });
+        waiting.map(|rank| rank.priority.0).max()
     }
 
     /// Whether a child has more leases than it can run at once.

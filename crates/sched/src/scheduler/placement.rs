@@ -2,8 +2,7 @@
 //!
 //! One call of [`Scheduler::place`] goes through these steps:
 //!
-//! 1. `place_in_order`, or `place_by_share` if there are several masters, picks the class that is
-//!    due.
+//! 1. `serve_heads` picks the class whose turn it is (see `service_order`).
 //! 2. `serve_class` checks its limits, and takes tasks from the head of its queue.
 //! 3. `choose_child` collects the children with a free slot or, failing that, those that may
 //!    prefetch. The task's algorithm picks one of them.
@@ -19,13 +18,14 @@ use std::num::NonZeroU32;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use muster_proto::task::{Algorithm, FileRef};
-use muster_proto::{Span, TaskKey};
+use muster_proto::{Span, TaskKey, Time};
 
-use super::child::Child;
 use super::child_table::ChildRef;
-use super::class::Rank;
+use super::scarcity::Supply;
+use super::service_order::{Rank, Turn};
 use super::shares::REPLY;
 use super::task_table::{NO_TASK, SchedulingState};
+use super::transfers::is_large;
 use super::{ChildId, ChildKind, Scheduler, WaitReason};
 
 /// A task that goes to a child.
@@ -48,7 +48,7 @@ pub enum PlacementProgress {
 
 /// Gives the scheduler the inputs of tasks.
 pub trait TaskInputs {
-    /// Calls `visit` for each input of a task. Used for tasks of `Algorithm::CachedFiles` only.
+    /// Calls `visit` for each input of a task.
     fn for_each_input(&self, key: TaskKey, visit: &mut dyn FnMut(FileRef));
 }
 
@@ -61,6 +61,16 @@ pub(super) enum SlotKind {
     Prefetched,
 }
 
+/// What a pass over the classes has found.
+#[derive(Debug, Default)]
+pub(super) struct Pass {
+    /// The classes that have found no slot, in the order of service.
+    pub blocked: Vec<u32>,
+    /// Since when, and until when, slots are kept for a master that has received less than others.
+    held_from: Option<Time>,
+    pub held_until: Option<Time>,
+}
+
 impl Scheduler {
     /// Leases ready tasks to children, at most `budget` of them, and appends the placements to `out`.
     ///
@@ -68,150 +78,199 @@ impl Scheduler {
     pub fn place(
         &mut self,
         budget: usize,
-        inputs: &impl TaskInputs,
+        inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
-        self.blocked_classes.clear();
-        // A search for a speculative run may have left entries, whose children and classes may be gone.
-        self.handed_over.clear();
-        self.project.clear_awaited();
-        self.held_until = None;
-        self.unpark_fitting();
+        let reshaped = self.children.take_reshaped();
+        reshaped
+            .iter()
+            .for_each(|child| self.reservations.release(*child));
+        self.unpark_fitting(&reshaped);
+        self.update_supplies();
         self.group_new_tasks(inputs);
+        self.classes.projects.count_until(self.now);
+        self.classes.people.count_until(self.now);
+        self.reservations.begin_pass(self.now);
+        self.reopen_released();
         let full = out.len() + budget;
-        let progress = match self.classes.shares.count() {
-            0 | 1 => self.place_in_order(full, inputs, out),
-            _several => self.place_by_share(full, inputs, out),
-        };
-        // Only a complete pass has looked at every class, and so shows that a class no longer needs
-        // its reserved worker.
-        if progress == PlacementProgress::Complete {
-            let blocked = &self.blocked_classes;
-            self.reservation
-                .take_if(|reserved| !blocked.contains(&reserved.class));
+        let mut progress = self.run_pass(full, inputs, out);
+        for _ in 1..PASSES_MAX {
+            if progress == PlacementProgress::BudgetSpent || !self.reopen_released() {
+                break;
+            }
+            progress = self.run_pass(full, inputs, out);
         }
-        self.make_room();
-        if self.hand_over(full, out) {
-            progress
-        } else {
-            PlacementProgress::BudgetSpent
+        self.displace_prefetched();
+        self.overtake_at_sites();
+        if !self.hand_over(full, out) {
+            progress = PlacementProgress::BudgetSpent;
         }
+        self.classes.projects.note_parts(&self.total);
+        self.classes.people.note_parts(&self.total);
+        progress
     }
 
-    /// Serves the classes of the only master.
-    fn place_in_order(
+    /// Goes through the order of service once.
+    fn run_pass(
         &mut self,
         full: usize,
-        inputs: &impl TaskInputs,
+        inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
-        let mut next = self.open_order.first().copied();
-        while let Some(rank) = next.filter(|_| !self.is_saturated()) {
+        self.pass.blocked.clear();
+        self.pass.held_until = None;
+        self.project.clear_awaited();
+        for supply in [Supply::Scarce, Supply::Ample] {
+            if self.serve_heads(supply, full, inputs, out) == PlacementProgress::BudgetSpent {
+                return PlacementProgress::BudgetSpent;
+            }
+        }
+        // Only a complete pass shows that a class no longer needs its reserved workers.
+        let (blocked, classes) = (&self.pass.blocked, &self.classes);
+        self.reservations.trim(|class| {
+            if blocked.contains(&class) {
+                classes.get(class).queue.length
+            } else {
+                0
+            }
+        });
+        PlacementProgress::Complete
+    }
+
+    /// Serves the classes of one supply, always the class whose turn it is.
+    fn serve_heads(
+        &mut self,
+        supply: Supply,
+        full: usize,
+        inputs: &dyn TaskInputs,
+        out: &mut Vec<Placement>,
+    ) -> PlacementProgress {
+        let mut heads = self.order.heads(supply);
+        let replying = if heads.is_empty() {
+            None
+        } else {
+            self.replying_master()
+        };
+        while let Some((turn, index)) = heads.iter().map(|rank| self.turn_of(rank)).zip(0..).min()
+            && !self.is_saturated()
+        {
             if out.len() >= full {
                 return PlacementProgress::BudgetSpent;
             }
-            self.serve_class(rank.class, full, inputs, out);
-            next = self.rank_after(rank);
+            let class = heads[index].class;
+            // Among rivals, each placement may change whose turn it is.
+            let is_alone = heads.len() == 1 && replying.is_none();
+            let most = if is_alone { full } else { out.len() + 1 };
+            if let Some((usage, until)) = replying
+                && usage < turn.project_usage
+                && self.is_long(class)
+            {
+                self.pass.held_until = Some(until);
+                self.order.skip_head(&mut heads, index);
+            } else if self.serve_class(class, most, inputs, out) {
+                self.order.renew_head(&mut heads, index);
+            } else {
+                self.order.skip_head(&mut heads, index);
+            }
         }
         PlacementProgress::Complete
     }
 
-    /// Places one task after the other, each of the master that has received the least.
-    fn place_by_share(
-        &mut self,
-        full: usize,
-        inputs: &impl TaskInputs,
-        out: &mut Vec<Placement>,
-    ) -> PlacementProgress {
-        // The first class of each master. Ranks are sorted by master, so one look-up skips all
-        // other classes of a master.
-        let mut next: Vec<Rank> = Vec::new();
-        let mut rank = self.open_order.first().copied();
-        while let Some(first) = rank {
-            next.push(first);
-            let others = self.open_order.range(first_rank(first.master + 1)..);
-            rank = others.copied().next();
+    fn turn_of(&self, rank: &Rank) -> Turn<u128> {
+        Turn {
+            project_usage: self.classes.projects.expected(rank.master, &self.total),
+            project: rank.master.into(),
+            priority: rank.priority,
+            person_usage: self.classes.people.expected(rank.person, &self.total),
+            position: rank.position,
         }
-        let is_waiting = |master: u32| next.iter().any(|rank| rank.master == master);
-        let (now, total) = (self.now, self.total);
-        let shares = &mut self.classes.shares;
-        shares.count_until(now, &total, is_waiting);
-        // A master that sends its next task only after a result has nothing queued at the moment
-        // when its slot becomes free. Without a short wait it would lose that slot to a long task
-        // of another master.
-        let replying = shares.replying(&total, is_waiting);
-        let replying = replying.filter(|_| self.may_hold());
-        loop {
-            let shares = &self.classes.shares;
-            let received = |rank: &Rank| (shares.expected(rank.master, &total), rank.arrival);
-            let least = (0..next.len()).min_by_key(|at| received(&next[*at]));
-            let Some(least) = least.filter(|_| !self.is_saturated()) else {
-                return PlacementProgress::Complete;
-            };
-            if out.len() >= full {
-                return PlacementProgress::BudgetSpent;
-            }
-            let rank = next[least];
-            let received = self.classes.shares.expected(rank.master, &total);
-            match replying.filter(|(other, _)| *other < received && self.is_long(rank.class)) {
-                Some((_, until)) => self.held_until = Some(until),
-                // One task only: each placement changes which master has the least.
-                None => self.serve_class(rank.class, out.len() + 1, inputs, out),
-            }
-            match self
-                .rank_after(rank)
-                .filter(|after| after.master == rank.master)
-            {
-                Some(after) => next[least] = after,
-                None => drop(next.swap_remove(least)),
-            }
+    }
+
+    /// Returns the usage of a master for which free slots are kept, and until when.
+    ///
+    /// A master that sends its next task only after a result has nothing queued at the moment when
+    /// its slot becomes free. Without a short wait it would lose that slot to a long task of another
+    /// master.
+    fn replying_master(&mut self) -> Option<(u128, Time)> {
+        let replying = self.classes.projects.replying(&self.total)?;
+        self.may_hold().then_some(replying)
+    }
+
+    /// Lets all classes look again at the workers whose reservations have ended. Returns whether
+    /// there were any.
+    fn reopen_released(&mut self) -> bool {
+        let mut has_reopened = false;
+        while let Some(worker) = self.reservations.pop_released() {
+            self.children.mark_changed(worker);
+            has_reopened = true;
+        }
+        has_reopened
+    }
+
+    /// Decides again which classes need scarce workers, if workers or such classes have come or gone.
+    fn update_supplies(&mut self) {
+        self.apply_census();
+        let scarce = self
+            .order
+            .open()
+            .iter()
+            .take_while(|rank| rank.supply == Supply::Scarce);
+        self.census
+            .set_waiting(scarce.map(|rank| self.classes.get(rank.class).spec.request.resources));
+        self.apply_census();
+    }
+
+    fn apply_census(&mut self) {
+        if !self.census.take_changed() {
+            return;
+        }
+        let changed = self.classes.iter().filter_map(|(number, class)| {
+            let supply = self.census.supply_for(&class.spec.request.resources);
+            (supply != class.supply).then_some((number, supply))
+        });
+        for (class, supply) in Vec::from_iter(changed) {
+            let old = self.rank(class);
+            self.classes.get_mut(class).supply = supply;
+            self.update_rank(class, old);
         }
     }
 
     /// Whether further classes need not be looked at: no core is free, and so many classes are
     /// blocked that hardly any could prefetch.
     fn is_saturated(&self) -> bool {
-        self.blocked_classes.len() == BLOCKED_MAX && self.free_cores_milli() == 0
+        self.pass.blocked.len() == BLOCKED_MAX && self.free_cores_milli() == 0
     }
 
     /// Whether slots may be kept now: for a second in each minute at most, so that a master that always replies late costs others little.
     fn may_hold(&mut self) -> bool {
         let now = self.now;
-        let begun = self.held_from.filter(|from| *from + LONG_RUN > now);
-        let from = *self.held_from.insert(begun.unwrap_or(now));
+        let begun = self.pass.held_from.filter(|from| *from + LONG_RUN > now);
+        let from = *self.pass.held_from.insert(begun.unwrap_or(now));
         from + REPLY > now
     }
 
     /// Whether the tasks of a class usually take so long that waiting for another master's costs little beside.
     fn is_long(&self, class: u32) -> bool {
-        let category = self.classes.get(class).category;
-        let usual = self.categories.get(category).run_times.recent();
-        usual.is_none_or(|usual| usual > LONG_RUN)
+        self.usual_run_time(class)
+            .is_none_or(|usual| usual > LONG_RUN)
     }
 
-    /// The class that is served after one with this rank.
-    fn rank_after(&self, rank: Rank) -> Option<Rank> {
-        let mut later = self.open_order.range((Excluded(rank), Unbounded));
-        later.next().copied()
-    }
-
-    /// Places tasks of one class until another class is due, `out` has `full` entries, or no child has a slot.
+    /// Places tasks of one class until another class is due, `out` has `full` entries, or no child
+    /// has a slot. Returns whether the class may place more tasks in this pass.
     fn serve_class(
         &mut self,
         class: u32,
         full: usize,
-        task_inputs: &impl TaskInputs,
+        task_inputs: &dyn TaskInputs,
         out: &mut Vec<Placement>,
-    ) {
+    ) -> bool {
         self.update_candidates(class);
-        let Some(rank) = self.rank(class) else { return };
-        let due = self
-            .open_order
-            .range((Excluded(rank), Unbounded))
-            .next()
-            .copied();
+        let Some(rank) = self.rank(class) else {
+            return false;
+        };
+        let due = self.order.followers(rank).next().copied();
         let mut inputs = Vec::new();
-        let (mut now, mut is_blocked) = (Some(rank), false);
+        let (mut now, mut is_blocked, mut is_limited) = (Some(rank), false, false);
         while out.len() < full && now.is_some_and(|now| due.is_none_or(|due| now < due)) {
             if let Some(limit) = self.limit_of(class) {
                 // Otherwise later classes that need less would take each unit that becomes free.
@@ -221,6 +280,7 @@ impl Scheduler {
                         .keep_for(&self.classes.get(class).spec.of_project);
                 }
                 // It waits for its own tasks, not for a slot.
+                is_limited = true;
                 break;
             }
             let Some((first, child, kind)) = self.match_task(class, task_inputs, &mut inputs)
@@ -230,9 +290,9 @@ impl Scheduler {
             };
             let task = match self.better_suited(class, first, child, kind) {
                 Some(task) => {
-                    let key = self.tasks.get(task).key;
                     inputs.clear();
-                    task_inputs.for_each_input(key, &mut |file| inputs.push(file));
+                    task_inputs
+                        .for_each_input(self.tasks.get(task).key, &mut |file| inputs.push(file));
                     task
                 }
                 None => {
@@ -240,37 +300,55 @@ impl Scheduler {
                     first
                 }
             };
-            let placed_class = self.tasks.get(task).class;
-            if placed_class == class {
+            if self.tasks.get(task).class == class {
                 // Its rank is updated when others are due.
                 self.leave_queue(task)
             } else {
                 self.dequeue(task)
             }
-            self.begin_lease(task, child);
-            let holder = self.children.get_mut(child);
-            let spec = &self.classes.get(placed_class).spec;
-            // A task that follows files is chosen when a slot is free, by what that worker has.
-            let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
-            if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
-                holder
-                    .class_leases(placed_class, &spec.request)
-                    .begin_probe(task, self.now);
-            }
-            // The child will fetch these. Assuming that now sends the next task with the same
-            // inputs after this one, before the files have arrived.
-            for file in inputs.drain(..) {
-                holder.files.insert(file, holder.kind.files_max());
-            }
-            out.push(Placement {
-                key: self.tasks.get(task).key,
-                child: holder.id,
-            });
+            out.push(self.lease_with_inputs(task, child, kind, &inputs));
             now = self.rank(class);
         }
         self.update_rank(class, Some(rank));
         if is_blocked {
             self.mark_blocked(class);
+        }
+        !is_blocked && !is_limited
+    }
+
+    /// Leases a task that has left its queue, and notes what the child will fetch.
+    fn lease_with_inputs(
+        &mut self,
+        task: u32,
+        child: u32,
+        kind: SlotKind,
+        inputs: &[FileRef],
+    ) -> Placement {
+        self.begin_lease(task, child);
+        let class = self.tasks.get(task).class;
+        let holder = self.children.get_mut(child);
+        let spec = &self.classes.get(class).spec;
+        // A task that follows files is chosen when a slot is free, by what that worker has.
+        let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
+        if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
+            holder
+                .class_leases(class, &spec.request)
+                .begin_probe(task, self.now);
+        }
+        if follows_files || self.own_policy.is_some() {
+            // Assuming that the child has the inputs sends the next task with the same inputs after
+            // this one, before the files have arrived.
+            inputs
+                .iter()
+                .for_each(|file| holder.files.insert(*file, holder.kind.files_max()));
+        }
+        if self.foremen > 0 && !inputs.is_empty() {
+            self.transfers
+                .begin_lease(self.now, task, class, holder, inputs);
+        }
+        Placement {
+            key: self.tasks.get(task).key,
+            child: holder.id,
         }
     }
 
@@ -288,11 +366,11 @@ impl Scheduler {
     /// Notes that a class waits for a slot, so that others leave it those that become free.
     fn mark_blocked(&mut self, class: u32) {
         self.park_if_unfit(class);
-        if self.blocked_classes.len() < BLOCKED_MAX
-            && !self.parked.contains(&class)
-            && !self.blocked_classes.contains(&class)
+        if self.pass.blocked.len() < BLOCKED_MAX
+            && !self.order.parked().contains(&class)
+            && !self.pass.blocked.contains(&class)
         {
-            self.blocked_classes.push(class);
+            self.pass.blocked.push(class);
         }
     }
 
@@ -301,7 +379,7 @@ impl Scheduler {
     fn match_task(
         &mut self,
         class: u32,
-        task_inputs: &impl TaskInputs,
+        task_inputs: &dyn TaskInputs,
         inputs: &mut Vec<FileRef>,
     ) -> Option<(u32, u32, SlotKind)> {
         let mut task = self.classes.get(class).queue.first;
@@ -324,7 +402,7 @@ impl Scheduler {
         &mut self,
         class: u32,
         task: u32,
-        task_inputs: &impl TaskInputs,
+        task_inputs: &dyn TaskInputs,
         inputs: &mut Vec<FileRef>,
     ) -> Option<(u32, SlotKind)> {
         let avoid = self.child_to_avoid(class, task);
@@ -336,14 +414,21 @@ impl Scheduler {
         }
         let algorithm = self.classes.get(class).spec.policy.algorithm;
         let key = self.tasks.get(task).key;
-        // `FirstCome` takes the first candidate, unless the task may refuse some. The other
-        // algorithms choose among all.
+        inputs.clear();
+        if algorithm == Algorithm::CachedFiles || self.own_policy.is_some() || self.foremen > 0 {
+            task_inputs.for_each_input(key, &mut |file| inputs.push(file));
+        }
         let is_choosy = self.too_small.contains_key(&key)
             || self.has_moved_tasks() && self.moves_of(key) > 0
             || avoid.is_some() && self.foremen > 1;
-        let takes_first =
-            algorithm == Algorithm::FirstCome && !is_choosy && self.own_policy.is_none();
-        let wanted = if takes_first { 1 } else { usize::MAX };
+        let wanted = if algorithm != Algorithm::FirstCome || is_choosy || self.own_policy.is_some()
+        {
+            usize::MAX
+        } else if self.compares_sites(class, inputs) {
+            SITES_COMPARED_MAX
+        } else {
+            1
+        };
         let mut kind = SlotKind::Running;
         self.collect_candidates(class, kind, avoid, wanted);
         if is_choosy {
@@ -357,11 +442,28 @@ impl Scheduler {
             }
         }
         self.candidates.first()?;
-        inputs.clear();
-        if algorithm == Algorithm::CachedFiles || self.own_policy.is_some() {
-            task_inputs.for_each_input(key, &mut |file| inputs.push(file));
-        }
         Some((self.best_candidate(class, inputs)?, kind))
+    }
+
+    /// Whether the choice of a site matters enough for a task to compare several sites.
+    fn compares_sites(&self, class: u32, inputs: &[FileRef]) -> bool {
+        self.foremen > 0
+            && (inputs.iter().any(is_large) || self.usual_run_time(class) >= Some(COMPARED_RUN_MIN))
+    }
+
+    /// Returns the recent run time of a class at one child, if the child has run such a task.
+    pub(super) fn run_time_at(&self, class: u32, child: u32) -> Option<Span> {
+        let category = self.classes.get(class).category;
+        self.children.get(child).run_times.get(category)?.recent()
+    }
+
+    /// Returns the candidate that is expected to finish a task first. `unmeasured` is the run time
+    /// that is assumed for a child that has run no such task.
+    fn fastest_candidate(&self, class: u32, inputs: &[FileRef], unmeasured: Span) -> Option<u32> {
+        self.candidate_with_least(|sched, child| {
+            sched.transfers.transfer_time(child, inputs)
+                + sched.run_time_at(class, child).unwrap_or(unmeasured)
+        })
     }
 
     /// Chooses among the candidates, of which there is at least one.
@@ -370,6 +472,11 @@ impl Scheduler {
             return self.cheapest_candidate(&**policy, class, inputs);
         }
         match self.classes.get(class).spec.policy.algorithm {
+            Algorithm::FirstCome if self.compares_sites(class, inputs) => self.fastest_candidate(
+                class,
+                inputs,
+                self.usual_run_time(class).unwrap_or_default(),
+            ),
             Algorithm::FirstCome => self.candidates.first().map(|it| it.number),
             Algorithm::Random => {
                 let drawn = self.rng.below(self.candidates.len() as u64) as usize;
@@ -378,13 +485,8 @@ impl Scheduler {
             Algorithm::CachedFiles => self.candidate_with_least(|sched, child| {
                 Reverse(sched.children.get(child).files.bytes_of(inputs))
             }),
-            Algorithm::FastestTime => {
-                let category = self.classes.get(class).category;
-                self.candidate_with_least(|sched, child| {
-                    let run_times = sched.children.get(child).run_times.get(category);
-                    run_times.and_then(|run_times| run_times.recent())
-                })
-            }
+            // It tries each child once.
+            Algorithm::FastestTime => self.fastest_candidate(class, inputs, Span::ZERO),
             Algorithm::PreferredHosts => {
                 let preferred = &self.classes.get(class).spec.policy.preferred;
                 self.candidate_with_least(|sched, child| {
@@ -415,7 +517,7 @@ impl Scheduler {
     fn drop_unsuitable_candidates(&mut self, task: u32) {
         let class = self.tasks.get(task).class;
         let mut candidates = std::mem::take(&mut self.candidates);
-        candidates.retain(|it| !self.is_too_large(task, it.number) && !self.shuns(task, it.number));
+        candidates.retain(|child| self.could_run_task(task, child.number));
         let is_free = |it: &ChildRef| !self.is_busy_site(class, self.children.get(it.number));
         if candidates.iter().any(is_free) {
             candidates.retain(is_free);
@@ -466,26 +568,16 @@ impl Scheduler {
     /// Whether a child is still known and has a slot of this kind for the class.
     pub(super) fn has_slot(&mut self, number: u32, child: ChildRef, kind: SlotKind) -> bool {
         let is_known = self.children.resolve(child).is_some();
-        if !is_known {
-            return false;
-        }
-        let holder = self.children.get(child.number);
-        if self.is_drained(number, holder) || self.lacks_time(number, holder) {
+        if !is_known || !self.could_run(number, self.children.get(child.number)) {
             return false;
         }
         let class = self.classes.get(number);
         let placeable = self.children.placeable();
-        let Some(known) = self
-            .children
-            .resolve(child)
-            .filter(|known| known.is_placeable())
-        else {
-            return false;
-        };
+        let known = self.children.get_mut(child.number);
         let request = &class.spec.request;
         match kind {
             SlotKind::Running => {
-                known.has_free_slot(number, request) && self.leaves_room(number, child)
+                known.has_free_slot(number, request) && self.leaves_room(number, child.number)
             }
             SlotKind::Prefetched if Self::unused_slots(number, request, known) > 0 => true,
             SlotKind::Prefetched => {
@@ -501,15 +593,13 @@ impl Scheduler {
                 };
                 // Half of the queue is kept back, so that the last tasks go to the children that are idle first.
                 let share = u64::from(class.queue.length) / (2 * placeable);
-                let has_several = self.classes.shares.count() > 1;
+                let has_several =
+                    self.classes.projects.is_contended() || self.classes.people.is_contended();
                 if !known.may_prefetch(number, request, mean, share, has_several) {
                     return false;
                 }
                 // A prefetched task would take the next free slot from a class that is ahead of it.
-                let mut others = self
-                    .blocked_classes
-                    .iter()
-                    .filter(|other| **other != number);
+                let mut others = self.pass.blocked.iter().filter(|other| **other != number);
                 !others.any(|other| {
                     let request = &self.classes.get(*other).spec.request;
                     known.class_leases(*other, request).slots > 0
@@ -517,50 +607,17 @@ impl Scheduler {
             }
         }
     }
-
-    /// Whether a child other than `avoid` could ever run a task of the class. Costs O(children) if none can.
-    pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
-        self.children
-            .iter()
-            .any(|child| child.offering_since != avoid && self.could_run(class, child))
-    }
-
-    /// Whether any child could run a task of the class. Costs O(children) if none can.
-    pub(super) fn has_child_for(&self, class: u32) -> bool {
-        self.children
-            .iter()
-            .any(|child| self.could_run(class, child))
-    }
-
-    /// Whether a child holds a task, or one could run it. Costs O(children) if none can.
-    pub fn can_run(&self, key: TaskKey) -> bool {
-        let task = self.tasks.find(key).map(|task| self.tasks.get(task));
-        task.is_none_or(|it| it.state.child().is_some() || self.has_child_for(it.class))
-    }
-
-    /// Whether a child could run a task of the class if it had no other.
-    pub(super) fn could_run(&self, class: u32, child: &Child) -> bool {
-        child.is_placeable()
-            && !child.excluded.contains(&class)
-            && !self.is_drained(class, child)
-            && !self.lacks_time(class, child)
-            && child.slots(&self.classes.get(class).spec.request) > 0
-    }
 }
 
 /// The run time from which tasks wait a second for those of a master that has received less.
 const LONG_RUN: Span = Span::secs(60);
 
-/// The least rank that a class of a master can have.
-pub(super) fn first_rank(master: u32) -> Rank {
-    Rank {
-        master,
-        priority: Reverse(i32::MAX),
-        arrival: 0,
-        class: 0,
-    }
-}
-
+/// The passes of one call. Each further pass fills the workers that the previous pass has released.
+const PASSES_MAX: usize = 4;
+/// The children with a free slot among which `Algorithm::FirstCome` seeks the fastest site.
+const SITES_COMPARED_MAX: usize = 8;
+/// The run time from which the speed of a site matters more than the cost of comparing sites.
+const COMPARED_RUN_MIN: Span = Span::secs(1);
 /// Tasks at the head of a queue that may avoid the child with a slot before the class counts as blocked.
 const AVOIDING_SKIPPED_MAX: usize = 64;
 /// Blocked classes that keep others from prefetching; more than that wait longer instead.

@@ -88,7 +88,7 @@ impl Scheduler {
 
     /// Returns a request of waiting tasks that exceeds all that the project has.
     pub fn excessive_request(&self) -> Option<&Counted> {
-        let ranks = self.service_order.iter().take(CLASSES_CHECKED_MAX);
+        let ranks = self.order.all().iter().take(CLASSES_CHECKED_MAX);
         let mut requests = ranks.map(|rank| &self.classes.get(rank.class).spec.of_project);
         requests.find(|it| self.project.limit_of(it) == Some(WaitReason::ProjectHasTooFew))
     }

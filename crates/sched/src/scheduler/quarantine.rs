@@ -14,7 +14,7 @@ use muster_proto::outcome::{Failure, Loss, RunResult};
 use muster_proto::reason::QuarantineCause;
 use muster_proto::{Span, TaskKey, Time};
 
-use super::child::Child;
+use super::eligibility::Ineligible;
 use super::{ChildId, ChildKind, Scheduler};
 
 /// The evidence that the end of an attempt gives about its child.
@@ -217,35 +217,34 @@ impl Scheduler {
     /// Otherwise those have left or are in quarantine.
     pub fn take_stranded(&mut self) -> Vec<(TaskKey, Loss)> {
         let mut stranded = Vec::new();
-        for rank in &self.service_order {
-            let class = self.classes.get(rank.class);
-            let fitting = || {
-                self.children.iter().filter(|child| {
-                    !child.health.is_quarantined() && child.slots(&class.spec.request) > 0
-                })
-            };
-            let refuses = |child: &Child| {
-                child.excluded.contains(&rank.class)
-                    || self.is_drained(rank.class, child)
-                    || self.lacks_time(rank.class, child)
-            };
-            if fitting().all(refuses) {
-                let loss = if fitting().next().is_some() {
-                    Loss::NotServed
-                } else {
-                    Loss::Evicted
-                };
-                stranded.extend(
-                    self.tasks
-                        .iter(&class.queue)
-                        .map(|task| (self.tasks.get(task).key, loss)),
-                );
+        for rank in self.order.all() {
+            if let Some(loss) = self.stranded_loss(rank.class) {
+                let tasks = self.tasks.iter(&self.classes.get(rank.class).queue);
+                stranded.extend(tasks.map(|task| (self.tasks.get(task).key, loss)));
             }
         }
         for (key, _) in &stranded {
             self.remove(*key);
         }
         stranded
+    }
+
+    fn stranded_loss(&self, class: u32) -> Option<Loss> {
+        let mut loss = Loss::Evicted;
+        for child in self.children.iter() {
+            match self.eligibility(class, None, child).err()? {
+                Ineligible::TooSmall | Ineligible::Quarantined => {}
+                Ineligible::Refused | Ineligible::Drained | Ineligible::NoTime => {
+                    loss = Loss::NotServed
+                }
+                // The child may take tasks again soon.
+                Ineligible::Retiring
+                | Ineligible::Paused
+                | Ineligible::DiskTooSmall
+                | Ineligible::BetterHostExists => return None,
+            }
+        }
+        Some(loss)
     }
 
     /// The children in quarantine, in the order in which they are tried again.

@@ -15,6 +15,9 @@ use muster_proto::{MasterId, Span, TaskKey, Time};
 use super::child::Child;
 use super::{ChildId, ChildKind, Placement, Scheduler};
 
+/// For each class, the number of its tasks that wait at a site, and the position of the last.
+pub(super) type WaitingByClass = BTreeMap<u32, (u32, u64)>;
+
 /// What a foreman has reported, and what its returns have shown.
 #[derive(Debug, Default)]
 pub(super) struct SiteBacklog {
@@ -27,6 +30,8 @@ pub(super) struct SiteBacklog {
     waiting_classes: BTreeMap<MasterId, BTreeSet<u32>>,
     /// The free cores that no task has been leased for since the report, in thousandths.
     unclaimed_milli: u64,
+    /// Whether reservations have yet to look at the last report.
+    is_new: bool,
 }
 
 impl SiteBacklog {
@@ -66,6 +71,7 @@ impl Scheduler {
         site.busy.retain(|_, until| now < *until);
         (site.busy).extend(classes.iter().map(|class| (*class, now + BUSY_MAX)));
         site.unclaimed_milli = u64::from(frame.free_cores) * 1_000;
+        site.is_new = true;
         if keys.is_empty() {
             site.waiting.remove(&master);
             site.waiting_classes.remove(&master);
@@ -98,8 +104,7 @@ impl Scheduler {
         let slots = unclaimed_milli / u64::from(request.resources.cores_milli.max(1));
         let may_lease = slots > 0
             && child.class_leases(class, request).has_few_prefetched()
-            && child.leases.length < LEASES_PER_CHILD_MAX
-            && !child.excluded.contains(&class);
+            && child.leases.length < LEASES_PER_CHILD_MAX;
         if may_lease {
             u32::try_from(slots).unwrap_or(u32::MAX)
         } else {
@@ -118,10 +123,7 @@ impl Scheduler {
     ///
     /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
     pub fn held_beside_free_slots(&mut self, most: usize) -> Vec<Placement> {
-        let is_open = |child: &&Child| {
-            child.is_placeable() && child.free_cores_milli() + unused_cores_milli(child) > 0
-        };
-        let open = Vec::from_iter(self.children.iter().filter(is_open).map(|it| it.number));
+        let open = self.children_with_free_cores();
         let mut held = Vec::new();
         if open.is_empty() {
             return held;
@@ -136,7 +138,8 @@ impl Scheduler {
             let mut asked: BTreeMap<u32, u32> = BTreeMap::new();
             for task in self.candidates_for_recall(holder) {
                 let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
-                let would_refuse = |it: &u32| *it == holder || self.shuns(task, *it);
+                let would_refuse =
+                    |other: &u32| *other == holder || !self.could_run_task(task, *other);
                 if self.moves_of(key) > 0 && open.iter().all(would_refuse) {
                     // It would only come back.
                     continue;
@@ -187,8 +190,8 @@ impl Scheduler {
             keys.extend((keys.len() < most).then_some(key));
         };
         // Each class gets a part, because free slots elsewhere may fit only one.
-        let each = (most / self.service_order.len().max(1)).max(1);
-        for rank in &self.service_order {
+        let each = (most / self.order.all().len().max(1)).max(1);
+        for rank in self.order.all() {
             let queue = &self.classes.get(rank.class).queue;
             self.tasks.iter(queue).take(each).for_each(&mut add);
         }
@@ -214,9 +217,50 @@ impl Scheduler {
         backlog
     }
 
+    /// Returns the foremen that have reported waiting tasks since the last call, with those tasks.
+    pub(super) fn take_new_backlogs(&mut self) -> Vec<(u32, WaitingByClass)> {
+        let mut backlogs = Vec::new();
+        for id in &self.backlogged {
+            if let Some(number) = self.children.find(*id)
+                && let Some(site) = &mut self.children.get_mut(number).backlog
+                && std::mem::take(&mut site.is_new)
+            {
+                backlogs.push((number, self.reported_backlog(number)));
+            }
+        }
+        backlogs
+    }
+
+    fn reported_backlog(&self, child: u32) -> WaitingByClass {
+        let mut waiting = WaitingByClass::new();
+        if self.children.get(child).backlog.is_some() {
+            for task in self.candidates_for_recall(child) {
+                let (count, last) = waiting.entry(self.tasks.get(task).class).or_default();
+                (*count, *last) = (*count + 1, self.tasks.position(task).max(*last));
+            }
+        }
+        waiting
+    }
+
+    /// Returns the number of leases of each class that wait for a slot at children.
+    pub(super) fn waiting_at_children(&self) -> BTreeMap<u32, u32> {
+        let mut all = BTreeMap::new();
+        for child in self.children.iter() {
+            let mut waiting = self.reported_backlog(child.number);
+            for (class, prefetched) in child.prefetched_by_class() {
+                let (reported, _) = waiting.entry(class).or_default();
+                *reported = prefetched.max(*reported);
+            }
+            for (class, (count, _)) in waiting {
+                *all.entry(class).or_default() += count;
+            }
+        }
+        all
+    }
+
     /// Returns the cores of all children that no running task occupies, in thousandths.
     pub fn free_cores_milli(&self) -> u64 {
-        let used = self.classes.shares.used_cores_milli();
+        let used = self.classes.projects.used_cores_milli();
         self.total.cores_milli.saturating_sub(used)
     }
 
@@ -264,7 +308,20 @@ impl Scheduler {
         self.free_among(class, &self.children.numbers())
     }
 
-    fn free_among(&mut self, class: u32, children: &[u32]) -> u32 {
+    /// Returns the numbers of the children that can be given work and have a free core.
+    pub(super) fn children_with_free_cores(&self) -> Vec<u32> {
+        let is_open = |child: &&Child| {
+            child.is_placeable() && child.free_cores_milli() + unused_cores_milli(child) > 0
+        };
+        self.children
+            .iter()
+            .filter(is_open)
+            .map(|child| child.number)
+            .collect()
+    }
+
+    /// The number of tasks of a class that could start at once at these children.
+    pub(super) fn free_among(&mut self, class: u32, children: &[u32]) -> u32 {
         let mut free = 0_u32;
         for number in children {
             let child = self.children.get(*number);
@@ -294,6 +351,8 @@ impl Scheduler {
         let mut tasks: Vec<u32> = (self.tasks.iter(&child.leases))
             .filter(|task| is_foreman || classes.contains(&self.tasks.get(*task).class))
             .filter(|task| !self.is_speculative_run(*task))
+            // `transfers` decides whether a site should stop fetching large inputs.
+            .filter(|task| !is_foreman || !self.transfers.is_following(*task))
             .collect();
         tasks.reverse();
         tasks

@@ -1,232 +1,444 @@
-//! Reservations: a task that fits no free slot gets the worker that will probably have room for it first. Until then only tasks start there
-//! that will have ended by that time. Without this, small tasks would take each slot that becomes free, and large ones would never run.
+//! Reservations and backfill, for tasks that need more than one ending task frees.
 //!
-//! A foreman reserves one of its workers itself, so it gets the task in addition to those that it can run.
+//! Without them, narrow tasks would take each core that becomes free, and a wide task would never
+//! start. So a blocked class reserves one worker for each of its tasks that is ahead in the order of
+//! service, and prefers the workers that will have room first. A later task may still start on a
+//! reserved worker if it will end in time, or if the wide task leaves room for it (backfill).
+//!
+//! A worker is only considered when a later task is about to start on it, so busy workers cost
+//! nothing. A foreman reserves its workers itself: it gets the wide task beside those that it runs.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::machine::Deadline;
 use muster_proto::{Span, Time};
 
-use super::child::Child;
-use super::child_table::ChildRef;
+use super::resource_sum::Occupancy;
+use super::task_table::SchedulingState;
 use super::{ChildKind, Placement, Scheduler};
 
-/// A worker that is kept for the first task of a class.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Reservation {
-    pub class: u32,
-    child: ChildRef,
-    /// When its present tasks will probably have ended.
-    free_at: Time,
-    /// Whether it was asked to return the tasks that wait there.
-    is_cleared: bool,
+/// The reserved workers.
+#[derive(Debug, Default)]
+pub(super) struct Reservations {
+    /// The class for which each worker is reserved.
+    by_worker: BTreeMap<u32, (u32, Opening)>,
+    by_class: BTreeMap<u32, BTreeSet<Opening>>,
+    /// The time at which backfill is tried again. Forecasts grow while tasks keep running.
+    review_at: Option<Time>,
+    /// Workers that other classes have to look at again, usually because they are no longer reserved.
+    released: Vec<u32>,
+    /// The classes whose first task goes to a full foreman after this pass, with that foreman.
+    handed_over: BTreeMap<u32, u32>,
+    /// Prefetched tasks that reserved workers should return.
+    to_recall: Vec<Placement>,
 }
 
-impl Scheduler {
-    /// Whether a task of a class may take a free slot, although one before it waits for more room than there is.
-    pub(super) fn leaves_room(&mut self, number: u32, child: ChildRef) -> bool {
-        for at in 0..self.blocked_classes.len().min(BLOCKED_CHECKED_MAX) {
-            let blocked = self.blocked_classes[at];
-            if blocked == number || !self.waits_for_room(blocked, child.number) {
-                continue;
+/// When a worker is expected to have room for a task. The earliest opening is the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Opening {
+    at: Time,
+    /// The number of tasks that have to end first.
+    endings: u32,
+    worker: u32,
+}
+
+impl Reservations {
+    /// Notes that a task of `class` is leased to `child`, which ends one reservation of the class
+    /// and outdates any forecast for the child.
+    pub fn note_lease(&mut self, class: u32, child: u32) {
+        if self.by_worker.is_empty() {
+            return;
+        }
+        if self.class_at(child) != Some(class) {
+            self.release_latest(class);
+        }
+        self.release(child);
+    }
+
+    /// Ends the reservation of a worker, if it has one.
+    pub fn release(&mut self, worker: u32) {
+        if self.remove(worker) {
+            self.released.push(worker);
+        }
+    }
+
+    /// Ends reservations until each class has at most as many as `allowed` says.
+    pub fn trim(&mut self, allowed: impl Fn(u32) -> u32) {
+        for class in Vec::from_iter(self.by_class.keys().copied()) {
+            for _ in allowed(class)..self.count(class) {
+                self.release_latest(class);
             }
-            if self.children.get(child.number).kind == ChildKind::Foreman {
-                if !self.handed_over.iter().any(|(class, _)| *class == blocked) {
-                    self.handed_over.push((blocked, child.number));
-                }
-                return true;
+        }
+    }
+
+    /// Forgets a child that has left.
+    pub fn forget_child(&mut self, child: u32) {
+        self.remove(child);
+        self.released.retain(|released| *released != child);
+    }
+
+    /// Forgets the hand-overs that a search outside a pass has planned, and begins a due review.
+    pub fn begin_pass(&mut self, now: Time) {
+        self.handed_over.clear();
+        if self.review_at.take_if(|at| *at <= now).is_some() {
+            self.released.extend(self.by_worker.keys());
+        }
+    }
+
+    pub fn deadline(&self) -> Option<Deadline> {
+        let at = self.review_at.filter(|_| !self.by_worker.is_empty())?;
+        Some(Deadline {
+            at,
+            why: "reserved workers may have time for other tasks",
+        })
+    }
+
+    /// Takes a worker whose reservation has ended.
+    pub fn pop_released(&mut self) -> Option<u32> {
+        self.released.pop()
+    }
+
+    /// Reserves a worker if its opening is among the `due` earliest of the class.
+    fn offer(&mut self, class: u32, opening: Opening, due: u32) -> bool {
+        let was_reserved = self.class_at(opening.worker) == Some(class);
+        if was_reserved {
+            self.insert(class, opening);
+        }
+        let earlier = self
+            .by_class
+            .get(&class)
+            .into_iter()
+            .flat_map(|all| all.range(..opening));
+        let is_needed = self.count(class) < due || earlier.count() < due as usize;
+        if is_needed && !was_reserved {
+            if self.count(class) >= due {
+                self.release_latest(class);
             }
-            let request = &self.classes.get(blocked).spec.request;
-            let worker = self.children.get_mut(child.number);
-            if worker.class_leases(blocked, request).has_all_slots() {
-                // It waits for its own tasks, for example for their GPUs. The rest is of no use to it.
-                continue;
-            }
-            let Some(reserved) = self.reserve(blocked) else {
-                return true;
-            };
-            let category = self.classes.get(number).category;
-            let usual = self.categories.get(category).run_times.recent();
-            let ends_before =
-                usual.is_some_and(|usual| self.now + usual + usual <= reserved.free_at);
-            return reserved.child != child || ends_before;
+            self.insert(class, opening);
+        }
+        is_needed
+    }
+
+    fn insert(&mut self, class: u32, opening: Opening) {
+        self.remove(opening.worker);
+        self.by_worker.insert(opening.worker, (class, opening));
+        self.by_class.entry(class).or_default().insert(opening);
+    }
+
+    fn remove(&mut self, worker: u32) -> bool {
+        let Some((class, opening)) = self.by_worker.remove(&worker) else {
+            return false;
+        };
+        let openings = self.by_class.entry(class).or_default();
+        openings.remove(&opening);
+        if openings.is_empty() {
+            self.by_class.remove(&class);
         }
         true
     }
 
-    /// Makes room for tasks that need more than one of those leaves that wait at a child: a worker is reserved for them, or a foreman
-    /// gets them and reserves one.
-    pub(super) fn make_room(&mut self) {
-        // One at a time: two classes that each need more of something would take each other's place.
-        if self.prefetched == 0 || self.reservation.is_some() {
-            return;
+    fn release_latest(&mut self, class: u32) {
+        if let Some(latest) = self.by_class.get(&class).and_then(BTreeSet::last) {
+            self.release(latest.worker);
         }
-        for at in 0..self.blocked_classes.len().min(BLOCKED_CHECKED_MAX) {
-            let class = self.blocked_classes[at];
-            if !self.is_larger_than_others(class) {
+    }
+
+    /// Returns a worker that should have had room for the class by now.
+    fn overdue(&self, now: Time, class: u32) -> Option<u32> {
+        let first = self.by_class.get(&class)?.first()?;
+        (first.at < now).then_some(first.worker)
+    }
+
+    fn class_at(&self, worker: u32) -> Option<u32> {
+        self.by_worker.get(&worker).map(|(class, _)| *class)
+    }
+
+    fn count(&self, class: u32) -> u32 {
+        self.by_class.get(&class).map_or(0, |all| all.len() as u32)
+    }
+}
+
+impl Scheduler {
+    /// Returns whether the next task of `class` may take a free slot at a child, although classes
+    /// that are ahead of it wait for more room. Reserves the child if one of them needs it.
+    pub(super) fn leaves_room(&mut self, class: u32, child: u32) -> bool {
+        for index in 0..self.pass.blocked.len() {
+            let blocked = self.pass.blocked[index];
+            if blocked == class {
+                break;
+            }
+            if !self.waits_for_room(blocked, child) {
                 continue;
             }
-            let children = self.children.numbers().into_iter();
-            for number in children.take(WORKERS_COMPARED_MAX) {
-                let known = self.children.get(number);
-                let is_foreman = known.kind == ChildKind::Foreman;
-                if known.prefetched_leases() == 0 || !self.waits_for_room(class, number) {
-                    continue;
+            if self.children.get(child).kind == ChildKind::Foreman {
+                self.plan_hand_over(blocked, child);
+                continue;
+            }
+            let position = self.rank(class).map_or(u64::MAX, |rank| rank.position);
+            let due = self.count_due(blocked, class, position).max(1);
+            let (opening, used_then) = self.forecast(blocked, child);
+            if self.reserve(blocked, opening, due) {
+                self.reservations
+                    .review_at
+                    .get_or_insert(self.now + REVIEW_INTERVAL);
+                let request = &self.classes.get(class).spec.request;
+                return self
+                    .children
+                    .get(child)
+                    .has_room_beside(&used_then, request)
+                    || self
+                        .backfill_time(class)
+                        .is_some_and(|bound| self.now + bound <= opening.at);
+            }
+        }
+        true
+    }
+
+    /// Makes room for the first blocked class at a child whose prefetched tasks would take each
+    /// slot that becomes free.
+    pub(super) fn displace_prefetched(&mut self) {
+        let Some(&class) = self.pass.blocked.first() else {
+            return;
+        };
+        if self.prefetched == 0
+            || self.reservations.count(class) > 0
+            || !self.is_larger_than_others(class)
+        {
+            return;
+        }
+        for child in self
+            .children
+            .numbers()
+            .into_iter()
+            .take(CHILDREN_SEARCHED_MAX)
+        {
+            if self.children.get(child).prefetched_leases() == 0
+                || !self.waits_for_room(class, child)
+            {
+                continue;
+            }
+            let holder = self.children.get(child);
+            let latest = holder.leases.last;
+            if self.count_due(
+                class,
+                self.tasks.get(latest).class,
+                self.tasks.position(latest),
+            ) == 0
+            {
+                continue;
+            }
+            if holder.kind == ChildKind::Foreman {
+                return self.plan_hand_over(class, child);
+            }
+            let running = BTreeSet::from_iter(self.running_leases(holder));
+            for number in self.tasks.iter(&holder.leases) {
+                let task = self.tasks.get(number);
+                if task.class != class && !running.contains(&number) {
+                    self.reservations.to_recall.push(Placement {
+                        key: task.key,
+                        child: holder.id,
+                    });
                 }
-                if !is_foreman {
-                    self.reserve(class);
-                    return;
+            }
+            let (opening, _) = self.forecast(class, child);
+            return self.reservations.insert(class, opening);
+        }
+    }
+
+    /// Gives a foreman one more task of a blocked class, if tasks that are behind it wait there. They
+    /// would otherwise take a worker as soon as its wide task ends.
+    pub(super) fn overtake_at_sites(&mut self) {
+        if self.pass.blocked.is_empty() || self.classes.iter().nth(1).is_none() {
+            return;
+        }
+        for (foreman, waiting) in self.take_new_backlogs() {
+            for class in self.pass.blocked.clone() {
+                let cores_of = |class: u32| {
+                    u64::from(self.classes.get(class).spec.request.resources.cores_milli)
+                };
+                let (mut own, mut behind) = (0, 0);
+                for (&other, &(count, last)) in &waiting {
+                    if other == class {
+                        own = count;
+                    } else if cores_of(other) < cores_of(class)
+                        && self.count_due(class, other, last) > 0
+                    {
+                        behind += u64::from(count) * cores_of(other);
+                    }
                 }
-                if !self.handed_over.iter().any(|(handed, _)| *handed == class) {
-                    self.handed_over.push((class, number));
+                let child = self.children.get(foreman);
+                let slots = child.class_slots(class, &self.classes.get(class).spec.request);
+                if u64::from(own) * cores_of(class) < behind
+                    && own < slots
+                    && self.could_run(class, child)
+                {
+                    self.reservations
+                        .handed_over
+                        .entry(class)
+                        .or_insert(foreman);
                 }
-                break;
             }
         }
     }
 
-    /// Whether the tasks of a class need more of something than those of another that children hold.
+    /// Returns the gap that a task of a class needs on a reserved worker. A long gap may take one
+    /// task of an unmeasured class, which otherwise might not be measured until the gap is over.
+    fn backfill_time(&self, class: u32) -> Option<Span> {
+        let may_probe = self.classes.get(class).leased == 0;
+        self.run_time_bound(class)
+            .or(may_probe.then_some(PROBED_GAP_MIN))
+    }
+
+    /// Takes the prefetched tasks that newly reserved workers should return.
+    pub fn held_at_reserved(&mut self) -> Vec<Placement> {
+        std::mem::take(&mut self.reservations.to_recall)
+    }
+
+    /// Gives foremen the tasks for which they have to make room. Returns whether all of these fit
+    /// into `out`, which may have `full` entries.
+    pub(super) fn hand_over(&mut self, full: usize, out: &mut Vec<Placement>) -> bool {
+        while let Some((class, child)) = self.reservations.handed_over.pop_first() {
+            if out.len() >= full {
+                return false;
+            }
+            let queue = &self.classes.get(class).queue;
+            let first = queue.first;
+            if queue.length > 0
+                && self.limit_of(class).is_none()
+                && self.could_run_task(first, child)
+            {
+                self.dequeue(first);
+                self.begin_lease(first, child);
+                out.push(Placement {
+                    key: self.tasks.get(first).key,
+                    child: self.children.get(child).id,
+                });
+            }
+        }
+        true
+    }
+
+    fn plan_hand_over(&mut self, class: u32, foreman: u32) {
+        let request = &self.classes.get(class).spec.request;
+        if self
+            .children
+            .get_mut(foreman)
+            .class_leases(class, request)
+            .has_few_prefetched()
+        {
+            self.reservations
+                .handed_over
+                .entry(class)
+                .or_insert(foreman);
+        }
+    }
+
+    fn reserve(&mut self, class: u32, opening: Opening, due: u32) -> bool {
+        // A worker whose task takes longer than expected must not keep its place for ever.
+        while let Some(worker) = self.reservations.overdue(self.now, class) {
+            let (later, _) = self.forecast(class, worker);
+            self.reservations.insert(class, later);
+        }
+        self.reservations.offer(class, opening, due)
+    }
+
+    /// Counts the ready tasks of `class` that are served before the task of class `rival` at
+    /// `position`. It stops when they justify one more reservation.
+    fn count_due(&self, class: u32, rival: u32, position: u64) -> u32 {
+        let most = self.reservations.count(class) + 1;
+        let (own, rival) = (self.classes.get(class), self.classes.get(rival));
+        let (request, total) = (&own.spec.request, &self.total);
+        let all_if = |is_ahead: bool| if is_ahead { most } else { 0 };
+        let due = if own.supply != rival.supply {
+            all_if(own.supply < rival.supply)
+        } else if own.master != rival.master {
+            self.classes
+                .projects
+                .tasks_before(own.master, rival.master, request, total)
+        } else if own.spec.policy.priority != rival.spec.policy.priority {
+            all_if(own.spec.policy.priority > rival.spec.policy.priority)
+        } else if own.person != rival.person {
+            self.classes
+                .people
+                .tasks_before(own.person, rival.person, request, total)
+        } else {
+            own.queue.count_before(&self.tasks, position, most)
+        };
+        due.min(self.startable_count(class))
+    }
+
+    /// Predicts when a worker has room for a task of `class`, and what is occupied once that task
+    /// has started.
+    fn forecast(&self, class: u32, worker: u32) -> (Opening, Occupancy) {
+        let child = self.children.get(worker);
+        let request = &self.classes.get(class).spec.request;
+        let running = self.running_leases(child).into_iter();
+        let mut ends = Vec::from_iter(running.map(|task| (self.expected_end(task), task)));
+        ends.sort_unstable();
+        let mut used = child.used().clone();
+        let mut opening = Opening {
+            at: self.now,
+            endings: 0,
+            worker,
+        };
+        for (end, task) in ends {
+            used.subtract(&self.classes.get(self.tasks.get(task).class).spec.request);
+            (opening.at, opening.endings) = (end, opening.endings + 1);
+            if child.has_room_beside(&used, request) {
+                used.add(request);
+                break;
+            }
+        }
+        (opening, used)
+    }
+
+    /// Predicts the end of a leased task: by its time limit, or by the run times of its category.
+    /// A task that is overdue or of an unmeasured category is judged by how long it has run.
+    fn expected_end(&self, task: u32) -> Time {
+        let task = self.tasks.get(task);
+        let (SchedulingState::Leased { since, .. } | SchedulingState::Running { since, .. }) =
+            task.state
+        else {
+            return self.now;
+        };
+        let elapsed = self.now.since(since);
+        let left = match (
+            self.classes.get(task.class).spec.policy.wall_max,
+            self.usual_run_time(task.class),
+        ) {
+            (Some(limit), _) => limit.0.saturating_sub(elapsed.0),
+            (None, Some(usual)) => usual.0.saturating_sub(elapsed.0).max(elapsed.0 / 4),
+            (None, None) => elapsed.max(UNMEASURED_LEFT_MIN).0,
+        };
+        self.now + Span(left)
+    }
+
+    /// Whether the tasks of a class need more of something than the leased tasks of another class.
     fn is_larger_than_others(&self, class: u32) -> bool {
         let request = &self.classes.get(class).spec.request;
         let leased = self.classes.iter().filter(|(_, other)| other.leased > 0);
-        let mut leased = leased.take(CLASSES_COMPARED_MAX);
-        leased.any(|(_, other)| {
+        leased.take(CLASSES_COMPARED_MAX).any(|(_, other)| {
             !request.resources.fits(&other.spec.request.resources)
                 || request.gpu_milli() > other.spec.request.gpu_milli()
                 || request.counted.times_in(&other.spec.request.counted) == 0
         })
     }
 
-    /// Returns the tasks that wait at a worker that was reserved since the last call, so that it returns them.
-    pub fn held_at_reserved(&mut self) -> Vec<Placement> {
-        let Some(reserved) = self.reservation.filter(|reserved| !reserved.is_cleared) else {
-            return Vec::new();
-        };
-        self.reservation = Some(Reservation {
-            is_cleared: true,
-            ..reserved
-        });
-        let Some(child) = self.children.resolve(reserved.child) else {
-            return Vec::new();
-        };
-        let id = child.id;
-        let mut waiting: BTreeMap<u32, u32> = child.prefetched_by_class().collect();
-        waiting.remove(&reserved.class);
-        let leases = self
-            .tasks
-            .iter(&self.children.get(reserved.child.number).leases);
-        let leases: Vec<u32> = leases.collect();
-        let mut held = Vec::new();
-        // The latest have not begun.
-        for task in leases.into_iter().rev() {
-            let task = self.tasks.get(task);
-            if let Some(left @ 1..) = waiting.get_mut(&task.class) {
-                *left -= 1;
-                held.push(Placement {
-                    key: task.key,
-                    child: id,
-                });
-            }
-        }
-        held
-    }
-
-    /// Whether a child could run a task of a class if it had fewer others.
+    /// Whether a child could run a task of a class if it had fewer other tasks.
     fn waits_for_room(&mut self, class: u32, child: u32) -> bool {
-        let known = self.children.get(child);
-        if known.excluded.contains(&class)
-            || self.is_drained(class, known)
-            || self.lacks_time(class, known)
-        {
-            return false;
-        }
         let request = &self.classes.get(class).spec.request;
-        let child = self.children.get_mut(child);
-        child.class_leases(class, request).slots > 0 && !child.has_free_slot(class, request)
-    }
-
-    /// Returns the worker that is reserved for a class; chooses one if there is none.
-    fn reserve(&mut self, class: u32) -> Option<Reservation> {
-        let known = self.reservation.filter(|known| known.class == class);
-        if let Some(known) = known
-            && self.children.resolve(known.child).is_some()
-            && self.waits_for_room(class, known.child.number)
-        {
-            return Some(known);
-        }
-        let request = self.classes.get(class).spec.request.clone();
-        let fits = |child: &&Child| {
-            child.kind == ChildKind::Worker
-                && child.is_placeable()
-                && !child.excluded.contains(&class)
-                && child.slots(&request) > 0
-        };
-        let fitting = self.children.iter().filter(fits).take(WORKERS_COMPARED_MAX);
-        let busy = fitting.map(|child| {
-            (
-                self.busy_for(child),
-                Reverse(child.free_cores_milli()),
-                child.number,
-                child.joined,
-            )
-        });
-        let (span, _, number, joined) = busy.min()?;
-        self.reservation = Some(Reservation {
-            class,
-            child: ChildRef { joined, number },
-            free_at: self.now + span,
-            is_cleared: false,
-        });
-        self.reservation
-    }
-
-    /// Returns the time that the running tasks of a child usually take.
-    fn busy_for(&self, child: &Child) -> Span {
-        let usual = |class: u32| {
-            let category = self.classes.get(class).category;
-            let recent = self.categories.get(category).run_times.recent();
-            recent.unwrap_or(UNKNOWN_RUN)
-        };
-        let running = child.running_classes().map(usual);
-        running.max().unwrap_or(Span::ZERO)
-    }
-
-    /// Gives foremen the tasks for which they have to make room. Returns whether `out` had room for all, which is `full` with so many.
-    pub(super) fn hand_over(&mut self, full: usize, out: &mut Vec<Placement>) -> bool {
-        for (class, child) in std::mem::take(&mut self.handed_over) {
-            if out.len() >= full {
-                return false;
-            }
-            if self.limit_of(class).is_some() {
-                continue;
-            }
-            let request = self.classes.get(class).spec.request.clone();
-            let queue = &self.classes.get(class).queue;
-            let first = queue.first;
-            let holder = self.children.get_mut(child);
-            if queue.length == 0
-                || !holder.is_placeable()
-                || holder.excluded.contains(&class)
-                || !holder.class_leases(class, &request).has_few_prefetched()
-            {
-                continue;
-            }
-            self.dequeue(first);
-            self.begin_lease(first, child);
-            let key = self.tasks.get(first).key;
-            let child = self.children.get(child).id;
-            out.push(Placement { key, child });
-        }
-        true
+        !self.children.get_mut(child).has_free_slot(class, request)
+            && self.could_run(class, self.children.get(child))
     }
 }
 
-/// Classes that wait for room and are respected by others: one reservation at a time needs few.
-const BLOCKED_CHECKED_MAX: usize = 8;
-/// Workers among which the one to be reserved is chosen.
-const WORKERS_COMPARED_MAX: usize = 1_024;
-/// Classes with which one that waits for room is compared.
+/// The children among which one with prefetched tasks is sought.
+const CHILDREN_SEARCHED_MAX: usize = 1_024;
+/// The classes with which a blocked class is compared.
 const CLASSES_COMPARED_MAX: usize = 64;
-/// The assumed run time of tasks whose category has no measured one.
-const UNKNOWN_RUN: Span = Span::secs(86_400);
+/// The least remaining time that is assumed for a task whose category has no measured run.
+const UNMEASURED_LEFT_MIN: Span = Span::secs(60);
+/// The shortest gap in which a task of unknown run time is tried.
+const PROBED_GAP_MIN: Span = Span::secs(30 * 60);
+/// The time between two tries to backfill a reserved worker at which nothing has changed.
+const REVIEW_INTERVAL: Span = Span::secs(60);

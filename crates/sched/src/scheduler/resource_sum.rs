@@ -1,5 +1,6 @@
 //! Sums of cores, GPUs, memory and disk.
 
+use muster_proto::counted::Counted;
 use muster_proto::fit::Request;
 
 /// A sum of resources over shapes or leases; saturates.
@@ -72,5 +73,24 @@ impl ResourceSum {
             && request.gpu_milli() <= total.gpus_milli - self.gpus_milli
             && amount.memory_bytes <= total.memory_bytes - self.memory_bytes
             && amount.disk_bytes <= total.disk_bytes - self.disk_bytes
+    }
+}
+
+/// What the tasks at one child occupy, including counted resources.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Occupancy {
+    pub sum: ResourceSum,
+    pub counted: Counted,
+}
+
+impl Occupancy {
+    pub fn add(&mut self, request: &Request) {
+        self.sum.add(request, 1);
+        self.counted.add(&request.counted, 1);
+    }
+
+    pub fn subtract(&mut self, request: &Request) {
+        self.sum.subtract(request);
+        self.counted.subtract(&request.counted, 1);
     }
 }

@@ -1,226 +1,301 @@
-//! Shares: masters whose tasks wait side by side get equal parts of the children, or parts by their weights.
+//! Fair shares. The same accounting divides the workers between projects, by their weights, and
+//! each project's part between its people, equally. Here, a project or a person is a **holder**.
 //!
-//! What a master has received is the time for which its tasks ran, times their part of all cores, GPUs, memory or disk, whichever is the
-//! greatest. The next free slot goes to the master with the least, by weight. What its running tasks will still receive counts as well, as
-//! if each took the longest usual time: otherwise a master with long tasks would take every slot before it has received anything.
+//! A holder has received the time for which its tasks ran, times their dominant part of all cores,
+//! GPUs, memory or disk. The next free slot goes to the holder that has received the least, by
+//! weight. Running tasks count in advance, as if each took the longest usual run time. Otherwise a
+//! holder with long tasks would take every slot before it has received anything.
 
 use std::collections::BTreeMap;
 
 use muster_proto::fit::Request;
-use muster_proto::{MasterId, Span, Time};
+use muster_proto::{Span, Time};
 
 use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
 
-/// Every master with classes, by number and by id.
+/// The holders that have classes, by number and by their key `K`.
 #[derive(Debug, Default)]
-pub(super) struct Shares {
-    masters: Vec<Option<Share>>,
+pub(super) struct Shares<K> {
+    holders: Vec<Option<Share>>,
     free: Vec<u32>,
-    by_id: BTreeMap<MasterId, u32>,
-    weights: BTreeMap<MasterId, u32>,
+    by_key: BTreeMap<K, u32>,
+    weights: BTreeMap<K, u32>,
+    /// The numbers of the holders that compete with each other, such as the people of one project.
+    groups: BTreeMap<u32, Vec<u32>>,
     /// The time up to which `received` is counted.
     counted: Time,
-    /// The longest usual run time of a master's tasks at that time.
+    /// The longest usual run time of any holder's tasks at that time.
     longest: Span,
 }
 
+/// The account of one holder.
 #[derive(Debug, Default)]
-struct Share {
-    id: MasterId,
-    /// The number of its classes.
+pub(super) struct Share {
+    group: u32,
+    weight: u32,
+    /// The number of its classes, and of its classes with ready tasks.
     classes: u32,
+    pub queues: u32,
     /// What its running tasks occupy.
-    used: ResourceSum,
+    pub used: ResourceSum,
     /// What its tasks ask for that wait at children for others to end.
-    waiting: ResourceSum,
-    /// Parts of everything, in 2^-20, times microseconds.
+    pub waiting: ResourceSum,
+    /// Its dominant part of everything since the last pass, in units of 1 / [`WHOLE`].
+    part: u64,
+    /// Such parts times microseconds, divided by its weight.
     received: u128,
     /// Whether it had tasks when shares were last compared, or not long before.
     is_present: bool,
     /// When its last task ended.
-    ended: Time,
-    run_times: RunTimes,
+    pub ended: Time,
+    pub run_times: RunTimes,
 }
 
-impl Shares {
-    /// Returns the number of a master, which gets one more class.
-    pub fn acquire(&mut self, id: MasterId) -> u32 {
-        if let Some(number) = self.by_id.get(&id).copied() {
+impl Share {
+    /// Returns what the use of `part` for `span` adds to the account.
+    fn charge(&self, part: u64, span: Span) -> u128 {
+        u128::from(part) * u128::from(span.0) * u128::from(USUAL_WEIGHT) / u128::from(self.weight)
+    }
+}
+
+impl<K: Ord + Clone> Shares<K> {
+    /// Returns the number of a holder, which gets one more class.
+    pub fn acquire(&mut self, key: K, group: u32) -> u32 {
+        if let Some(number) = self.by_key.get(&key).copied() {
             self.get_mut(number).classes += 1;
             return number;
         }
-        let share = Share {
-            id,
+        let number = self.free.pop().unwrap_or(self.holders.len() as u32);
+        if number as usize == self.holders.len() {
+            self.holders.push(None);
+        }
+        let weight = self.weight(&key);
+        self.holders[number as usize] = Some(Share {
+            group,
+            weight,
             classes: 1,
             ..Share::default()
-        };
-        let number = self.free.pop().unwrap_or(self.masters.len() as u32);
-        if number as usize == self.masters.len() {
-            self.masters.push(None);
-        }
-        self.masters[number as usize] = Some(share);
-        self.by_id.insert(id, number);
+        });
+        self.by_key.insert(key, number);
+        self.groups.entry(group).or_default().push(number);
         number
     }
 
-    /// Takes a class away from a master.
-    pub fn release(&mut self, number: u32) {
+    /// Takes a class away from a holder.
+    pub fn release(&mut self, key: &K) {
+        let number = self.by_key[key];
         let share = self.get_mut(number);
         share.classes -= 1;
-        if share.classes == 0 {
-            let id = share.id;
-            self.by_id.remove(&id);
-            self.masters[number as usize] = None;
-            self.free.push(number);
+        if share.classes > 0 {
+            return;
         }
+        let group = share.group;
+        let members = self.groups.entry(group).or_default();
+        members.retain(|member| *member != number);
+        if members.is_empty() {
+            self.groups.remove(&group);
+        }
+        self.by_key.remove(key);
+        self.holders[number as usize] = None;
+        self.free.push(number);
     }
 
-    /// The number of masters.
-    pub fn count(&self) -> usize {
-        self.by_id.len()
+    /// Returns whether any holder competes with another.
+    pub fn is_contended(&self) -> bool {
+        self.by_key.len() > self.groups.len()
     }
 
-    /// The cores that the running tasks of all masters occupy, in thousandths.
+    /// The cores that the running tasks of all holders occupy, in thousandths.
     pub fn used_cores_milli(&self) -> u64 {
-        let shares = self.masters.iter().flatten();
+        let shares = self.holders.iter().flatten();
         shares.map(|share| share.used.cores_milli).sum()
     }
 
-    /// Sets the weight of a master, in thousandths of the usual one.
-    pub fn set_weight(&mut self, id: MasterId, weight: u32) {
-        match weight.max(1) {
-            USUAL_WEIGHT => self.weights.remove(&id),
-            other => self.weights.insert(id, other),
+    /// Sets the weight of a holder, in thousandths of the usual weight.
+    pub fn set_weight(&mut self, key: K, weight: u32) {
+        let weight = weight.max(1);
+        if let Some(number) = self.by_key.get(&key) {
+            self.get_mut(*number).weight = weight;
+        }
+        match weight {
+            USUAL_WEIGHT => self.weights.remove(&key),
+            other => self.weights.insert(key, other),
         };
     }
 
-    fn weight(&self, id: &MasterId) -> u32 {
-        self.weights.get(id).copied().unwrap_or(USUAL_WEIGHT)
+    /// Returns the cores that a holder would use with `added_milli` more, by weight. Between equals,
+    /// the second value prefers the holder whose last task ended earlier.
+    pub fn weighted_cores(&self, key: &K, added_milli: u64) -> (u64, Time) {
+        let share = self.by_key.get(key).map(|number| self.get(*number));
+        let (used, ended) =
+            share.map_or((0, Time(0)), |share| (share.used.cores_milli, share.ended));
+        let scaled = used
+            .saturating_add(added_milli)
+            .saturating_mul(USUAL_WEIGHT.into());
+        (scaled / u64::from(self.weight(key)), ended)
     }
 
-    /// Notes that tasks of a master have begun or ended.
-    pub fn change_running(&mut self, number: u32, request: &Request, begun: u32, ended: u32) {
-        let used = &mut self.get_mut(number).used;
-        used.add(request, begun);
-        (0..ended).for_each(|_| used.subtract(request));
+    /// Finds the holder with the least that has no ready task, but may send one in reply to a
+    /// result. Returns what it has received, and until when to wait for it.
+    pub fn replying(&self, total: &ResourceSum) -> Option<(u128, Time)> {
+        let holders = self
+            .by_key
+            .values()
+            .map(|number| (*number, self.get(*number)));
+        holders
+            .filter(|(_, share)| {
+                share.queues == 0 && share.is_present && share.ended + REPLY > self.counted
+            })
+            .map(|(number, share)| (self.expected(number, total), share.ended + REPLY))
+            .min()
     }
 
-    /// Notes that tasks of a master wait at children for others to end, or do not any more.
-    pub fn change_waiting(&mut self, number: u32, request: &Request, more: u32, fewer: u32) {
-        let waiting = &mut self.get_mut(number).waiting;
-        waiting.add(request, more);
-        let mut gone = ResourceSum::default();
-        gone.add(request, fewer);
-        waiting.subtract_sum(&gone);
-    }
-
-    /// Notes that a task of a master has ended, which may send another.
-    pub fn note_end(&mut self, number: u32, now: Time) {
-        self.get_mut(number).ended = now;
-    }
-
-    /// The master with the least that has no task here, but may send one in reply to a result. Returns what it has received, and until when
-    /// to wait for it.
-    pub fn replying(
-        &self,
-        total: &ResourceSum,
-        is_waiting: impl Fn(u32) -> bool,
-    ) -> Option<(u128, Time)> {
-        let masters = (0..).zip(&self.masters);
-        let masters = masters.filter_map(|(number, share)| Some((number, share.as_ref()?)));
-        let replying = masters.filter(|(number, share)| {
-            !is_waiting(*number) && share.is_present && share.ended + REPLY > self.counted
-        });
-        let replying =
-            replying.map(|(number, share)| (self.expected(number, total), share.ended + REPLY));
-        replying.min()
-    }
-
-    /// Notes the run time of a task.
-    pub fn add_run(&mut self, number: u32, wall: Span) {
-        self.get_mut(number).run_times.add(wall);
-    }
-
-    /// Counts what the masters have received until `now`. One that had no tasks has as much as the one with the least, not less: it does
-    /// not get everything for the time of its absence.
-    pub fn count_until(
-        &mut self,
-        now: Time,
-        total: &ResourceSum,
-        is_waiting: impl Fn(u32) -> bool,
-    ) {
-        let span = u128::from(now.since(self.counted).0);
-        self.counted = now;
-        for share in self.masters.iter_mut().flatten() {
-            let weight = self.weights.get(&share.id).copied();
-            let weight = u128::from(weight.unwrap_or(USUAL_WEIGHT));
-            let part = u128::from(share.used.greatest_part(total));
-            share.received += part * span * u128::from(USUAL_WEIGHT) / weight;
+    /// Begins a pass: counts what the holders have received since the last pass.
+    pub fn count_until(&mut self, now: Time) {
+        let span = now.since(std::mem::replace(&mut self.counted, now));
+        if !self.is_contended() {
+            for share in self.holders.iter_mut().flatten() {
+                (share.received, share.part) = (0, 0);
+            }
+            return;
         }
-        let usual = self.masters.iter().flatten();
-        let usual = usual.filter_map(|share| share.run_times.recent());
-        self.longest = usual.max().unwrap_or(RUN_MIN).max(RUN_MIN);
-        let present = self.masters.iter().flatten();
-        let present = present.filter(|share| share.is_present);
-        let least = present.map(|share| share.received).min().unwrap_or(0);
-        for (number, share) in (0..).zip(&mut self.masters) {
-            let Some(share) = share else { continue };
-            let is_here = is_waiting(number) || share.used != ResourceSum::default();
+        self.longest = RUN_MIN;
+        for share in self.holders.iter_mut().flatten() {
+            share.received += share.charge(share.part, span);
+            self.longest = self
+                .longest
+                .max(share.run_times.recent().unwrap_or_default());
+        }
+        let groups = std::mem::take(&mut self.groups);
+        groups
+            .values()
+            .for_each(|members| self.limit_credit(now, members));
+        self.groups = groups;
+    }
+
+    /// Ends a pass: notes the parts that the holders use until the next pass.
+    pub fn note_parts(&mut self, total: &ResourceSum) {
+        if self.is_contended() {
+            for share in self.holders.iter_mut().flatten() {
+                share.part = share.used.greatest_part(total);
+            }
+        }
+    }
+
+    /// Keeps a holder from saving up for a long time, and then taking everything. A holder that
+    /// returns starts level with the others, and no holder falls more than a few runs behind.
+    fn limit_credit(&mut self, now: Time, members: &[u32]) {
+        let present = || {
+            members
+                .iter()
+                .map(|number| self.get(*number))
+                .filter(|share| share.is_present)
+        };
+        let leader = present().max_by_key(|share| share.received);
+        let (most, one_run) = leader.map_or((0, 0), |share| {
+            (share.received, share.charge(WHOLE, self.longest))
+        });
+        let least = present().map(|share| share.received).min().unwrap_or(0);
+        for number in members {
+            let share = self.get_mut(*number);
+            let is_here = share.queues > 0 || share.used != ResourceSum::default();
             let is_present = is_here || share.is_present && share.ended + ABSENCE > now;
             if is_present && !share.is_present {
                 share.received = share.received.max(least);
             }
             share.is_present = is_present;
+            let runs = if share.queues > 0 { CREDIT_RUNS_MAX } else { 1 };
+            share.received = share.received.max(most.saturating_sub(runs * one_run));
         }
     }
 
-    /// What a master has received and will still receive for the tasks that children hold, by weight.
+    /// What a holder has received and will still receive for the tasks that children hold, by weight.
     pub fn expected(&self, number: u32, total: &ResourceSum) -> u128 {
-        let Some(share) = &self.masters[number as usize] else {
-            return u128::MAX;
-        };
-        let (weight, usual) = (u128::from(self.weight(&share.id)), u128::from(USUAL_WEIGHT));
-        let part = |sum: &ResourceSum| u128::from(sum.greatest_part(total));
+        if !self.is_contended() {
+            return 0;
+        }
+        let share = self.get(number);
         let own = share.run_times.recent().unwrap_or(self.longest);
-        let running = part(&share.used) * u128::from(self.longest.0);
-        let waiting = part(&share.waiting) * u128::from(own.0);
-        share.received + (running + waiting) * usual / weight
+        share.received
+            + share.charge(share.used.greatest_part(total), self.longest)
+            + share.charge(share.waiting.greatest_part(total), own)
     }
 
-    /// Of each master that has tasks beside others: the percentage of what all use, and the one that it is due.
-    pub fn parts(&self, total: &ResourceSum) -> Vec<(MasterId, u64, u64)> {
-        let present = self
-            .masters
+    /// Returns how many tasks with this request a holder may start before it is the turn of `rival`.
+    pub fn tasks_before(
+        &self,
+        number: u32,
+        rival: u32,
+        request: &Request,
+        total: &ResourceSum,
+    ) -> u32 {
+        let lead = self
+            .expected(rival, total)
+            .saturating_sub(self.expected(number, total));
+        let mut task = ResourceSum::default();
+        task.add(request, 1);
+        let each = self
+            .get(number)
+            .charge(task.greatest_part(total), self.longest);
+        u32::try_from(lead.div_ceil(each.max(1))).unwrap_or(u32::MAX)
+    }
+
+    /// Returns, for each holder that has tasks beside others, its percentage of what all use and the
+    /// percentage that it is due.
+    pub fn parts(&self, total: &ResourceSum) -> Vec<(K, u64, u64)> {
+        let holders = self
+            .by_key
             .iter()
-            .flatten()
-            .filter(|share| share.is_present);
-        let measured = present.map(|share| {
-            let weight = self.weight(&share.id);
-            (share.id, share.used.greatest_part(total), u64::from(weight))
-        });
-        let measured: Vec<(MasterId, u64, u64)> = measured.collect();
-        let used: u64 = measured.iter().map(|(_, used, _)| used).sum();
-        let weights: u64 = measured.iter().map(|(_, _, weight)| weight).sum();
-        let parts = measured.iter();
-        let parts = parts.map(|(id, part, weight)| {
-            (*id, 100 * part / used.max(1), 100 * weight / weights.max(1))
-        });
-        parts.filter(|_| measured.len() > 1).collect()
+            .map(|(key, number)| (key, self.get(*number)));
+        let present = Vec::from_iter(holders.filter(|(_, share)| share.is_present));
+        if present.len() < 2 {
+            return Vec::new();
+        }
+        let part = |share: &Share| share.used.greatest_part(total);
+        let used: u64 = present.iter().map(|(_, share)| part(share)).sum();
+        let weights: u64 = present
+            .iter()
+            .map(|(_, share)| u64::from(share.weight))
+            .sum();
+        let percentages = |(key, share): (&K, &Share)| {
+            (
+                key.clone(),
+                100 * part(share) / used.max(1),
+                100 * u64::from(share.weight) / weights,
+            )
+        };
+        present.into_iter().map(percentages).collect()
     }
 
-    fn get_mut(&mut self, number: u32) -> &mut Share {
-        self.masters[number as usize]
+    /// Returns the account with this number, to be changed.
+    pub fn get_mut(&mut self, number: u32) -> &mut Share {
+        self.holders[number as usize]
             .as_mut()
-            .expect("a master is used only while it has classes")
+            .expect("a holder is used only while it has classes")
+    }
+
+    fn get(&self, number: u32) -> &Share {
+        self.holders[number as usize]
+            .as_ref()
+            .expect("a holder is used only while it has classes")
+    }
+
+    fn weight(&self, key: &K) -> u32 {
+        self.weights.get(key).copied().unwrap_or(USUAL_WEIGHT)
     }
 }
 
-/// The weight of a master without one of its own.
+/// The weight of a holder that has no weight of its own.
 const USUAL_WEIGHT: u32 = 1_000;
+/// All workers, in the unit of [`ResourceSum::greatest_part`].
+const WHOLE: u64 = 1 << 20;
+/// A holder with ready tasks can be owed all workers for this many of the longest runs. Q1 measures
+/// shares over the same time.
+const CREDIT_RUNS_MAX: u128 = 10;
 /// The time that a master needs to reply to a result with another task.
 pub(super) const REPLY: Span = Span::secs(1);
-/// The time without tasks after which a master loses what it was due.
+/// The time without tasks after which a holder loses what it was due.
 const ABSENCE: Span = Span::secs(60);
 /// The least time that a running task is assumed to take.
 const RUN_MIN: Span = Span::secs(1);

@@ -20,7 +20,10 @@ impl Scheduler {
         let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
         // One more would hardly be faster.
         self.unwatch(task);
-        let state = SchedulingState::Leased { child: number };
+        let state = SchedulingState::Leased {
+            child: number,
+            since: self.now,
+        };
         let second = self.tasks.insert(second_key(key), class, state);
         self.begin_lease(second, number);
         self.run_twice.insert(key);

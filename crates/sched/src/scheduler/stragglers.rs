@@ -122,13 +122,14 @@ impl Scheduler {
             at: *until,
             why: "a child's quarantine ends",
         });
-        let held = self.held_until.map(|at| Deadline {
+        let held = self.pass.held_until.map(|at| Deadline {
             at,
             why: "another master gets the free slots",
         });
         self.straggler_deadline()
             .into_iter()
             .chain(held)
+            .chain(self.reservations.deadline())
             .chain(self.pacing_deadline())
             .chain(quarantine)
             .chain(self.drain_deadline())

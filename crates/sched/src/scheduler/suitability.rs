@@ -3,12 +3,9 @@
 //! The algorithm of the first task says what suits: files that the child has, hosts that tasks prefer, or a category that is
 //! fast there. A task is passed over a bounded number of times.
 
-use std::ops::Bound::{Excluded, Unbounded};
-
 use muster_proto::task::Algorithm;
 
 use super::child_table::ChildRef;
-use super::class::Rank;
 use super::file_groups::GroupKey;
 use super::placement::SlotKind;
 use super::task_table::SchedulingState;
@@ -16,11 +13,11 @@ use super::{ChildKind, Scheduler, TaskInputs};
 
 impl Scheduler {
     /// Looks at the inputs of tasks that wait since the last turn, if they are placed by files.
-    pub(super) fn group_new_tasks(&mut self, task_inputs: &impl TaskInputs) {
+    pub(super) fn group_new_tasks(&mut self, task_inputs: &dyn TaskInputs) {
         let mut inputs = Vec::new();
         for task in self.file_groups.take_new() {
             let known = self.tasks.get(task);
-            let SchedulingState::Ready { arrival, .. } = known.state else {
+            let SchedulingState::Ready { position, .. } = known.state else {
                 continue;
             };
             let class = self.classes.get(known.class);
@@ -31,7 +28,7 @@ impl Scheduler {
             task_inputs.for_each_input(known.key, &mut |file| inputs.push(file));
             let priority = std::cmp::Reverse(class.spec.policy.priority);
             self.file_groups
-                .add(task, arrival, class.master, priority, &inputs);
+                .add(task, position, class.person, priority, &inputs);
         }
     }
 
@@ -92,7 +89,7 @@ impl Scheduler {
     }
 
     /// Returns the first task of the class with the least `measure`, if that is less than that of class `number`: among the
-    /// next classes of the same master, priority and algorithm.
+    /// next classes of the same person, priority and algorithm.
     fn first_of_better_class(
         &self,
         number: u32,
@@ -100,10 +97,7 @@ impl Scheduler {
     ) -> Option<u32> {
         let rank = self.rank(number)?;
         let algorithm = self.classes.get(number).spec.policy.algorithm;
-        let later = self.service_order.range((Excluded(rank), Unbounded));
-        let is_beside =
-            |other: &&Rank| (other.master, other.priority) == (rank.master, rank.priority);
-        let beside = later.take_while(is_beside).take(CLASSES_LOOKED_AT);
+        let beside = self.order.followers(rank).take(CLASSES_LOOKED_AT);
         let beside = beside.map(|rank| rank.class);
         let beside =
             beside.filter(|class| self.classes.get(*class).spec.policy.algorithm == algorithm);
@@ -114,11 +108,10 @@ impl Scheduler {
 
     /// Returns the run time of a class at a child in thousandths of that everywhere; 1000 if it is not known.
     fn relative_run_time(&self, class: u32, child: u32) -> u64 {
-        let category = self.classes.get(class).category;
-        let here = self.children.get(child).run_times.get(category);
-        let here = here.and_then(|here| here.recent());
-        let everywhere = self.categories.get(category).run_times.recent();
-        match here.zip(everywhere) {
+        match self
+            .run_time_at(class, child)
+            .zip(self.usual_run_time(class))
+        {
             Some((here, everywhere)) => here.0.saturating_mul(1_000) / everywhere.0,
             None => 1_000,
         }
@@ -136,8 +129,7 @@ impl Scheduler {
             number: child,
         };
         avoid != Some(known.offering_since)
-            && !self.is_too_large(task, child.number)
-            && !self.shuns(task, child.number)
+            && self.could_run_task(task, child.number)
             && self.limit_of(class).is_none()
             && self.has_slot(class, child, kind)
     }

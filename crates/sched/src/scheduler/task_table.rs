@@ -29,14 +29,14 @@ pub(super) struct Task {
 pub(super) enum SchedulingState {
     /// Nowhere: its place in the vector is free.
     Free,
-    /// In the queue of its class. `arrival` orders classes by their first task; `avoid` is a child's position in the
+    /// In the queue of its class, which is sorted by `position`. `avoid` is a child's place in the
     /// order of joining.
     Ready {
-        arrival: u64,
+        position: u64,
         avoid: Option<NonZeroU32>,
     },
     /// Held by a child.
-    Leased { child: u32 },
+    Leased { child: u32, since: Time },
     /// Run by a child.
     Running { child: u32, since: Time },
     /// Run by a child, and reported as a straggler.
@@ -48,7 +48,7 @@ impl SchedulingState {
     pub fn child(self) -> Option<u32> {
         match self {
             SchedulingState::Free | SchedulingState::Ready { .. } => None,
-            SchedulingState::Leased { child }
+            SchedulingState::Leased { child, .. }
             | SchedulingState::Running { child, .. }
             | SchedulingState::Straggling { child } => Some(child),
         }
@@ -59,6 +59,12 @@ const _: () = assert!(
     size_of::<Task>() == 48,
     "a million tasks take 48 MB, and 8 to 16 for the table"
 );
+
+/// Returns the position of a task by its number. The lower half of all positions is for the tasks
+/// that are moved to the front.
+pub(super) fn usual_position(key: TaskKey) -> u64 {
+    key.task.0 | 1 << 63
+}
 
 /// A doubly linked list of tasks; the links are in the tasks.
 #[derive(Debug)]
@@ -165,26 +171,40 @@ impl TaskTable {
         }
     }
 
+    /// Appends a task that is on no list.
     pub fn push_back(&mut self, list: &mut TaskList, task: u32) {
-        self.get_mut(task).previous = list.last;
-        self.get_mut(task).next = NO_TASK;
-        match list.last {
-            NO_TASK => list.first = task,
-            last => self.get_mut(last).next = task,
+        self.insert_after(list, list.last, task);
+    }
+
+    /// Inserts a task after `previous`, or at the front if `previous` is [`NO_TASK`].
+    pub fn insert_after(&mut self, list: &mut TaskList, previous: u32, task: u32) {
+        let next = match previous {
+            NO_TASK => std::mem::replace(&mut list.first, task),
+            previous => std::mem::replace(&mut self.get_mut(previous).next, task),
+        };
+        match next {
+            NO_TASK => list.last = task,
+            next => self.get_mut(next).previous = task,
         }
-        list.last = task;
+        let inserted = self.get_mut(task);
+        (inserted.previous, inserted.next) = (previous, next);
         list.length += 1;
     }
 
-    pub fn push_front(&mut self, list: &mut TaskList, task: u32) {
-        self.get_mut(task).previous = NO_TASK;
-        self.get_mut(task).next = list.first;
-        match list.first {
-            NO_TASK => list.last = task,
-            first => self.get_mut(first).previous = task,
+    /// Returns the place of a task among the tasks of one person and priority: its task number,
+    /// unless the task was moved to the front.
+    pub fn position(&self, task: u32) -> u64 {
+        let task = self.get(task);
+        if let SchedulingState::Ready { position, .. } = task.state {
+            position
+        } else {
+            usual_position(task.key)
         }
-        list.first = task;
-        list.length += 1;
+    }
+
+    /// The task before another on its list, or [`NO_TASK`].
+    pub fn previous(&self, task: u32) -> u32 {
+        self.get(task).previous
     }
 
     /// Takes `task` out of the list it is on.

@@ -7,6 +7,7 @@ use muster_proto::TaskKey;
 use muster_proto::limits::DISKS_TRIED_MAX;
 
 use super::Scheduler;
+use super::eligibility::Ineligible;
 
 impl Scheduler {
     /// Keeps a task from the child that holds it, until [`Scheduler::forget_too_large`].
@@ -27,10 +28,11 @@ impl Scheduler {
             return true;
         };
         let class = self.tasks.get(task).class;
-        let request = &self.classes.get(class).spec.request;
         self.children.iter().any(|child| {
-            let could_run = self.could_run(class, child)
-                || child.health.is_quarantined() && child.slots(request) > 0;
+            let could_run = matches!(
+                self.eligibility(class, None, child),
+                Ok(()) | Err(Ineligible::Quarantined)
+            );
             could_run && !self.is_too_large(task, child.number)
         })
     }

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::task::{Algorithm, FileRef, Policy};
 use muster_proto::{Digest, MasterId, Resources, Span, TaskId, TaskKey, Time};
 use muster_sched::{
-    ChildId, ChildKind, ClassId, ClassSpec, LimitGroup, PlacementProgress, QueueEnd, Scheduler,
-    TaskInputs,
+    ChildId, ChildKind, ClassId, ClassSpec, LimitGroup, PlacementProgress, Scheduler, TaskInputs,
 };
 
 #[test]
@@ -237,16 +236,14 @@ impl World {
     /// A leased task that the scheduler has forgotten waits again.
     fn again(&mut self, key: TaskKey, avoid: Option<ChildId>) {
         let (class, _) = self.leased.remove(&key).unwrap();
-        self.sched
-            .enqueue(key, self.classes[class].0, QueueEnd::Front, avoid);
+        self.sched.enqueue(key, self.classes[class].0, avoid);
         self.ready.insert(key, class);
     }
 
     fn submit(&mut self) {
         let key = self.new_key();
         let class = self.below(self.classes.len() as u64) as usize;
-        self.sched
-            .enqueue(key, self.classes[class].0, QueueEnd::Back, None);
+        self.sched.enqueue(key, self.classes[class].0, None);
         self.ready.insert(key, class);
     }
 

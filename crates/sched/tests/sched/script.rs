@@ -6,9 +6,9 @@
 //! offer NAME SHAPE ...                               replaces what it offers
 //! pause NAME | resume NAME | leave NAME (shows what it held)
 //! task NAME[..NAME] [SHAPE] [category=C] [priority=P] [algorithm=A] [preferred=H,S] [abort=150] [in=a:10,b:20] [at_most=2] [owner=2] [twice]
-//!     [share=250] [needs=port:2] [of_project=licence:1]   thousandths of a GPU, and counted resources
+//!     [share=250] [needs=port:2] [of_project=licence:1] [by=P]   thousandths of a GPU, counted resources, the submitter
 //! child ... has=port:4 | project licence:2             the counted resources of its first shape, and of the project
-//! retry NAME [avoid=CHILD]                           the task again, at the front
+//! retry NAME [avoid=CHILD]                           the task again, at the place of its number
 //! adopt NAME CHILD | forget NAME (shows its child) | started NAME ... | lost NAME ... | ran NAME[..NAME] 100ms
 //! second lost NAME | second first NAME                one of two runs ends, and the other goes on: the second, or the first
 //! done NAME | failed NAME | fault NAME                 ended, which may change the health of its child
@@ -26,8 +26,7 @@ use muster_proto::outcome::{Failure, Loss, RunResult};
 use muster_proto::task::{Algorithm, FileRef, Policy};
 use muster_proto::{Digest, MasterId, Resources, Span, TaskId, TaskKey, Time};
 use muster_sched::{
-    ChildId, ChildKind, ClassId, ClassSpec, LimitGroup, PlacementProgress, QueueEnd, Scheduler,
-    TaskInputs,
+    ChildId, ChildKind, ClassId, ClassSpec, LimitGroup, PlacementProgress, Scheduler, TaskInputs,
 };
 
 #[test]
@@ -40,9 +39,8 @@ fn every_script_gives_the_expected_output() {
     scripts.retain(|path| path.extension().is_some_and(|kind| kind == "txt"));
     scripts.sort();
     assert!(scripts.len() >= 15, "the scripts are found");
-    for path in scripts {
-        run(&path);
-    }
+    scripts.retain(|path| std::panic::catch_unwind(|| run(path)).is_err());
+    assert!(scripts.is_empty(), "{scripts:?} have failed");
 }
 
 fn run(path: &Path) {
@@ -316,7 +314,7 @@ impl World {
             server: 0,
             has_speculation: words.contains(&"twice"),
             leased_max: value("at_most=").map(|word| word.parse().unwrap()),
-            submitter: String::new(),
+            submitter: value("by=").unwrap_or_default().to_owned(),
             needs_permits: false,
             excluded: Vec::new(),
             time_need: None,
@@ -334,7 +332,7 @@ impl World {
                 .flat_map(|list| list.split(','))
                 .map(file);
             self.inputs.0.insert(key, inputs.collect());
-            self.sched.enqueue(key, class, QueueEnd::Back, None);
+            self.sched.enqueue(key, class, None);
         }
     }
 
@@ -344,8 +342,7 @@ impl World {
             .find_map(|word| word.strip_prefix("avoid="))
             .map(|name| self.child(name));
         let class = self.class_of(words[0]);
-        self.sched
-            .enqueue(self.key(words[0]), class, QueueEnd::Front, avoid);
+        self.sched.enqueue(self.key(words[0]), class, avoid);
     }
 
     fn each(&mut self, words: &[&str], mut act: impl FnMut(&mut Self, TaskKey)) {

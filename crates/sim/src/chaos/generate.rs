@@ -284,6 +284,7 @@ impl TopologyBuilder {
         };
         let counted = Counted::from_iter([(CARD, cards as u32)]);
         let part = RoleConfig::Worker {
+            time_limit: None,
             host: name.clone(),
             name,
             shape: told,

@@ -56,6 +56,7 @@ impl LoggedRun {
                 first,
                 count,
                 submitted_ms,
+                ..
             }) => {
                 self.submitted_count = self.submitted_count.saturating_add(count);
                 self.submits.extend(first.zip(submitted_ms));
@@ -103,6 +104,7 @@ impl LoggedRun {
                     record: Box::new(record),
                     work: TaskWork::default(),
                 });
+                known.record.submitter.clone_from(&template.submitter);
                 if known.work.is_empty() {
                     known.work = TaskWork::of(template, body, ran);
                 }
@@ -213,7 +215,8 @@ impl LoggedRun {
         for task in self.tasks.values() {
             let mut settings = task.settings();
             // Each row has its own.
-            (settings.memory_bytes, settings.policy.priority) = (0, 0);
+            (settings.memory_bytes, settings.gpus) = (0, 0);
+            (settings.policy.priority, settings.policy.wall_max) = (0, None);
             *counts.entry(settings).or_default() += 1;
         }
         assumptions.extend((counts.len() > 1).then(|| {
@@ -287,6 +290,9 @@ impl LoggedRun {
                     cores: task.cores(),
                     memory_bytes: settings.memory_bytes,
                     priority: settings.policy.priority,
+                    gpus: settings.gpus,
+                    time_limit: settings.policy.wall_max,
+                    submitter: record.submitter.clone(),
                 },
                 job: ListedTask {
                     at: Span::millis(if is_reaction {
@@ -320,7 +326,9 @@ impl LoggedRun {
         let named = named.filter(|(before, it)| {
             **before < id && !(has_run && it.record.state == TaskState::Failed)
         });
-        let after = BTreeSet::from_iter(named.map(|(before, _)| *before));
+        // A simulated person can only wait for their own tasks.
+        let is_own = |before: &TaskId| self.tasks[before].record.submitter == task.record.submitter;
+        let after = BTreeSet::from_iter(named.map(|(before, _)| *before).filter(is_own));
         let since_end =
             |before: &TaskId| submitted_ms.checked_sub(self.tasks[before].record.ended_ms?);
         let writer_of = |file: &LoggedFile| {
@@ -329,6 +337,7 @@ impl LoggedRun {
                 .next()
                 .or(all.first().filter(|it| since_end(it).is_some()))
                 .copied()
+                .filter(is_own)
         };
         let known = Vec::from_iter(
             work.inputs
@@ -340,6 +349,7 @@ impl LoggedRun {
         // The log has no files of a task in place, and only the largest of many.
         let is_unlisted = after.is_empty() && (3..work.inputs.len()).contains(&known.len());
         let step = Some(steps.before(id))
+            .filter(|step| step.iter().all(is_own))
             .filter(|it| {
                 if known.is_empty() {
                     it.iter().any(is_recent)

@@ -137,15 +137,45 @@ impl Platform {
             text += &format!(
                 "\n[[pool]]\nname = \"{name}\"\n{site}machines = {workers}\ncores = {cores}\nmemory = {memory}\ndisk = \"1TB\"\n"
             );
+            text += &gpus_toml(tasks, &group.site);
             text += &arrivals_toml(&name, &counts);
         }
         assumptions.extend((task_bytes > 1).then(|| "Tasks have asked for memory, and here it limits none. Set the pool's real `memory`.".to_owned()));
-        assumptions.push(
-            "Workers come when they came, and never leave. Their GPUs and licences limit no task."
-                .to_owned(),
-        );
-        assumptions.push("The log does not describe links. They have 1 ms and 10 Gbit/s; set link.latency and link.bandwidth.".to_owned());
+        assumptions.extend(ASSUMPTIONS.map(str::to_owned));
         text
+    }
+}
+
+/// Returns the key for the GPUs of a site's workers: the most that tasks have used at once on one of
+/// them. A task that has not run may need any site.
+fn gpus_toml(tasks: &BTreeMap<TaskId, LoggedTask>, site: &str) -> String {
+    let (mut changes, mut most) = (Vec::new(), 0);
+    for LoggedTask { record, work } in tasks.values() {
+        let gpus = work
+            .settings
+            .as_ref()
+            .map_or(0, |settings| i64::from(settings.gpus));
+        if gpus == 0 || record.site != site && !record.host.is_empty() {
+            continue;
+        }
+        most = most.max(gpus);
+        if let Some(ended_ms) = record.ended_ms {
+            // Results arrive with varying delays, so only the middle of each run counts.
+            let quarter_ms = record.wall.0 / 4_000;
+            changes.push((&record.host, ended_ms.saturating_sub(3 * quarter_ms), gpus));
+            changes.push((&record.host, ended_ms.saturating_sub(quarter_ms), -gpus));
+        }
+    }
+    changes.sort_unstable();
+    let mut used = 0;
+    for (_, _, change) in changes {
+        used += change;
+        most = most.max(used);
+    }
+    if most == 0 {
+        String::new()
+    } else {
+        format!("gpus = {}\n", most.min(1_000))
     }
 }
 
@@ -194,6 +224,11 @@ fn arrivals_toml(pool: &str, counts: &[(Span, u32)]) -> String {
     text
 }
 
+const ASSUMPTIONS: [&str; 3] = [
+    "Workers come when they came, and never leave.",
+    "A worker has as many GPUs as tasks used at once on one worker of its site. Licences limit no task.",
+    "The log does not describe links. They have 1 ms and 10 Gbit/s; set link.latency and link.bandwidth.",
+];
 const MASTER: &str = "replayed-master";
 const LINK: &str = "link = { latency = \"1ms\", bandwidth = \"10Gbit/s\" }";
 /// The time after which the first tasks are submitted: the first workers run by then.

@@ -1,7 +1,8 @@
 //! Builds the world of a scenario: masters, foremen and users, and the pools that start workers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::certificates::PEOPLE;
 use muster_proto::sort::IndexSort as _;
 use muster_proto::{MasterId, Peer, Resources, Role, Span, TaskId, Time};
 
@@ -292,11 +293,16 @@ impl ScenarioBuilder<'_> {
             .collect()
     }
 
-    /// Adds one user for each master, who submits all its work. Returns the number of tasks.
+    /// Adds the owner of each master, and the other people who submit to it. Returns the number of
+    /// tasks.
     fn add_users(&mut self) -> u64 {
         let class = self.world.observer.add_kind("users", ActorLevel::User);
-        let mut submitted = 0;
+        let (mut submitted, all_work) = (0, &self.scenario.work);
+        // The sessions of owners are the numbers of their masters.
+        let mut last_session = self.actors_by_name.len() as u64;
         for spec in &self.scenario.masters {
+            let own = || all_work.iter().filter(|work| work.is_for(&spec.name));
+            let people = BTreeSet::from_iter(own().filter_map(|work| work.submitter.as_deref()));
             for (master, _) in self
                 .actors_by_kind
                 .get(&spec.name)
@@ -304,37 +310,53 @@ impl ScenarioBuilder<'_> {
                 .unwrap_or_default()
             {
                 let session = 1 + master.0 as u64;
-                let mut actions = self.recorded_actions();
-                submitted += self
-                    .recorded_work
-                    .iter()
-                    .map(|work| work.tasks.len() as u64)
-                    .sum::<u64>();
-                if self.recorded_work.is_empty() {
-                    let own = self.scenario.work.iter().filter(|it| it.is_for(&spec.name));
-                    submitted += own.map(|it| it.tasks).sum::<u64>();
-                    actions = submits::plan(&self.scenario.work, &spec.name, session);
+                if !self.recorded_work.is_empty() {
+                    submitted += self
+                        .recorded_work
+                        .iter()
+                        .map(|work| work.tasks.len() as u64)
+                        .sum::<u64>();
+                    self.add_user(master, class, None, session, self.recorded_actions());
+                    continue;
                 }
-                actions.index_sort_by_key(|(at, _)| *at);
-                for (_, act) in &actions {
-                    self.world.observer.note_submit(act);
+                submitted += own().map(|work| work.tasks).sum::<u64>();
+                let actions = submits::plan(all_work, &spec.name, None, session);
+                self.add_user(master, class, None, session, actions);
+                for person in people.iter().copied().map(Some) {
+                    last_session += 1;
+                    let actions = submits::plan(all_work, &spec.name, person, last_session);
+                    self.add_user(master, class, person, last_session, actions);
                 }
-                let script = Script {
-                    session,
-                    actions,
-                    status_interval: Span::secs(u64::from(u32::MAX)),
-                    defers_deliveries: true,
-                    fetches_site_outputs: false,
-                };
-                let name = format!("user{}", master.0 + 1);
-                let part = RoleConfig::User(script);
-                let mut actor_spec = actor_spec(Role::User, "desk", &name, part, vec![master]);
-                actor_spec.latency_us = 50;
-                let user = self.world.add_actor(actor_spec, Span::millis(10));
-                self.world.observer.set_kind(user, class);
             }
         }
         submitted
+    }
+
+    fn add_user(
+        &mut self,
+        master: ActorId,
+        class: u16,
+        person: Option<&str>,
+        session: u64,
+        mut actions: Vec<(Time, user::UserAction)>,
+    ) {
+        actions.index_sort_by_key(|(at, _)| *at);
+        for (_, action) in &actions {
+            self.world.observer.note_submit(action);
+        }
+        let config = RoleConfig::User(Script {
+            session,
+            actions,
+            status_interval: Span::secs(u64::from(u32::MAX)),
+            defers_deliveries: true,
+            fetches_site_outputs: false,
+        });
+        let owner = format!("user{session}");
+        let (site, name) = person.map_or(("desk", owner.as_str()), |name| (PEOPLE, name));
+        let mut actor_spec = actor_spec(Role::User, site, name, config, vec![master]);
+        actor_spec.latency_us = 50;
+        let user = self.world.add_actor(actor_spec, Span::millis(10));
+        self.world.observer.set_kind(user, class);
     }
 
     /// The models of recorded work follow those of the scenario's work.

@@ -55,6 +55,7 @@ impl KeptPool {
             time_limit_ms: spec.walltime.map(to_ms),
             idle_ms: to_ms(kept.idle),
             cores_milli: Some(spec.cores * 1_000),
+            gpus: Some(spec.gpus),
             memory_bytes: Some(spec.memory.0),
             disk_bytes: Some(spec.disk.0),
             ..Definition::new(&spec.name, "sim", BatchSystem::Slurm)
@@ -72,13 +73,18 @@ impl KeptPool {
 
     /// The number of workers that it can still start, those on their way included.
     pub fn room(&self, now: Time) -> u32 {
-        let jobs = self.pool.jobs.values();
-        let connected = jobs.filter(|job| job.connected_ms.is_some()).count() as u32;
         if self.pool.hold.is_on(wall_ms(now)) {
             0
         } else {
-            self.definition.max_workers.saturating_sub(connected)
+            self.pool.room(wall_ms(now), &self.definition)
         }
+    }
+
+    /// Returns the pilots that should get no more tasks.
+    pub fn retired_pilots(&self) -> impl Iterator<Item = usize> {
+        self.pool
+            .retired_jobs()
+            .filter_map(|job| self.pilots.get(&job).copied())
     }
 
     /// Whether the worker of a job leaves when it is idle.

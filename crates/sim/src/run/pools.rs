@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_pool::JobTime;
+use muster_proto::fit::usable_time;
+use muster_proto::limits::BATCH_MAX;
 use muster_proto::{Peer, Resources, Role, Span, Time};
 
 use crate::actor::{ActorId, ActorSpec};
@@ -374,7 +376,11 @@ impl Pools {
         let state = |(job, pilot): (&u64, &usize)| {
             let pilot = &pilots[*pilot];
             let tasks = if pilot.is_up {
-                world.running(pilot.actor).count() as u32
+                // A worker that only fetches inputs is not idle.
+                let is_busy = world
+                    .state_machine(pilot.actor)
+                    .is_some_and(|worker| !worker.is_idle());
+                (world.running(pilot.actor).count() as u32).max(is_busy.into())
             } else {
                 0
             };
@@ -388,6 +394,7 @@ impl Pools {
             waiting = reader.waiting();
         }
         let requests = kept.decide(now, &waiting, &states);
+        self.pools[pool].report_retired(world);
         for job in requests.submit {
             let pilot = self.enqueue_pilot(pool, now);
             if let Some(kept) = &mut self.pools[pool].kept {
@@ -659,6 +666,19 @@ impl Pool {
         self.kept.is_some() || self.spec.request_interval.is_some()
     }
 
+    /// Lets a kept pool tell the parents of its workers which of them should get no more tasks.
+    fn report_retired(&self, world: &mut World<RoleMachine, RunMetrics>) {
+        if let Some(kept) = &self.kept
+            && let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(kept.reader)
+        {
+            reader.retiring = kept
+                .retired_pilots()
+                .take(BATCH_MAX)
+                .map(|pilot| self.worker_name(pilot))
+                .collect();
+        }
+    }
+
     /// Adds the host of a pilot at its first start.
     fn ensure_host(
         &mut self,
@@ -686,13 +706,14 @@ impl Pool {
             features: std::collections::BTreeSet::new(),
             counted: muster_proto::counted::Counted::NONE,
             cache_bytes_max: self.cache_bytes_max,
+            time_limit: self.spec.walltime.map(|walltime| usable_time(walltime.0)),
         }
     }
 
     fn worker_shape(&self) -> Resources {
         Resources {
             cores_milli: self.spec.cores * 1_000,
-            gpus: 0,
+            gpus: self.spec.gpus,
             memory_bytes: self.spec.memory.0,
             disk_bytes: self.spec.disk.0,
         }

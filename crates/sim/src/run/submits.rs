@@ -37,11 +37,17 @@ struct Batch {
     work: usize,
 }
 
-/// Returns the submits of the work for `master`, in the order of their times.
-pub(super) fn plan(all: &[WorkSpec], master: &str, session: u64) -> Vec<(Time, UserAction)> {
+/// Returns the submits of one person to `master`, in the order of their times.
+pub(super) fn plan(
+    all: &[WorkSpec],
+    master: &str,
+    submitter: Option<&str>,
+    session: u64,
+) -> Vec<(Time, UserAction)> {
     let mut batches: BTreeMap<Batch, Vec<usize>> = BTreeMap::new();
     let mut last_at: BTreeMap<&String, Time> = BTreeMap::new();
-    for (work, spec) in all.iter().enumerate().filter(|(_, it)| it.is_for(master)) {
+    let is_own = |spec: &WorkSpec| spec.is_for(master) && spec.submitter.as_deref() == submitter;
+    for (work, spec) in all.iter().enumerate().filter(|(_, spec)| is_own(spec)) {
         let before = spec.after.as_ref().and_then(|it| last_at.get(it).copied());
         let at = (Time(0) + spec.at.0).max(before.unwrap_or_default());
         let last = last_at.entry(&spec.category).or_default();
@@ -268,17 +274,17 @@ fn work_template(n: usize, work: &WorkSpec) -> Template {
         outputs: output.into_iter().collect(),
         resources: Resources {
             cores_milli: work.cores * 1_000,
-            gpus: 0,
+            gpus: work.gpus,
             memory_bytes: work.memory.0,
             disk_bytes: 0,
         },
         policy: Policy {
             priority: work.priority,
+            wall_max: work.time_limit.map(|limit| limit.0),
             retries: work.retries,
             fast_abort_percent: work.fast_abort.map(|times| (times * 100.0) as u32),
             algorithm: work.algorithm.unwrap_or(Algorithm::FirstCome),
             preferred: work.preferred.clone(),
-            ..Policy::default()
         },
         category: work.category.clone(),
         speculation: work.speculation,

@@ -5,6 +5,7 @@ use crate::scenario::Scenario;
 
 mod costs;
 mod files;
+mod sharing;
 mod shipped;
 mod traces;
 mod work;
@@ -195,7 +196,7 @@ fn a_master_that_dies_comes_back_to_its_journal() {
 fn workers_that_have_gone_for_good_end_the_run_and_are_named() {
     let report = play(&format!("{TWO_CORES}walltime = \"150s\"\n"), 1);
     assert!(!report.is_complete);
-    assert_eq!((report.assigned, report.received), (6, 4));
+    assert_eq!((report.assigned, report.received), (4, 4));
     let ended = report.ended_pools.iter().next();
     assert!(ended.is_some_and(|(pool, at_s)| pool == "p" && (150.0..151.0).contains(at_s)));
 }

@@ -48,6 +48,12 @@ pub struct JobKind {
     pub memory_bytes: u64,
     /// What they add to the priority of their work.
     pub priority: i32,
+    /// GPUs of each.
+    pub gpus: u32,
+    /// The run time after which each fails.
+    pub time_limit: Option<Span>,
+    /// The person who submits them, unless that is the project's owner.
+    pub submitter: Option<String>,
 }
 
 /// Jobs by kind, each kind in the order of their submits; at least one.
@@ -89,6 +95,9 @@ pub enum InvalidJobs {
     /// Tasks wait for each other.
     #[error("has tasks that wait for each other, so that task {0} could never start")]
     Cycle(String),
+    /// A task waits for a task of another person.
+    #[error("lets job {0} wait for a job of another `submitter`, which cannot be simulated")]
+    OtherSubmitter(usize),
     /// A JSON document is no workflow.
     #[error("is no workflow in WfFormat 1.4 to 1.6: {0}")]
     Workflow(String),
@@ -125,6 +134,7 @@ pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
     let first = found.iter().map(|found| found.job.at).min();
     let offset = offset_of(first.ok_or(InvalidJobs::Empty)?);
     graph::link(&mut found)?;
+    check_submitters(&found)?;
     found.index_sort_by_key(|found| found.job.at);
     let mut kinds: BTreeMap<JobKind, Vec<ListedTask>> = BTreeMap::new();
     for FoundJob { kind, mut job, .. } in found {
@@ -133,6 +143,21 @@ pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
     }
     let kinds = kinds.into_iter();
     Ok(kinds.map(|(kind, jobs)| (kind, jobs.into())).collect())
+}
+
+/// Checks that no dependency connects two people. A simulated person knows only their own tasks.
+fn check_submitters(jobs: &[FoundJob]) -> Result<(), InvalidJobs> {
+    for (found, number) in jobs.iter().zip(1..) {
+        let Some(links) = &found.job.links else {
+            continue;
+        };
+        let writers = links.inputs.iter().filter_map(|input| input.writer);
+        let mut predecessors = writers.chain(links.after.iter().copied());
+        if predecessors.any(|before| jobs[before].kind.submitter != found.kind.submitter) {
+            return Err(InvalidJobs::OtherSubmitter(number));
+        }
+    }
+    Ok(())
 }
 
 /// Returns what is subtracted from all times of a list that begins at `first`: all of it if they are dates, nothing if they count

@@ -263,6 +263,7 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
             None
         },
         cores: keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1),
+        gpus: keys.count("gpus", 0..=GPUS_MAX)?.unwrap_or(0),
         memory: keys.bytes("memory")?.unwrap_or(PoolSpec::MEMORY),
         disk: keys.bytes("disk")?.unwrap_or(PoolSpec::DISK),
         initial_workers: keys.count("at_once", 0..=WORKERS_MAX)?.unwrap_or(0),
@@ -402,3 +403,5 @@ const UNUSED_MAX: f64 = 0.99;
 const SPEED_MIN: f64 = 0.01;
 /// A hundred times the reference.
 const SPEED_MAX: f64 = 100.0;
+/// The most GPUs of a worker or task.
+pub(super) const GPUS_MAX: u32 = 1_000;

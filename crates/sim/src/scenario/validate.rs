@@ -280,10 +280,14 @@ impl Validator<'_, '_> {
                 .iter()
                 .filter(|it| it.category == *name)
                 .peekable();
-            let suits = |it: &WorkSpec| it.jobs.is_none() && it.master == work.master;
+            let suits = |other: &WorkSpec| {
+                other.jobs.is_none()
+                    && other.master == work.master
+                    && other.submitter == work.submitter
+            };
             if named.peek().is_none() || !named.chain([work]).all(suits) {
                 return Err(format!(
-                    "`after` of work `{category}` must name an earlier [[work]] of the same master, and neither may be a list"
+                    "`after` of work `{category}` must name an earlier [[work]] of the same master and submitter, and neither may be a list"
                 ));
             }
         }
@@ -326,6 +330,7 @@ impl Validator<'_, '_> {
                 most(|pool| u64::from(pool.cores)),
                 "cores",
             ),
+            (work.gpus.into(), most(|pool| pool.gpus.into()), "GPUs"),
             (work.memory.0, most(|pool| pool.memory.0), "bytes of memory"),
             (
                 bytes,
@@ -342,13 +347,16 @@ impl Validator<'_, '_> {
             }
         }
         let together = pools.iter().any(|pool| {
-            pool.cores >= work.cores && pool.memory >= work.memory && pool.disk.0 >= bytes
+            pool.cores >= work.cores
+                && pool.gpus >= work.gpus
+                && pool.memory >= work.memory
+                && pool.disk.0 >= bytes
         });
         if together {
             Ok(())
         } else {
             Err(format!(
-                "a task of work `{category}` wants cores, memory and disk that no one pool has together"
+                "a task of work `{category}` wants cores, GPUs, memory and disk that no one pool has together"
             ))
         }
     }

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use muster_proto::limits::PREFERRED_MAX;
+use muster_proto::served_people::OWNER;
 use muster_proto::task::Algorithm;
 
-use super::parse::{CORES_MAX, InvalidScenario, TASKS_MAX};
+use super::parse::{CORES_MAX, GPUS_MAX, InvalidScenario, TASKS_MAX};
 use super::table_reader::TableReader;
 use super::validate::ReferenceKind;
 use super::{Bytes, Dist, Duration, JobKind, JobList, WorkSpec, category_name};
@@ -25,6 +26,9 @@ pub(super) fn read(mut keys: TableReader<'_, '_>) -> Result<Vec<WorkSpec>, Inval
             cores: spec.cores,
             memory_bytes: spec.memory.0,
             priority: 0,
+            gpus: spec.gpus,
+            time_limit: spec.time_limit.map(|limit| limit.0),
+            submitter: spec.submitter.clone(),
         };
         let list = match keys.jobs("from", &usual)? {
             Some(list) => list,
@@ -76,6 +80,9 @@ fn read_settings(
         after: keys.name("after")?,
         category,
         cores: keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1),
+        gpus: keys.count("gpus", 0..=GPUS_MAX)?.unwrap_or(0),
+        time_limit: keys.nonzero_duration("time_limit")?,
+        submitter: keys.name("submitter")?.filter(|name| name != OWNER),
         memory: keys.bytes("memory")?.unwrap_or_default(),
         run_time: Dist::Fixed(Duration::default()),
         jobs: None,
@@ -135,6 +142,9 @@ fn split_by_kind(
             tasks: jobs.len() as u64,
             category: kind.category,
             cores: kind.cores,
+            gpus: kind.gpus,
+            time_limit: kind.time_limit.map(Duration),
+            submitter: kind.submitter,
             memory: Bytes(kind.memory_bytes),
             priority: spec.priority.saturating_add(kind.priority),
             run_time: run_time.unwrap_or_else(|| spec.run_time.clone()),

@@ -52,6 +52,7 @@ fn an_attempt_that_does_not_fit_lets_smaller_ones_pass() {
     harness.receive(
         link,
         Assign {
+            scarce: Vec::new(),
             master: MASTER,
             epoch: Epoch(1),
             templates: vec![(TemplateId(2), Arc::new(small))],
@@ -89,6 +90,7 @@ fn greater_priority_starts_first() {
     harness.receive(
         link,
         Assign {
+            scarce: Vec::new(),
             master: MASTER,
             epoch: Epoch(1),
             templates: vec![(TemplateId(2), Arc::new(urgent))],
@@ -392,6 +394,7 @@ fn a_task_of_an_unknown_template_is_handed_back() {
     harness.receive(
         link,
         Assign {
+            scarce: Vec::new(),
             master: MASTER,
             epoch: Epoch(1),
             templates: Vec::new(),

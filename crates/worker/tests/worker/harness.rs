@@ -173,6 +173,7 @@ impl Harness {
         self.receive(
             link,
             Assign {
+                scarce: Vec::new(),
                 master: MASTER,
                 epoch,
                 templates: vec![(TemplateId(1), Arc::new(template.clone()))],

@@ -65,6 +65,9 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
         );
         add("memory", vec![bytes(status.rss_bytes as f64)]);
     }
+    if let Some(people) = tables::people(status) {
+        text += &people.columns_plain();
+    }
     if !live.sites().is_empty() {
         text += &tables::sites(live.sites()).columns_plain();
     }

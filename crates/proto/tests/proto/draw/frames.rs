@@ -161,6 +161,7 @@ impl Draw {
             attempts: self.number(),
         };
         StatusReply {
+            people: thin_vec::ThinVec::new(),
             activity: None,
             standby: None,
             epoch: self.small(),
@@ -258,6 +259,7 @@ impl Draw {
 
     fn assign(&mut self, master: MasterId) -> Assign {
         Assign {
+            scarce: Vec::new(),
             master,
             epoch: Epoch(self.small()),
             templates: self.many(4, |draw| {

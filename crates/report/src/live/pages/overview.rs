@@ -26,6 +26,7 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
         figures(project),
         tag("div").holding(project.warnings().map(|note| alert(&note.to_string()))),
         submits(project),
+        all(tables::people(&project.overview.status).map(|table| section("People", [table.html()]))),
         over_time(project, &value_of(query, "window").unwrap_or_default()),
         failures(project),
         reasons(project),

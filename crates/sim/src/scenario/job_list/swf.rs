@@ -53,6 +53,7 @@ fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
             category: category.unwrap_or_else(|| usual.category.clone()),
             cores,
             memory_bytes: memory.unwrap_or(usual.memory_bytes),
+            ..usual.clone()
         },
         job: ListedTask {
             at: span_of(fields[1]).unwrap_or(Span::ZERO),

@@ -1,11 +1,13 @@
 //! A table with a heading, a row for each job.
 
 use csv::StringRecord;
+use muster_proto::served_people::OWNER;
 
 use super::{
     FoundJob, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name, parse_span,
 };
 use crate::scenario::csv_reader;
+use crate::scenario::parse::GPUS_MAX;
 use crate::scenario::quantity::Bytes;
 
 /// The names of a column; the first is suggested.
@@ -42,7 +44,7 @@ const UNTIMED: &str = "?";
 /// Writes jobs as a table. Names must have no spaces, commas or quotes.
 pub fn write_table(jobs: &[FoundJob]) -> String {
     let mut text = format!(
-        "category,cores,memory,task_priority,submit,run_time,fails,{}\n",
+        "category,cores,memory,task_priority,submit,run_time,fails,{},gpus,time_limit,submitter\n",
         GRAPH.join(",")
     );
     let file = |it: &NamedFile| {
@@ -69,6 +71,11 @@ pub fn write_table(jobs: &[FoundJob]) -> String {
             files(&names.inputs),
             files(&names.outputs),
             files(&names.site_outputs),
+            kind.gpus.to_string(),
+            kind.time_limit
+                .map(|limit| limit.as_secs_f64().to_string())
+                .unwrap_or_default(),
+            category_name(kind.submitter.as_deref().unwrap_or_default()),
         ];
         text += &(cells.join(",") + "\n");
     }
@@ -97,6 +104,9 @@ struct Columns {
     output: Option<usize>,
     priority: Option<usize>,
     fails: Option<usize>,
+    gpus: Option<usize>,
+    time_limit: Option<usize>,
+    submitter: Option<usize>,
     /// Those of [`GRAPH`].
     graph: [Option<usize>; 5],
 }
@@ -123,6 +133,9 @@ impl Columns {
             output: column(&OUTPUT),
             priority: column(&["task_priority"]),
             fails: column(&["fails"]),
+            gpus: column(&["gpus"]),
+            time_limit: column(&["time_limit"]),
+            submitter: column(&["submitter"]),
             graph: GRAPH.map(|name| column(&[name])),
         })
     }
@@ -154,8 +167,20 @@ impl Row {
         let memory = self.value(columns.memory, size, parse_bytes)?;
         let category = columns.category.and_then(|column| self.cells.get(column));
         let category = category.filter(|name| !name.is_empty()).map(category_name);
+        let gpus = |text: &str| text.parse().ok().filter(|gpus| *gpus <= GPUS_MAX);
+        let time_limit = self.value(columns.time_limit, time, parse_span)?;
+        let submitter = self.value(columns.submitter, "a name", |name| {
+            Some(category_name(name))
+        })?;
         Ok(FoundJob {
             kind: JobKind {
+                gpus: self
+                    .value(columns.gpus, "a number of GPUs", gpus)?
+                    .unwrap_or(usual.gpus),
+                time_limit: time_limit.or(usual.time_limit).filter(|limit| limit.0 > 0),
+                submitter: submitter
+                    .or_else(|| usual.submitter.clone())
+                    .filter(|name| name != OWNER),
                 priority: self
                     .value(columns.priority, "a priority", |it| it.parse().ok())?
                     .unwrap_or(0),

@@ -5,7 +5,7 @@ fn usual() -> JobKind {
         priority: 0,
         category: "jobs".to_owned(),
         cores: 1,
-        memory_bytes: 0,
+        ..JobKind::default()
     }
 }
 

@@ -106,6 +106,7 @@ impl Progress {
                 category: self.category,
                 cores: self.cores.unwrap_or(usual.cores),
                 memory_bytes: self.memory_bytes.unwrap_or(usual.memory_bytes),
+                ..usual.clone()
             },
             job: ListedTask {
                 at: Span(submitted),

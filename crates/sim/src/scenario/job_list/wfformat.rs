@@ -102,7 +102,7 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
                 memory_bytes: run
                     .memory_in_bytes
                     .map_or(usual.memory_bytes, |it| ((it / 1e8).ceil() * 1e8) as u64),
-                priority: 0,
+                ..usual.clone()
             },
             job: ListedTask {
                 run_time: run_time.unwrap_or_default(),

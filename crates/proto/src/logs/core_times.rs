@@ -1,0 +1,42 @@
+//! The core time that each person's tasks have used.
+
+use std::collections::BTreeMap;
+
+use crate::Span;
+use crate::served_people::OWNER;
+
+/// Sums of run time times requested cores, by submitter.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CoreTimes(BTreeMap<String, Span>);
+
+impl CoreTimes {
+    /// Adds a task that has ended. Logs of earlier releases do not have its cores, so 0 means one.
+    pub fn add(&mut self, submitter: Option<&str>, cores_milli: u32, wall: Span) {
+        let cores_milli = if cores_milli == 0 { 1_000 } else { cores_milli };
+        let time = u128::from(wall.0) * u128::from(cores_milli) / 1_000;
+        self.add_time(
+            submitter.unwrap_or(OWNER),
+            Span(time.try_into().unwrap_or(u64::MAX)),
+        );
+    }
+
+    /// Adds the sums of another part of the log.
+    pub fn merge(&mut self, other: &CoreTimes) {
+        other
+            .iter()
+            .for_each(|(name, time)| self.add_time(name, time));
+    }
+
+    /// Returns each person's name and core time.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, Span)> {
+        self.0.iter().map(|(name, time)| (name.as_str(), *time))
+    }
+
+    fn add_time(&mut self, name: &str, time: Span) {
+        if let Some(sum) = self.0.get_mut(name) {
+            sum.0 = sum.0.saturating_add(time.0);
+        } else {
+            self.0.insert(name.to_owned(), time);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The tasks and the core-hours of each person in an event log.
+
+use std::collections::BTreeMap;
+
+use muster_proto::TaskId;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::served_people::OWNER;
+
+use super::{GROUPS_MAX, bounded};
+use crate::amounts::{count, number, percent, share};
+use crate::table::Table;
+
+/// What the people of a project have submitted and used.
+#[derive(Clone, Debug, Default)]
+pub struct People {
+    by_name: BTreeMap<String, Person>,
+    /// The submitter of the tasks from each number on.
+    submitters: BTreeMap<TaskId, String>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Person {
+    open: u64,
+    done: u64,
+    failed: u64,
+    core_s: f64,
+}
+
+impl People {
+    pub(super) fn add_submit(&mut self, first: TaskId, tasks: u64, submitter: Option<&str>) {
+        let name = submitter.unwrap_or(OWNER);
+        if self.submitter_of(first) != name {
+            self.submitters.insert(first, name.to_owned());
+        }
+        let person = self.person(name.to_owned());
+        person.open = person.open.saturating_add(tasks);
+    }
+
+    pub(super) fn add_retry(&mut self, failed: TaskId, new: TaskId) {
+        let name = self.submitter_of(failed).to_owned();
+        self.add_submit(new, 1, Some(&name));
+    }
+
+    pub(super) fn add_ended(&mut self, record: &TaskRecord, core_s: f64) {
+        // An earlier release has logged the submit without a name, so it was counted for the owner.
+        let counted = self.submitter_of(record.task).to_owned();
+        if let Some(person) = self.by_name.get_mut(&counted) {
+            person.open = person.open.saturating_sub(1);
+        }
+        let person = self.person(record.submitter.as_deref().unwrap_or(OWNER).to_owned());
+        person.done += u64::from(record.state == TaskState::Done);
+        person.failed += u64::from(record.state == TaskState::Failed);
+        person.core_s += core_s;
+    }
+
+    /// Returns a table with a row for each person. It is empty if the owner is alone.
+    pub fn table(&self) -> Table {
+        let columns = [
+            "person",
+            "queued or running",
+            "done",
+            "failed",
+            "core-hours",
+            "share",
+        ];
+        let mut table = Table::new("Tasks by person", columns);
+        if self.by_name.keys().all(|name| name == OWNER) {
+            return table;
+        }
+        let total_s = self.by_name.values().map(|person| person.core_s).sum();
+        for (name, person) in &self.by_name {
+            table.push([
+                name.clone(),
+                count(person.open),
+                count(person.done),
+                count(person.failed),
+                number(person.core_s / 3_600.0),
+                percent(share(person.core_s, total_s)),
+            ]);
+        }
+        table
+    }
+
+    fn submitter_of(&self, task: TaskId) -> &str {
+        self.submitters
+            .range(..=task)
+            .next_back()
+            .map_or(OWNER, |(_, name)| name)
+    }
+
+    fn person(&mut self, name: String) -> &mut Person {
+        bounded(&mut self.by_name, name, GROUPS_MAX)
+    }
+}

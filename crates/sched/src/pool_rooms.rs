@@ -1,0 +1,111 @@
+//! How many workers the pools behind each link can still start, and which tasks they refuse.
+
+use std::collections::BTreeMap;
+
+use muster_proto::LinkId;
+use muster_proto::limits::POOL_NOTES_MAX;
+use muster_proto::wire::{PoolNote, WaitingTasks};
+
+/// The number of workers that the pools behind each link can still start, and what they cannot run.
+#[derive(Debug, Default)]
+pub struct PoolRooms {
+    rooms: BTreeMap<LinkId, u32>,
+    notes: BTreeMap<LinkId, Vec<PoolNote>>,
+}
+
+impl PoolRooms {
+    /// Notes how many workers the pools behind a link can still start.
+    pub fn set_room(&mut self, link: LinkId, workers: u32) {
+        self.rooms.insert(link, workers);
+    }
+
+    /// Replaces the notes of the pools behind a link.
+    pub fn set_notes(&mut self, link: LinkId, notes: Vec<PoolNote>) {
+        if notes.is_empty() {
+            self.notes.remove(&link);
+        } else {
+            self.notes.insert(link, notes);
+        }
+    }
+
+    /// Returns the notes about all tasks, and those about tasks that no pool with room can run.
+    pub fn notes(&self) -> Vec<PoolNote> {
+        let is_final = |note: &&PoolNote| {
+            note.tasks
+                .iter()
+                .all(|tasks| self.rooms_for(tasks).all(|(_, room)| room == 0))
+        };
+        self.notes
+            .values()
+            .flatten()
+            .filter(is_final)
+            .take(POOL_NOTES_MAX)
+            .cloned()
+            .collect()
+    }
+
+    /// Returns whether the pools behind a link have room, and name no obstacle.
+    pub fn is_ready(&self, link: LinkId) -> bool {
+        self.has_room(link) && !self.notes.contains_key(&link)
+    }
+
+    /// Returns whether the pools behind a link can start a worker.
+    pub fn has_room(&self, link: LinkId) -> bool {
+        self.rooms.get(&link).is_some_and(|room| *room > 0)
+    }
+
+    /// Removes a lost link. Returns whether it had pools.
+    pub fn disconnect(&mut self, link: LinkId) -> bool {
+        self.notes.remove(&link);
+        self.rooms.remove(&link).is_some()
+    }
+
+    /// Returns the number of workers that all can still start.
+    pub fn total(&self) -> u32 {
+        let sum: u64 = self.rooms.values().map(|room| u64::from(*room)).sum();
+        u32::try_from(sum).unwrap_or(u32::MAX)
+    }
+
+    /// Returns the rooms of the links whose pools have not refused these tasks.
+    fn rooms_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = (LinkId, u32)> {
+        self.rooms
+            .iter()
+            .map(|(link, room)| (*link, *room))
+            .filter(|(link, _)| !self.refuses(*link, tasks))
+    }
+
+    fn refuses(&self, link: LinkId, tasks: &WaitingTasks) -> bool {
+        let mut notes = self.notes.get(&link).into_iter().flatten();
+        notes.any(|note| note.tasks.is_some() && note.concerns(tasks))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::Resources;
+
+    use super::*;
+
+    #[test]
+    fn b1_a_refusal_is_reported_only_if_no_other_pool_has_room() {
+        let mut rooms = PoolRooms::default();
+        rooms.set_room(LinkId(1), 1);
+        rooms.set_room(LinkId(2), 50);
+        let tasks = WaitingTasks {
+            resources: Resources::cores(1),
+            ..WaitingTasks::default()
+        };
+        let note = PoolNote::new(
+            Some(&tasks),
+            muster_proto::reason::NoteKind::SubmitterExcluded {
+                foreman: "head".to_owned(),
+            },
+        );
+
+        rooms.set_notes(LinkId(2), vec![note.clone()]);
+
+        assert_eq!(rooms.notes(), []);
+        rooms.disconnect(LinkId(1));
+        assert_eq!(rooms.notes(), [note]);
+    }
+}

@@ -1,0 +1,124 @@
+//! Decides whether a task may run on a child, and if not, why.
+//!
+//! Placement, reservation, recall, parking and `explain` all ask here. The answer does not depend on
+//! the child's load: an eligible child may still have to finish other tasks first.
+
+use std::num::NonZeroU32;
+
+use muster_proto::TaskKey;
+use muster_proto::fit::outlasts;
+
+use super::Scheduler;
+use super::child::Child;
+
+/// Why a task may not run on a child. The rules are checked in this order, so a greater reason
+/// means that the child has passed more of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Ineligible {
+    /// No worker of the child has the resources that the task requests.
+    TooSmall,
+    /// The child has lately failed whatever it was given.
+    Quarantined,
+    /// The child has refused the class, is excluded by name, fails the class, or is too old for it.
+    Refused,
+    /// A user or the site's operator keeps tasks away from the child.
+    Drained,
+    /// The child's batch job would end before the task.
+    NoTime,
+    /// The worker's pool is about to replace it.
+    Retiring,
+    /// The child is not connected.
+    Paused,
+    /// The files of this task did not fit the child's disk.
+    DiskTooSmall,
+    /// This task was moved after a failure, and another child is more likely to run it.
+    BetterHostExists,
+}
+
+impl Scheduler {
+    /// Checks whether `child` may run the tasks of `class`. With the number of a `task`, it also
+    /// checks what earlier attempts at that task have shown.
+    pub(super) fn eligibility(
+        &self,
+        class: u32,
+        task: Option<u32>,
+        child: &Child,
+    ) -> Result<(), Ineligible> {
+        Err(
+            if child.class_slots(class, &self.classes.get(class).spec.request) == 0 {
+                Ineligible::TooSmall
+            } else if child.health.is_quarantined() {
+                Ineligible::Quarantined
+            } else if child.excluded.contains(&class) {
+                Ineligible::Refused
+            } else if self.is_drained(class, child) {
+                Ineligible::Drained
+            } else if self.lacks_time(class, child) {
+                Ineligible::NoTime
+            } else if child.is_retiring {
+                Ineligible::Retiring
+            } else if child.is_paused {
+                Ineligible::Paused
+            } else if task.is_some_and(|task| self.is_too_large(task, child.number)) {
+                Ineligible::DiskTooSmall
+            } else if task.is_some_and(|task| self.shuns(task, child.number)) {
+                Ineligible::BetterHostExists
+            } else {
+                return Ok(());
+            },
+        )
+    }
+
+    /// Returns whether a child is eligible for a class.
+    pub(super) fn could_run(&self, class: u32, child: &Child) -> bool {
+        self.eligibility(class, None, child).is_ok()
+    }
+
+    /// Returns whether a child is eligible for one task.
+    pub(super) fn could_run_task(&self, task: u32, child: u32) -> bool {
+        let class = self.tasks.get(task).class;
+        self.eligibility(class, Some(task), self.children.get(child))
+            .is_ok()
+    }
+
+    /// Whether a child other than `avoid` could ever run a task of the class. Costs O(children) if none can.
+    pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
+        self.children
+            .iter()
+            .any(|child| child.offering_since != avoid && self.could_run(class, child))
+    }
+
+    /// Whether any child could run a task of the class. Costs O(children) if none can.
+    pub(super) fn has_child_for(&self, class: u32) -> bool {
+        self.children
+            .iter()
+            .any(|child| self.could_run(class, child))
+    }
+
+    /// Whether a child holds a task, or one could run it. Costs O(children) if none can.
+    pub fn can_run(&self, key: TaskKey) -> bool {
+        let task = self.tasks.find(key).map(|task| self.tasks.get(task));
+        task.is_none_or(|it| it.state.child().is_some() || self.has_child_for(it.class))
+    }
+
+    fn is_drained(&self, class: u32, child: &Child) -> bool {
+        !self.drains.is_empty() && {
+            let end = self.now + self.run_time_bound(class).unwrap_or_default();
+            self.drains
+                .forbid(self.classes.get(class).spec.owner, self.now..=end, child)
+        }
+    }
+
+    /// Whether a child ends before a task of a class would: by its time limit or, without one, by the recent run time of its
+    /// category. If the whole time of the child is less than the latter, the task is tried: it may be a short one.
+    fn lacks_time(&self, class: u32, child: &Child) -> bool {
+        let Some((ends, whole)) = child.ends else {
+            return false;
+        };
+        let class = self.classes.get(class);
+        let usual = self.categories.get(class.category).run_times.recent();
+        let left = ends.since(self.now);
+        outlasts(class.spec.policy.wall_max, usual, left, whole)
+            || (class.spec.time_need).is_some_and(|need| need.exceeds(left, whole))
+    }
+}

@@ -1,0 +1,117 @@
+//! Finds the tasks that need scarce workers: workers with GPUs, or with unusually much memory.
+//!
+//! Such tasks are served before all others. They can only use a part of the workers, and ordinary
+//! tasks would otherwise take the cores of exactly that part while its GPUs or memory stay idle.
+//! While such tasks wait, a wide task that fits no other worker competes with them in the usual order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::{Resources, TaskKey};
+
+use super::Scheduler;
+
+/// How many of the workers can run a class. Classes are served in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Supply {
+    Scarce,
+    Ample,
+}
+
+/// The number of workers of each shape, at any depth.
+#[derive(Debug, Default)]
+pub(super) struct WorkerCensus {
+    /// The shapes leave out the disk, whose free space differs between equal workers.
+    workers: BTreeMap<Resources, u64>,
+    /// The GPUs and the memory that waiting tasks need scarce workers for.
+    wanted: BTreeSet<Resources>,
+    has_changed: bool,
+}
+
+impl WorkerCensus {
+    /// Counts the workers of an offer.
+    pub fn add(&mut self, shapes: &[(Resources, u32)]) {
+        self.change(shapes, u64::saturating_add);
+    }
+
+    /// Removes the workers of an earlier offer.
+    pub fn subtract(&mut self, shapes: &[(Resources, u32)]) {
+        self.change(shapes, u64::saturating_sub);
+    }
+
+    /// Returns whether the supply of any class may have changed since the last call.
+    pub fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Notes the requests of the waiting classes that are served as scarce.
+    pub fn set_waiting(&mut self, requests: impl Iterator<Item = Resources>) {
+        let needs = requests.map(|request| Resources {
+            cores_milli: 0,
+            disk_bytes: 0,
+            ..request
+        });
+        let mut wanted = BTreeSet::new();
+        wanted.extend(needs.take(WANTED_MAX).filter(|need| self.is_scarce(need)));
+        self.has_changed |= wanted != self.wanted;
+        self.wanted = wanted;
+    }
+
+    /// Returns the supply for a request. Its cores count only while scarce workers are wanted,
+    /// because a task's width must not otherwise change its turn.
+    pub fn supply_for(&self, request: &Resources) -> Supply {
+        let request = Resources {
+            disk_bytes: 0,
+            ..*request
+        };
+        let mut fitting = self.workers.keys().filter(|shape| request.fits(shape));
+        let is_wanted = |shape| self.wanted.iter().any(|need| need.fits(shape));
+        if self.is_scarce(&request) || !self.wanted.is_empty() && fitting.all(is_wanted) {
+            Supply::Scarce
+        } else {
+            Supply::Ample
+        }
+    }
+
+    /// GPUs are scarce if their workers hold at most four fifths of the cores, and an amount of
+    /// memory if its workers hold at most half. Beyond that, too little would be left for others.
+    fn is_scarce(&self, request: &Resources) -> bool {
+        let cores_with = |gpus: u32, memory_bytes: u64| -> u128 {
+            let suitable = self
+                .workers
+                .iter()
+                .filter(|(shape, _)| shape.gpus >= gpus && shape.memory_bytes >= memory_bytes);
+            suitable
+                .map(|(shape, count)| u128::from(shape.cores_milli) * u128::from(*count))
+                .sum()
+        };
+        request.gpus > 0 && (1..=cores_with(0, 0) * 4 / 5).contains(&cores_with(1, 0))
+            || request.memory_bytes > 0
+                && (1..=cores_with(0, 0) / 2).contains(&cores_with(0, request.memory_bytes))
+    }
+
+    fn change(&mut self, shapes: &[(Resources, u32)], apply: fn(u64, u64) -> u64) {
+        for (shape, count) in shapes {
+            let shape = Resources {
+                disk_bytes: 0,
+                ..*shape
+            };
+            let workers = self.workers.entry(shape).or_default();
+            *workers = apply(*workers, u64::from(*count));
+            if *workers == 0 {
+                self.workers.remove(&shape);
+            }
+            self.has_changed = true;
+        }
+    }
+}
+
+impl Scheduler {
+    /// Returns whether a task needs scarce workers.
+    pub fn is_scarce(&self, key: TaskKey) -> bool {
+        let task = self.tasks.find(key).map(|task| self.tasks.get(task));
+        task.is_some_and(|task| self.classes.get(task.class).supply == Supply::Scarce)
+    }
+}
+
+/// The waiting classes by which workers count as wanted.
+const WANTED_MAX: usize = 64;

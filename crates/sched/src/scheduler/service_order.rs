@@ -1,0 +1,190 @@
+//! The order of service (S3): which class of tasks gets the next slot.
+//!
+//! 1. Projects share the workers by their weights.
+//! 2. Within a project, a higher priority goes first.
+//! 3. At equal priority, people get equal shares.
+//! 4. The tasks of one person go by task number.
+//!
+//! Steps 2 and 4 are fixed, so classes are kept sorted by them. Steps 1 and 3 change with every
+//! placement (see `shares`). A pass therefore keeps the **heads**: the next class of each person, at
+//! the highest remaining priority of each project. It serves the head whose [`Turn`] is least.
+//!
+//! Classes that need scarce workers go through this order before all other classes (see `scarcity`).
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+use smallvec::SmallVec;
+
+use super::scarcity::Supply;
+
+/// The fixed part of a class's place in the order of service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    pub supply: Supply,
+    /// The number of the project's share.
+    pub master: u32,
+    pub priority: Reverse<i32>,
+    /// The number of the submitter's share.
+    pub person: u32,
+    /// The position of the first task.
+    pub position: u64,
+    pub class: u32,
+}
+
+impl Rank {
+    /// Returns the greatest rank that has the same project, priority and person.
+    fn end_of_person(self) -> Rank {
+        Rank {
+            position: u64::MAX,
+            class: u32::MAX,
+            ..self
+        }
+    }
+
+    /// Returns the greatest rank that has the same project and priority.
+    fn end_of_priority(self) -> Rank {
+        Rank {
+            person: u32::MAX,
+            ..self.end_of_person()
+        }
+    }
+
+    /// Returns the greatest rank that has the same project.
+    fn end_of_project(self) -> Rank {
+        Rank {
+            priority: Reverse(i32::MIN),
+            ..self.end_of_priority()
+        }
+    }
+}
+
+/// The whole order of service, as a sort key. `U` measures what a project or a person has used.
+/// Placement and the demand for pools both sort by this type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Turn<U> {
+    pub project_usage: U,
+    /// Separates projects of equal usage, because their priorities cannot be compared.
+    pub project: u64,
+    pub priority: Reverse<i32>,
+    pub person_usage: U,
+    pub position: u64,
+}
+
+/// The classes that compete for the next slot in a pass.
+pub(super) type Heads = SmallVec<[Rank; 4]>;
+
+/// The classes that have ready tasks.
+#[derive(Debug, Default)]
+pub(super) struct ServiceOrder {
+    all: BTreeSet<Rank>,
+    /// The ranks of the classes that are not parked.
+    open: BTreeSet<Rank>,
+    /// The classes that no child could run. A pass does not look at them.
+    parked: BTreeSet<u32>,
+}
+
+impl ServiceOrder {
+    /// Returns the ranks of all classes with ready tasks.
+    pub fn all(&self) -> &BTreeSet<Rank> {
+        &self.all
+    }
+
+    /// Returns the ranks of the classes that a pass looks at.
+    pub fn open(&self) -> &BTreeSet<Rank> {
+        &self.open
+    }
+
+    /// Returns the numbers of the parked classes.
+    pub fn parked(&self) -> &BTreeSet<u32> {
+        &self.parked
+    }
+
+    /// Replaces the rank of a class. A class without ready tasks has no rank.
+    pub fn replace(&mut self, old: Option<Rank>, new: Option<Rank>) {
+        if let Some(old) = old {
+            self.all.remove(&old);
+            self.open.remove(&old);
+        }
+        if let Some(new) = new {
+            self.all.insert(new);
+            if !self.parked.contains(&new.class) {
+                self.open.insert(new);
+            }
+        }
+    }
+
+    /// Hides a class from passes.
+    pub fn park(&mut self, rank: Rank) {
+        self.parked.insert(rank.class);
+        self.open.remove(&rank);
+    }
+
+    /// Shows a class to passes again.
+    pub fn unpark(&mut self, class: u32, rank: Option<Rank>) {
+        self.parked.remove(&class);
+        self.open.extend(rank);
+    }
+
+    /// Returns the heads at the start of a pass over the classes of one supply.
+    pub fn heads(&self, supply: Supply) -> Heads {
+        let mut heads = Heads::new();
+        let mut next = self.open.first().copied();
+        while let Some(first) = next.filter(|rank| rank.supply <= supply) {
+            if first.supply == supply {
+                self.add_people(first, &mut heads);
+            }
+            next = self.first_from(Excluded(first.end_of_project()));
+        }
+        heads
+    }
+
+    /// Replaces a head whose class has placed tasks by the next class of the same person. That may
+    /// be the same class again.
+    pub fn renew_head(&self, heads: &mut Heads, index: usize) {
+        self.advance(heads, index, Included(heads[index]));
+    }
+
+    /// Replaces a head whose class cannot place a task in this pass.
+    pub fn skip_head(&self, heads: &mut Heads, index: usize) {
+        self.advance(heads, index, Excluded(heads[index]));
+    }
+
+    /// Returns the open classes of the same person and priority that follow `rank`.
+    pub fn followers(&self, rank: Rank) -> impl Iterator<Item = &Rank> {
+        let end = rank.end_of_person();
+        self.open
+            .range((Excluded(rank), Unbounded))
+            .take_while(move |next| **next <= end)
+    }
+
+    fn advance(&self, heads: &mut Heads, index: usize, from: Bound<Rank>) {
+        let rank = heads[index];
+        if let Some(next) = self
+            .first_from(from)
+            .filter(|next| *next <= rank.end_of_person())
+        {
+            heads[index] = next;
+            return;
+        }
+        heads.swap_remove(index);
+        if heads.iter().all(|head| head.master != rank.master)
+            && let Some(lower) = self.first_from(Excluded(rank.end_of_priority()))
+            && lower <= rank.end_of_project()
+        {
+            self.add_people(lower, heads);
+        }
+    }
+
+    /// Adds the first class of each person who has the project and priority of `first`.
+    fn add_people(&self, first: Rank, heads: &mut Heads) {
+        let next_person = |rank: &Rank| self.first_from(Excluded(rank.end_of_person()));
+        let people = std::iter::successors(Some(first), next_person);
+        heads.extend(people.take_while(|rank| *rank <= first.end_of_priority()));
+    }
+
+    fn first_from(&self, from: Bound<Rank>) -> Option<Rank> {
+        self.open.range((from, Unbounded)).next().copied()
+    }
+}

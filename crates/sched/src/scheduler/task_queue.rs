@@ -1,0 +1,80 @@
+//! The queue of a class: a linked list that is sorted by the position of its tasks.
+//!
+//! Most tasks are appended. A retried task, or a step whose predecessors have just ended, belongs
+//! somewhere in the middle. To find that place without an index entry for each of a million tasks,
+//! the queue indexes a random sample of its tasks, like the upper level of a skip list.
+
+use std::collections::BTreeSet;
+use std::ops::Deref;
+
+use muster_proto::rng::mix;
+
+use super::task_table::{NO_TASK, TaskList, TaskTable};
+
+/// Ready tasks in the order in which they are served.
+#[derive(Debug)]
+pub(super) struct TaskQueue {
+    list: TaskList,
+    /// The position and number of about one task in [`SAMPLED_ONE_IN`].
+    sample: BTreeSet<(u64, u32)>,
+}
+
+impl TaskQueue {
+    pub const EMPTY: TaskQueue = TaskQueue {
+        list: TaskList::EMPTY,
+        sample: BTreeSet::new(),
+    };
+
+    /// Adds a ready task that is on no list. Costs O(1) at the end, and O(log n) elsewhere.
+    pub fn insert(&mut self, tasks: &mut TaskTable, task: u32) {
+        let position = tasks.position(task);
+        let is_later = |other: u32| other != NO_TASK && tasks.position(other) > position;
+        let mut previous = self.list.last;
+        if is_later(previous) {
+            let mut later = self.sample.range((position, 0)..);
+            previous = later.next().map_or(previous, |(_, sampled)| *sampled);
+            while is_later(previous) {
+                previous = tasks.previous(previous);
+            }
+        }
+        tasks.insert_after(&mut self.list, previous, task);
+        if is_sampled(task) {
+            self.sample.insert((position, task));
+        }
+    }
+
+    /// Removes a task of this queue.
+    pub fn remove(&mut self, tasks: &mut TaskTable, task: u32) {
+        if is_sampled(task) {
+            self.sample.remove(&(tasks.position(task), task));
+        }
+        tasks.unlink(&mut self.list, task);
+    }
+
+    /// Counts the tasks before `position`, but stops at `most`.
+    pub fn count_before(&self, tasks: &TaskTable, position: u64, most: u32) -> u32 {
+        let is_earlier = |task: &u32| tasks.position(*task) < position;
+        if self.length == 0 || is_earlier(&self.last) {
+            return self.length.min(most);
+        }
+        tasks
+            .iter(self)
+            .take(most as usize)
+            .take_while(is_earlier)
+            .count() as u32
+    }
+}
+
+impl Deref for TaskQueue {
+    type Target = TaskList;
+
+    fn deref(&self) -> &TaskList {
+        &self.list
+    }
+}
+
+fn is_sampled(task: u32) -> bool {
+    mix(task.into()).is_multiple_of(SAMPLED_ONE_IN)
+}
+
+const SAMPLED_ONE_IN: u64 = 32;

@@ -1,0 +1,185 @@
+//! Checks that schedules are good (S3, S4), by comparison with an independent list scheduler.
+
+mod list_scheduler;
+mod workload;
+
+use std::ops::Range;
+
+use self::list_scheduler::{Order, schedule};
+use self::workload::{RUN_MAX_S, Workload};
+use super::{assert_near, play_changed};
+use crate::run::RunReport;
+use crate::scenario::Scenario;
+
+/// Describes each way in which the end times of tasks are much worse than the list scheduler's.
+fn delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
+    let reference = schedule(workload, Order::Shared);
+    let mut delays = Vec::new();
+    let mut compare = |what: String, percent: u64, measure: &dyn Fn(&[Vec<u64>]) -> u64| {
+        let (found, wanted) = (measure(ends), measure(&reference));
+        // Which task happens to end next can cost any scheduler one run.
+        if found > wanted * percent / 100 + RUN_MAX_S {
+            delays.push(format!("{what}: {found} s instead of {wanted} s"));
+        }
+    };
+    compare("the last task".to_owned(), 115, &|ends| {
+        *ends.iter().flatten().max().unwrap()
+    });
+    for (number, submit) in workload.submits.iter().enumerate() {
+        let mean = |ends: &[Vec<u64>]| {
+            ends[number].iter().sum::<u64>() / submit.run_s.len() as u64 - submit.at_s
+        };
+        compare(format!("the mean task of submit {number}"), 150, &mean);
+    }
+    delays
+}
+
+fn assert_good_schedules(seeds: Range<u64>) {
+    let mut failures = Vec::new();
+    for seed in seeds {
+        let workload = Workload::generate(seed);
+        let mut ends = vec![Vec::new(); workload.submits.len()];
+        for task in play_changed(&workload.to_toml(), "").tasks {
+            assert_eq!(task.outcome, "done", "seed {seed}");
+            let number: usize = task.category["submit".len()..].parse().unwrap();
+            ends[number].push(task.ended_s as u64);
+        }
+        for (ends, submit) in ends.iter().zip(&workload.submits) {
+            assert_eq!(ends.len(), submit.run_s.len(), "seed {seed}");
+        }
+        failures.extend(
+            delays(&workload, &ends)
+                .iter()
+                .map(|delay| format!("seed {seed}, {delay}")),
+        );
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn s3_mixed_workloads_end_about_as_soon_as_in_a_list_schedule() {
+    assert_good_schedules(0..3);
+}
+
+#[test]
+fn many_seeds_of_mixed_workloads_end_about_as_soon_as_in_a_list_schedule() {
+    assert_good_schedules(3..60);
+}
+
+#[test]
+fn the_comparison_rejects_first_come_first_served() {
+    let is_rejected =
+        |workload: &Workload| !delays(workload, &schedule(workload, Order::FirstCome)).is_empty();
+    assert!((0..6).map(Workload::generate).filter(is_rejected).count() >= 5);
+}
+
+const ONE_WORKER: &str = "[[master]]\nname = 'm'\n\
+    [[pool]]\nname = 'p'\nmachines = 1\nat_once = 1\ncores = 8\ngpus = 2\n\
+    [[work]]\ncategory = 'c'\ntasks = 8\nrun = '1h'\n";
+
+#[test]
+fn gpus_limit_the_tasks_that_run_at_once() {
+    assert_near(
+        play_changed(&format!("{ONE_WORKER}gpus = 1"), "").makespan_s,
+        4.0 * 3_600.0,
+        0.01,
+    );
+    let error = Scenario::parse(&format!("{ONE_WORKER}gpus = 3")).unwrap_err();
+    assert!(error.to_string().contains("wants 3 GPUs"), "{error}");
+}
+
+#[test]
+fn a_task_fails_at_its_time_limit() {
+    let report = play_changed(ONE_WORKER, "time_limit=10min");
+    assert_eq!((report.received, report.tasks.len()), (0, 8));
+    assert_near(report.tasks[0].ended_s, 600.0, 0.01);
+}
+
+#[test]
+fn a_worker_starts_no_task_that_would_outlast_its_job() {
+    let report = play_changed(
+        ONE_WORKER,
+        "tasks=24 time_limit=61min walltime=90min stays=1d",
+    );
+    assert_eq!(report.received, 24);
+    assert!(report.tasks.iter().all(|task| task.attempts == 1));
+}
+
+#[test]
+fn a_dependency_between_two_people_is_refused() {
+    let list = "[[work]]\nlist = '''\nid,run_time,after,submitter\na,1,,first\nb,1,a,second\n'''";
+    let error = Scenario::parse(&format!("{ONE_WORKER}{list}")).unwrap_err();
+    assert!(error.to_string().contains("another `submitter`"), "{error}");
+}
+
+/// Runs pools and work at one site. Each is given by its keys, separated by commas.
+fn play_at_site(pools: &[&str], work: &[&str]) -> RunReport {
+    let mut text = "[[master]]\nname = 'm'\n[[site]]\nname = 's'\n".to_owned();
+    for (number, keys) in pools.iter().enumerate() {
+        text += &format!("[[pool]],name = 'p{number}',site = 's',machines = 100,{keys},");
+    }
+    for (number, keys) in work.iter().enumerate() {
+        text += &format!("[[work]],category = 'c{number}',{keys},");
+    }
+    play_changed(&text.replace(',', "\n"), "")
+}
+
+/// Returns the minute in which the last task of a category ends.
+fn last_minute(report: &RunReport, category: &str) -> u64 {
+    let tasks = report.tasks.iter().filter(|task| task.category == category);
+    tasks.map(|task| task.ended_s as u64 / 60).max().unwrap()
+}
+
+#[test]
+fn a_wide_task_that_fits_only_scarce_workers_keeps_its_priority() {
+    let report = play_at_site(
+        &[
+            "at_once = 1,cores = 4,memory = '64GB'",
+            "at_once = 4,cores = 2",
+        ],
+        &[
+            "tasks = 80,run = '10min',memory = '16GB'",
+            "tasks = 1,run = '1min',cores = 4,priority = 1,at = '5min'",
+        ],
+    );
+    assert_eq!(last_minute(&report, "c1"), 11);
+}
+
+#[test]
+fn a_foreman_starts_no_narrow_task_between_wide_tasks_of_a_higher_priority() {
+    let report = play_at_site(
+        &["at_once = 2,cores = 8"],
+        &[
+            "tasks = 200,run = '10min'",
+            "tasks = 20,run = '10min',cores = 8,priority = 1,at = '5min'",
+        ],
+    );
+    assert_eq!(last_minute(&report, "c1"), 110);
+}
+
+#[test]
+fn unmeasured_short_tasks_use_a_worker_that_is_reserved_for_hours() {
+    let report = play_at_site(
+        &["at_once = 1,cores = 8"],
+        &[
+            "tasks = 1,run = '20h'",
+            "tasks = 1,run = '1min',cores = 8,at = '1min'",
+            "tasks = 70,run = '10min',at = '2min'",
+        ],
+    );
+    assert!(last_minute(&report, "c2") < 150);
+    assert_eq!(last_minute(&report, "c1"), 1_201);
+}
+
+#[test]
+fn a_pool_does_not_grow_for_tasks_that_end_before_new_jobs_would_start() {
+    let report = play_at_site(
+        &["max_workers = 100,cores = 8,queue = '2min'"],
+        &["tasks = 1000,run = '5s'"],
+    );
+    let paid_hours = 24.0 * (report.core_days.busy + report.core_days.idle);
+    assert!(
+        paid_hours < 2.5,
+        "{paid_hours} core-hours for 1.4 hours of work"
+    );
+}

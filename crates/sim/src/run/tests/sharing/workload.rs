@@ -1,0 +1,190 @@
+//! Generates a mixed workload and its workers from a seed, and writes them as a scenario.
+
+use muster_proto::rng::Rng;
+
+/// Cores, gigabytes of memory and GPUs.
+pub(super) type Size = [u64; 3];
+
+/// Tasks that one person submits together.
+#[derive(Debug)]
+pub(super) struct Submit {
+    pub project: usize,
+    pub person: usize,
+    pub priority: u64,
+    pub size: Size,
+    pub at_s: u64,
+    pub run_s: Vec<u64>,
+    /// Each task waits for the task that is this many places before it.
+    pub step_width: usize,
+    has_time_limit: bool,
+}
+
+/// Equal workers at one site.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    pub workers: usize,
+    pub size: Size,
+    site: u64,
+    /// Whether a pool starts the workers through a batch queue.
+    has_queue: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Workload {
+    /// The weight of each project.
+    pub weights: Vec<u64>,
+    /// The submits, in the order of their times.
+    pub submits: Vec<Submit>,
+    pub clusters: Vec<Cluster>,
+    /// The TOML of further sites that are of no use, which the list scheduler leaves out.
+    useless_sites: String,
+    has_foremen: bool,
+}
+
+impl Workload {
+    pub fn generate(seed: u64) -> Workload {
+        let mut rng = Rng::new(seed);
+        let weights = Vec::from_iter((0..=rng.below(2)).map(|_| 1 + rng.below(3)));
+        let sites = 1 + rng.below(3);
+        let mut clusters = Vec::from_iter((0..sites).map(|site| Cluster {
+            workers: 6 / sites as usize,
+            size: [8, 32, 0],
+            site,
+            has_queue: rng.below(3) == 0,
+        }));
+        for size in [[8, 256, 0], [8, 32, 4]] {
+            clusters.push(Cluster {
+                workers: 1,
+                size,
+                site: rng.below(sites),
+                has_queue: false,
+            });
+        }
+        let mut at_s = 60;
+        let submits = Vec::from_iter((0..3 + rng.below(4)).map(|number| {
+            at_s += 1 + rng.below(900);
+            // The first submit fills all workers for hours, so that the order matters.
+            Submit::generate(&mut rng, weights.len(), at_s, number == 0)
+        }));
+        Workload {
+            useless_sites: [SLOW_SITE, BUSY_SITE]
+                .into_iter()
+                .filter(|_| rng.below(3) == 0)
+                .collect(),
+            has_foremen: weights.len() > 1 || rng.below(3) > 0,
+            weights,
+            submits,
+            clusters,
+        }
+    }
+
+    /// Returns the scenario. The category of each task is `submit` and the number of its submit.
+    pub fn to_toml(&self) -> String {
+        let mut text = String::new();
+        for (project, weight) in self.weights.iter().enumerate() {
+            text += &format!("[[master]]\nname = 'project{project}'\nweight = {weight}\n");
+        }
+        for (number, cluster) in (0..).zip(&self.clusters) {
+            let Cluster {
+                workers,
+                size: [cores, memory, gpus],
+                site,
+                ..
+            } = cluster;
+            if self.has_foremen && number == *site {
+                text += &format!("[[site]]\nname = 'site{site}'\n");
+            }
+            text += &format!("[[pool]]\nname = 'pool{number}'\nmachines = {workers}\n");
+            text += &format!("cores = {cores}\nmemory = '{memory}GB'\ngpus = {gpus}\n");
+            if self.has_foremen {
+                text += &format!("site = 'site{site}'\n");
+            }
+            text += &if cluster.has_queue {
+                format!("max_workers = {workers}\nqueue = '1min'\n")
+            } else {
+                format!("at_once = {workers}\n")
+            };
+        }
+        text += &self.useless_sites;
+        text.extend(
+            self.submits
+                .iter()
+                .enumerate()
+                .map(|(number, submit)| submit.to_toml(number)),
+        );
+        text
+    }
+}
+
+impl Submit {
+    fn generate(rng: &mut Rng, projects: usize, at_s: u64, is_large: bool) -> Submit {
+        let sizes = [
+            [1, 1, 0],
+            [2, 4, 0],
+            [4, 8, 0],
+            [8, 8, 0],
+            [1, 1, 0],
+            [2, 100, 0],
+            [1, 4, 1],
+        ];
+        let size = sizes[rng.below(if is_large { 3 } else { 7 }) as usize];
+        let count = if is_large {
+            1_000 / size[0]
+        } else if size[1] > 32 || size[2] > 0 {
+            4 + rng.below(12)
+        } else {
+            (24 + rng.below(200)) / size[0]
+        };
+        let steps = if is_large || rng.below(3) > 0 { 1 } else { 3 };
+        Submit {
+            project: rng.below(projects as u64) as usize,
+            person: rng.below(PEOPLE as u64) as usize,
+            priority: u64::from(!is_large && rng.below(3) == 0),
+            size,
+            at_s,
+            run_s: (0..count)
+                .map(|_| rng.between(RUN_MAX_S / 2, RUN_MAX_S))
+                .collect(),
+            step_width: count.div_ceil(steps) as usize,
+            has_time_limit: rng.below(2) == 0,
+        }
+    }
+
+    fn to_toml(&self, number: usize) -> String {
+        let Submit {
+            project,
+            person,
+            priority,
+            size: [cores, memory, gpus],
+            at_s,
+            ..
+        } = self;
+        let mut text = format!(
+            "[[work]]\ncategory = 'submit{number}'\nmaster = 'project{project}'\n\
+             submitter = 'person{person}'\npriority = {priority}\nat = '{at_s}s'\n\
+             cores = {cores}\nmemory = '{memory}GB'\ngpus = {gpus}\nown_input = '20MB'\n"
+        );
+        if self.has_time_limit {
+            text += &format!("time_limit = '{}s'\n", RUN_MAX_S + 60);
+        }
+        text += "list = '''\nid,run_time,after\n";
+        for (task, run_s) in self.run_s.iter().enumerate() {
+            let after = task
+                .checked_sub(self.step_width)
+                .map(|before| before.to_string());
+            text += &format!("{task},{run_s},{}\n", after.unwrap_or_default());
+        }
+        text + "'''\n"
+    }
+}
+
+/// The people of each project.
+pub(super) const PEOPLE: usize = 3;
+/// The longest run time.
+pub(super) const RUN_MAX_S: u64 = 800;
+/// A site that needs hours to fetch the inputs for its slots.
+const SLOW_SITE: &str = "[[site]]\nname = 'slow'\nlink = { bandwidth = '50kbit/s' }\n\
+    [[pool]]\nname = 'slow'\nsite = 'slow'\nmachines = 1\nat_once = 1\ncores = 8\nmemory = '32GB'\n";
+/// A large site whose batch queue takes half a day.
+const BUSY_SITE: &str = "[[site]]\nname = 'busy'\n[[pool]]\nname = 'busy'\nsite = 'busy'\n\
+    machines = 200\nmax_workers = 200\nqueue = '12h'\ncores = 8\nmemory = '32GB'\n";
