@@ -153,6 +153,9 @@ fn await_settled() {
 
 #[test]
 fn a_private_directory_stays_private_and_a_replaced_file_keeps_its_access_list() {
+    if !muster_testkit::require_program("", "setfacl") {
+        return;
+    }
     let fixture = Fixture::new();
     let shell = |line: &str| {
         let mut command = std::process::Command::new("sh");

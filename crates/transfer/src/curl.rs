@@ -127,6 +127,9 @@ mod tests {
 
     #[test]
     fn a_url_is_downloaded_or_the_error_returned() {
+        if !muster_testkit::require_program("", "curl") {
+            return;
+        }
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("{a}[1-2]");
         std::fs::write(&path, "contents").expect("room");

@@ -268,6 +268,9 @@ fn a_large_directory_travels_in_archives_of_which_a_change_touches_one() {
 
 #[test]
 fn a_piece_of_a_file_and_what_a_url_names_go_along_as_files() {
+    if !muster_testkit::require_program("", "curl") {
+        return;
+    }
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("data"), "0123456789").expect("a file");
     let url = format!("get=file://{}/data", dir.path().display());
