@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import shutil
 import subprocess
 import tarfile
 from pathlib import Path
@@ -68,6 +69,7 @@ def test_options_that_exclude_each_other_are_refused(options: dict[str, Any]) ->
         Task("true", **options)
 
 
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_archives_urls_and_pieces_are_inputs(federation: Federation) -> None:
     Path("data").write_text("0123456789")
     with tarfile.open("pack.tar.gz", "w:gz") as archive:

@@ -6,6 +6,7 @@ import asyncio
 import copy
 import os
 import pickle
+import shutil
 import threading
 import time
 from pathlib import Path
@@ -44,6 +45,7 @@ def test_an_output_stays_at_its_site_for_tasks_to_come(federation: Federation) -
     assert used is not None and used.stdout == "100000\n", used
 
 
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_what_a_url_names_goes_along(federation: Federation) -> None:
     Path("data").write_text("1")
     url = Path("data").absolute().as_uri()

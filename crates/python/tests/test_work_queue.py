@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -65,6 +66,7 @@ def test_a_watched_output_comes_while_its_task_runs(working: WorkQueue) -> None:
     assert log.read_text() == "one\ntwo\n"
 
 
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_files_of_all_kinds_go_along_and_come_back(working: WorkQueue) -> None:
     Path("local").mkdir()
     Path("local/a").write_text("a" * 10)
