@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -124,6 +125,7 @@ def test_without_a_master_muster_says_how_to_start_one():
 
 
 @pytest.mark.parametrize("where", ["", "--on lab"])
+@pytest.mark.skipif(not shutil.which("make"), reason="make is not installed")
 def test_recipes_of_make_keep_their_output_and_exit_code_under_muster(where):
     Path("Makefile").write_text("all: good bad\ngood:\n\t@echo fine | tee $@\nbad:\n\t@echo broken >&2; exit 5\n")
     assert sh(f"make -s -k -j 2 SHELL='muster exec {where} sh' 2> errors", 2) == read("good") == "fine"
