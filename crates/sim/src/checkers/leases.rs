@@ -41,6 +41,8 @@ struct HeldAttempt {
     adopted_at: Option<Time>,
     /// Whether another child has listed a run of its task. A cancellation may then be on its way.
     is_contested: bool,
+    /// Whether it was leased ahead of a predecessor.
+    is_ahead: bool,
 }
 
 impl HeldAttempt {
@@ -52,6 +54,7 @@ impl HeldAttempt {
             not_before: None,
             adopted_at: None,
             is_contested: false,
+            is_ahead: false,
         }
     }
 }
@@ -175,7 +178,14 @@ impl LeaseChecker {
             }
             let before = self.held.get(&(parent, key)).filter(|before| {
                 let is_bound = before.not_before.is_none_or(|until| sent < until);
-                before.attempt_no != assigned.attempt_no && before.leased_at <= sent && is_bound
+                // A chain that is withdrawn while its link is down cannot be cancelled. A new attempt
+                // at the same child replaces the old one.
+                let is_replaced =
+                    before.is_ahead && before.not_before.is_some() && before.child == child;
+                before.attempt_no != assigned.attempt_no
+                    && before.leased_at <= sent
+                    && is_bound
+                    && !is_replaced
             });
             if let Some(before) = before {
                 self.suspects.push(SuspectedConflict {
@@ -193,7 +203,10 @@ impl LeaseChecker {
                 let successors = self.successors.entry((parent, TaskKey { task, ..key }));
                 successors.or_default().insert(key);
             }
-            let holding = HeldAttempt::new(child, assigned.attempt_no, sent);
+            let holding = HeldAttempt {
+                is_ahead: !assigned.body.dependencies.is_empty(),
+                ..HeldAttempt::new(child, assigned.attempt_no, sent)
+            };
             self.held.insert((parent, key), holding);
         }
     }
