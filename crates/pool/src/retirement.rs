@@ -16,9 +16,12 @@ use crate::{Definition, Desired, Job, Pool, WallMs};
 impl Pool {
     /// Returns the numbers of the jobs whose workers should get no more tasks.
     pub fn retired_jobs(&self) -> impl Iterator<Item = u64> {
+        // The foreman may not have noticed yet that the worker of an ended job is gone.
+        let ended = self.ended.iter().map(|ended| (&ended.number, &ended.job));
         let retired = self
             .jobs
             .iter()
+            .chain(ended)
             .filter(|(_, job)| job.live.retired_ms.is_some());
         retired.map(|(number, _)| *number)
     }

@@ -26,7 +26,7 @@ pub(crate) fn set_room(
     send_room(pools, parents, out);
 }
 
-/// Sends pools their share of the tasks that wait here and, as parents last said, there.
+/// Sends pools the tasks that wait here and, as parents last said, there.
 pub(crate) fn send_demand(
     pools: &mut PoolTracker,
     sched: &Scheduler,

@@ -30,6 +30,8 @@ pub(super) struct Drains {
     windows: BTreeMap<Option<MasterId>, Vec<Drain>>,
     /// Whether a pool may be replacing a worker.
     has_retiring: bool,
+    /// Whether a pool can replace workers that end.
+    has_pool: bool,
 }
 
 impl Drains {
@@ -148,6 +150,24 @@ impl Scheduler {
                     .change(number, |child| child.is_retiring = is_retiring);
             }
         }
+    }
+
+    /// Notes whether a pool of this site can start workers.
+    pub fn set_has_own_pool(&mut self, has_pool: bool) {
+        self.drains.has_pool = has_pool;
+    }
+
+    /// Returns whether the tasks of a class should wait here for the successor of a worker that has
+    /// too little time left. If they returned to their master, other tasks would fill that worker
+    /// before they came back.
+    pub(super) fn awaits_fresh_worker(&self, class: u32, worker: &Child) -> bool {
+        let own = self.classes.get(class);
+        let would_fit =
+            |(_, whole): (Time, Span)| own.spec.policy.wall_max.is_none_or(|limit| limit < whole);
+        self.drains.has_pool
+            && own.spec.time_need.is_none()
+            && worker.ends.is_some_and(would_fit)
+            && self.classes.iter().nth(1).is_some()
     }
 
     /// Notes that a child will end by itself in so much time.

@@ -234,6 +234,7 @@ impl Scheduler {
         for child in self.children.iter() {
             match self.eligibility(class, None, child).err()? {
                 Ineligible::TooSmall | Ineligible::Quarantined => {}
+                Ineligible::NoTime if self.awaits_fresh_worker(class, child) => return None,
                 Ineligible::Refused | Ineligible::Drained | Ineligible::NoTime => {
                     loss = Loss::NotServed
                 }

@@ -272,7 +272,7 @@ fn losses(reports: &[Value], before: &str) -> Vec<Metric> {
     let metrics = causes.into_iter().map(|cause| {
         let words = match cause.as_str() {
             "open" => "open at the end".to_owned(),
-            cause => format!("{before}{}", cause.replace('_', " ")),
+            cause => format!("{before}{}", super::tables::loss_label(cause)),
         };
         Metric::new(
             &format!("/losses/{}", escape_key(cause)),

@@ -5,6 +5,14 @@ use muster_sim::run::{LinkReport, RunReport};
 use muster_report::amounts;
 use muster_report::table::Table;
 
+/// Returns the words for a cause of loss. Scenarios have no directories, so a site only returns a
+/// task under that name if no worker has enough time left for it.
+pub(super) fn loss_label(cause: &str) -> String {
+    cause
+        .replace("no_directory", "no_time_left")
+        .replace('_', " ")
+}
+
 /// The key figures, beside published ones if the scenario has any.
 pub fn key_figures(report: &RunReport) -> Table {
     let caption = "Key figures";
@@ -85,7 +93,7 @@ pub struct Ledger {
 pub fn ledger(report: &RunReport) -> Ledger {
     let mut parts = vec![("results received".to_owned(), report.received)];
     let lost = report.losses.iter().filter(|(cause, _)| **cause != OPEN);
-    parts.extend(lost.map(|(cause, count)| (format!("lost: {}", cause.replace('_', " ")), *count)));
+    parts.extend(lost.map(|(cause, count)| (format!("lost: {}", loss_label(cause)), *count)));
     let open = report.losses.get(OPEN);
     parts.extend(open.map(|count| ("open at the end".to_owned(), *count)));
     let sum: i128 = parts.iter().map(|(_, count)| i128::from(*count)).sum();

@@ -606,7 +606,8 @@ impl Pools {
         world: &mut World<RoleMachine, RunMetrics>,
     ) {
         let actor = self.pools[pool].pilots[pilot].actor;
-        if self.pools[pool].spec.eviction_notice.is_some() {
+        // The worker of a kept pool leaves by itself, or gets SIGTERM when its job is cancelled.
+        if self.pools[pool].spec.eviction_notice.is_some() || self.pools[pool].kept.is_some() {
             world.observer.set_leave_cause(actor, cause);
             world.drain_process(actor);
             let end = PoolEvent::EndSession {

@@ -183,3 +183,17 @@ fn a_pool_does_not_grow_for_tasks_that_end_before_new_jobs_would_start() {
         "{paid_hours} core-hours for 1.4 hours of work"
     );
 }
+
+#[test]
+fn a_task_that_needs_a_fresh_worker_gets_it_and_the_replacement_fails_no_other_task() {
+    let report = play_at_site(
+        &["max_workers = 2,cores = 4,walltime = '1h',queue = '5min'"],
+        &[
+            "tasks = 200,run = '7min'",
+            "tasks = 12,run = '45min',time_limit = '50min',cores = 4,priority = 1,at = '30min'",
+        ],
+    );
+    assert_eq!(report.received, 212);
+    // Six rounds, of at most one job each.
+    assert!(last_minute(&report, "c1") < 30 + 6 * 65);
+}
