@@ -106,8 +106,23 @@ fn a_worker_starts_no_task_that_would_outlast_its_job() {
 }
 
 #[test]
+fn a_table_sets_gpus_and_time_limits_only_in_columns_with_the_prefix() {
+    let read = |table: &str| {
+        let scenario =
+            Scenario::parse(&format!("{ONE_WORKER}[[work]]\nlist = '''\n{table}'''")).unwrap();
+        (scenario.work[1].gpus, scenario.work[1].time_limit.is_some())
+    };
+    assert_eq!(read("run_time,gpus,Time Limit\n5,9,UNLIMITED"), (0, false));
+    assert_eq!(
+        read("run_time,task_gpus,task_time_limit\n5,2,60"),
+        (2, true)
+    );
+}
+
+#[test]
 fn a_dependency_between_two_people_is_refused() {
-    let list = "[[work]]\nlist = '''\nid,run_time,after,submitter\na,1,,first\nb,1,a,second\n'''";
+    let list =
+        "[[work]]\nlist = '''\nid,run_time,after,task_submitter\na,1,,first\nb,1,a,second\n'''";
     let error = Scenario::parse(&format!("{ONE_WORKER}{list}")).unwrap_err();
     assert!(error.to_string().contains("another `submitter`"), "{error}");
 }

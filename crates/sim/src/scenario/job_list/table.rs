@@ -44,7 +44,7 @@ const UNTIMED: &str = "?";
 /// Writes jobs as a table. Names must have no spaces, commas or quotes.
 pub fn write_table(jobs: &[FoundJob]) -> String {
     let mut text = format!(
-        "category,cores,memory,task_priority,submit,run_time,fails,{},gpus,time_limit,submitter\n",
+        "category,cores,memory,task_priority,submit,run_time,fails,{},task_gpus,task_time_limit,task_submitter\n",
         GRAPH.join(",")
     );
     let file = |it: &NamedFile| {
@@ -133,9 +133,10 @@ impl Columns {
             output: column(&OUTPUT),
             priority: column(&["task_priority"]),
             fails: column(&["fails"]),
-            gpus: column(&["gpus"]),
-            time_limit: column(&["time_limit"]),
-            submitter: column(&["submitter"]),
+            // Exports of batch systems have columns without the prefix, which must stay ignored.
+            gpus: column(&["task_gpus"]),
+            time_limit: column(&["task_time_limit"]),
+            submitter: column(&["task_submitter"]),
             graph: GRAPH.map(|name| column(&[name])),
         })
     }
