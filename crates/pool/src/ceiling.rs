@@ -35,7 +35,7 @@ impl Pool {
     }
 
     /// Returns the number of workers that it can still start, those on their way included.
-    /// A full pool can start one in the place of another, for tasks that need a different worker.
+    /// A full pool reports 1, because it can replace a worker that does not fit the waiting tasks.
     pub fn room(&self, now: WallMs, definition: &Definition) -> u32 {
         let jobs = u32::try_from(self.jobs_max(now, definition)).unwrap_or(u32::MAX);
         let most = if self.ceiling.is_some() {

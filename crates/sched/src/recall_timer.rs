@@ -27,7 +27,7 @@ pub struct RecallTimer {
     asked: BTreeSet<Placement>,
     /// Those of the request before, whose answers may still be on their way.
     asked_before: BTreeSet<Placement>,
-    /// Those that were asked for because a larger task needs their worker, their inputs are slow to
+    /// Tasks that were recalled because a larger task needs their worker, their inputs are slow to
     /// arrive, or a parent wants them.
     wanted: BTreeSet<Placement>,
 }

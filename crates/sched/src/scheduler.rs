@@ -21,7 +21,7 @@
 //!
 //! A child that fails whatever it is given gets work at growing intervals; see `quarantine`. One that fails one kind of tasks
 //! gets no more of them; see `host_faults`. Tasks that wait at a child beside a free slot are taken back; see `recall`.
-//! So are tasks whose inputs crawl over a slow link; see `transfers`.
+//! So are tasks whose inputs are still being fetched over a slow link; see `transfers`.
 //!
 //! The scheduler is deterministic: integers, ordered sets, ties broken by the order of joining, one seeded generator.
 //! Callers pass the time. Attempts, retries, links and journals are not its business.

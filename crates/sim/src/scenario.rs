@@ -317,7 +317,7 @@ pub struct KeptSpec {
     pub min_workers: u32,
     /// Workers at most, those in the queue included.
     pub max_workers: u32,
-    /// Jobs in the queue at a time; more if it is slow.
+    /// Jobs in the queue until the first worker has connected.
     pub backlog: u32,
     /// The time after which a job that has not started is cancelled.
     pub queue_time: Duration,

@@ -6,7 +6,7 @@ use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 
 use crate::Effect;
 
-/// Answers with a share of the waiting tasks. A site that is drained gets none, and others its share.
+/// Answers with all waiting tasks, or with no tasks if the site is drained.
 pub(crate) fn answer_demand(
     pools: &mut PoolTracker,
     sched: &mut Scheduler,

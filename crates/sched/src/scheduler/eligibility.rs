@@ -109,8 +109,9 @@ impl Scheduler {
         }
     }
 
-    /// Whether a child ends before a task of a class would: by its time limit or, without one, by the recent run time of its
-    /// category. If the whole time of the child is less than the latter, the task is tried: it may be a short one.
+    /// Returns whether a child's job would end before a task of the class. The task is judged by
+    /// its time limit, or else by the recent run time of its category. If that run time exceeds even
+    /// the whole job, the task is tried anyway, because it may be shorter than usual.
     fn lacks_time(&self, class: u32, child: &Child) -> bool {
         let Some((ends, whole)) = child.ends else {
             return false;

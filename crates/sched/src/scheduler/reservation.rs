@@ -1,4 +1,4 @@
-//! Reservations and backfill, for tasks that need more than one ending task frees.
+//! Reservations and backfill, for wide tasks that can start only after several tasks have ended.
 //!
 //! Without them, narrow tasks would take each core that becomes free, and a wide task would never
 //! start. So a blocked class reserves one worker for each of its tasks that is ahead in the order of
@@ -6,7 +6,7 @@
 //! reserved worker if it will end in time, or if the wide task leaves room for it (backfill).
 //!
 //! A worker is only considered when a later task is about to start on it, so busy workers cost
-//! nothing. A foreman reserves its workers itself: it gets the wide task beside those that it runs.
+//! nothing. A foreman reserves its workers itself: it gets the wide task although it is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -432,7 +432,7 @@ impl Scheduler {
     }
 }
 
-/// The children among which one with prefetched tasks is sought.
+/// The most children that are searched for prefetched tasks.
 const CHILDREN_SEARCHED_MAX: usize = 1_024;
 /// The classes with which a blocked class is compared.
 const CLASSES_COMPARED_MAX: usize = 64;

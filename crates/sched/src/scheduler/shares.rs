@@ -136,7 +136,7 @@ impl<K: Ord + Clone> Shares<K> {
         (scaled / u64::from(self.weight(key)), ended)
     }
 
-    /// Finds the holder with the least that has no ready task, but may send one in reply to a
+    /// Finds the least served holder that has no ready task, but may submit a task in reply to a
     /// result. Returns what it has received, and until when to wait for it.
     pub fn replying(&self, total: &ResourceSum) -> Option<(u128, Time)> {
         let holders = self
