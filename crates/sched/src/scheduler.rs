@@ -60,6 +60,7 @@ mod task_queue;
 mod task_table;
 mod too_large;
 mod transfers;
+mod uploads;
 
 pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
@@ -109,6 +110,7 @@ pub struct Scheduler {
     reservations: Reservations,
     census: WorkerCensus,
     transfers: Transfers,
+    uploads: uploads::Uploads,
     drains: Drains,
     /// The classes with names of `--exclude`.
     excluding: BTreeSet<u32>,
@@ -168,6 +170,7 @@ impl Scheduler {
             reservations: Reservations::default(),
             census: WorkerCensus::default(),
             transfers: Transfers::default(),
+            uploads: uploads::Uploads::default(),
             drains: Drains::default(),
             excluding: BTreeSet::new(),
             host_faults: HostFaults::default(),

@@ -294,6 +294,7 @@ impl Leases {
     pub(super) fn end_arrival(&mut self, key: TaskKey, result: &ArrivingResult) {
         self.children.release_without_slot(result.child, key);
         self.arrivals.end(key.task, result);
+        self.sched.end_upload(key);
         self.writes.remove(key.task);
     }
 

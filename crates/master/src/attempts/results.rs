@@ -91,12 +91,15 @@ impl Leases {
         let (key, ran) = (run.attempt.key, &*run.ran);
         let is_current = verdict == Verdict::Accept;
         let is_interrupted = is_interruption(state, key.task, ran);
+        let files = files_to_fetch(&self.children, run.child, ran);
         if is_current {
             self.sched.note_run(now, key, ran);
             if is_interrupted {
                 self.sched.hold_slot(key);
             } else {
                 let wall = state.saved_time(key.task) + ran.measured.wall;
+                self.sched
+                    .begin_upload(key, files.values().copied().fold(0, u64::saturating_add));
                 self.sched.complete(key, wall);
             }
         }
@@ -104,7 +107,6 @@ impl Leases {
         if ran.result.is_ok() && !state.successors.is_empty() {
             self.note_predecessor_at(state, key.task, run.child);
         }
-        let files = files_to_fetch(&self.children, run.child, ran);
         let destination = unwritten(state, key.task, ran).first();
         let is_complete = files.is_empty() && !state.is_dependent(key.task);
         let must_wait = !is_complete || destination.is_some();
@@ -263,6 +265,9 @@ impl Attempts {
         let TaskStage::Arriving { attempt_no, result } = leases.tasks.stage_of(task)? else {
             return None;
         };
+        if result.missing.is_empty() {
+            leases.sched.end_upload(state.key(task));
+        }
         let is_linked = leases.children.link_of(result.child) == Some(result.link);
         if !result.missing.is_empty() || state.is_dependent(task) || !is_linked {
             return None;

@@ -568,7 +568,10 @@ impl Scheduler {
     /// Whether a child is still known and has a slot of this kind for the class.
     pub(super) fn has_slot(&mut self, number: u32, child: ChildRef, kind: SlotKind) -> bool {
         let is_known = self.children.resolve(child).is_some();
-        if !is_known || !self.could_run(number, self.children.get(child.number)) {
+        if !is_known
+            || !self.could_run(number, self.children.get(child.number))
+            || self.is_behind_with_uploads(number, self.children.get(child.number))
+        {
             return false;
         }
         let class = self.classes.get(number);

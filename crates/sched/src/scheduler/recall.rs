@@ -325,7 +325,10 @@ impl Scheduler {
         let mut free = 0_u32;
         for number in children {
             let child = self.children.get(*number);
-            if self.could_run(class, child) && !self.is_busy_site(class, child) {
+            if self.could_run(class, child)
+                && !self.is_busy_site(class, child)
+                && !self.is_behind_with_uploads(class, child)
+            {
                 let request = &self.classes.get(class).spec.request;
                 let child = self.children.get_mut(*number);
                 let unused = Self::unused_slots(class, request, child);

@@ -212,3 +212,20 @@ fn a_task_that_needs_a_fresh_worker_gets_it_and_the_replacement_fails_no_other_t
     // Six rounds, of at most one job each.
     assert!(last_minute(&report, "c1") < 30 + 6 * 65);
 }
+
+#[test]
+fn s4_a_site_with_a_slow_uplink_gets_only_as_many_tasks_as_it_uploads() {
+    let near = "[[master]]\nname = 'm'\n[[site]]\nname = 'near'\n\
+                [[pool]]\nname = 'p'\nsite = 'near'\nmachines = 8\nat_once = 8\n\
+                [[work]]\ncategory = 'c'\ntasks = 400\nrun = '10min'\noutput = '500MB'\n";
+    let far = "[[site]]\nname = 'far'\nlink = { latency = '100ms', bandwidth = '10Mbit/s' }\n\
+               [[pool]]\nname = 'q'\nsite = 'far'\nmachines = 8\nat_once = 8\n";
+
+    let alone = last_minute(&play_changed(near, ""), "c");
+    let together = last_minute(&play_changed(&format!("{near}{far}"), ""), "c");
+
+    assert!(
+        10 * together < 11 * alone,
+        "{together} min against {alone} min"
+    );
+}
