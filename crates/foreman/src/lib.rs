@@ -37,6 +37,7 @@ pub use durable::spool::Spool;
 pub use files::data_writes::WriteRequest;
 pub use files::site_data::{DataRequest, ForemanInput};
 pub use links::site_rules::{ServedProjects, SiteRules, SiteState};
+pub use views::demand::SiteAnswer;
 pub use views::status::SiteCapacity;
 pub use views::task_log::LocalRequest;
 

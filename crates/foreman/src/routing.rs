@@ -4,14 +4,18 @@
 //! `attempts::results` or `files::fetches`. Work that many inputs can share waits for `turn`.
 
 use muster_proto::machine::{Input, Output, Relation, StoreEvent};
-use muster_proto::wire::{CloseCode, DataWritten, ExplainSubject, Frame, WriteFailure};
+use muster_proto::wire::{
+    CloseCode, DataWritten, Demand, ExplainSubject, Frame, Pools, WriteFailure,
+};
 use muster_proto::{LinkId, Time};
 use muster_sched::ActivityTable;
 
 use crate::attempts::{job_ends, long_runs, placement, releases, stragglers};
 use crate::files::{inputs, retention, site_data};
+use crate::links::site_rules::Access;
 use crate::links::{masters, site_rules};
 use crate::views::demand;
+use crate::views::demand::SiteAnswer;
 use crate::{Effect, Foreman, ForemanInput, LocalRequest, SiteRules};
 
 impl Foreman {
@@ -55,6 +59,9 @@ impl Foreman {
             | Input::Tick => {}
             Input::Drain => self.policy.is_draining = true,
             Input::Local(ForemanInput::Rules(rules)) => self.set_rules(rules),
+            Input::Local(ForemanInput::OwnPools { pools, room }) => {
+                self.answer_own_pools(pools, room, out)
+            }
             Input::Local(ForemanInput::Written(answer)) => {
                 let missed = self.writes.missed_file(&answer);
                 self.writes.answer(&mut self.cache, None, answer, out);
@@ -138,7 +145,10 @@ impl Foreman {
                 }
             }
             Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
-            Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
+            Frame::PoolCapacity(room) => {
+                let demand = self.demand_for(link, room.workers, out);
+                out.push(muster_sched::send_now(link, demand));
+            }
             Frame::Demand(demand) => demand::set_demand(
                 &self.pools,
                 &mut links.parents,
@@ -174,7 +184,7 @@ impl Foreman {
             Frame::DataWritten(answer) => self.writes.answer(cache, Some(link), answer, out),
             Frame::DataPaths(paths) => {
                 if links.parents.contains(link)
-                    && policy.serves_project(journal.spool(), paths.master)
+                    && policy.permits(journal.spool(), paths.master, Access::ProjectOnly)
                 {
                     out.push(Output::Local(LocalRequest::DataPaths(paths.files)));
                 }
@@ -231,19 +241,33 @@ impl Foreman {
         }
     }
 
-    /// Answers a pool, or a foreman below, that says how many workers it can still start.
-    fn answer_demand(&mut self, link: LinkId, workers: u32, out: &mut Vec<Effect>) {
+    /// Returns the demand for a pool, or a foreman below, that can still start so many workers.
+    fn demand_for(&mut self, link: LinkId, workers: u32, out: &mut Vec<Effect>) -> Demand {
         let Self { links, policy, .. } = self;
         demand::set_room(&mut self.pools, &links.parents, policy, link, workers, out);
-        demand::send_demand(
+        demand::current_demand(
             &mut self.pools,
             &self.leases.sched,
             links,
             &self.offers,
             policy,
             link,
-            out,
+        )
+    }
+
+    /// Answers the pools in the foreman's own process, like those of an operator at a link.
+    fn answer_own_pools(&mut self, pools: Pools, room: u32, out: &mut Vec<Effect>) {
+        self.pools.add_operator(OWN_POOLS);
+        self.accept_pools(OWN_POOLS, pools);
+        let demand = self.demand_for(OWN_POOLS, room, out);
+        let children = Vec::from_iter(
+            self.links
+                .children
+                .link_statuses(&self.leases.sched, |_| true),
         );
+        out.push(Output::Local(LocalRequest::AnswerPools(Box::new(
+            SiteAnswer { demand, children },
+        ))));
     }
 
     /// Handles a lost link, of a parent, a child or a user.
@@ -310,3 +334,7 @@ impl Foreman {
         site_rules::vacate_forbidden(leases, &mut self.cache, links, journal.spool(), policy);
     }
 }
+
+/// The key of the foreman's own pools in the tables that are indexed by link. Drivers number their
+/// links from 1.
+const OWN_POOLS: LinkId = LinkId(0);

@@ -15,10 +15,10 @@ mod master_catalog;
 mod master_roles;
 mod offered_data;
 mod project_name;
+mod read_journal;
 pub mod service_dir;
 mod standby_driver;
 mod state;
-mod stopped_master;
 mod store_dir;
 mod task_log;
 mod worker;
@@ -37,9 +37,11 @@ use muster_store::{ContentError, ContentStore, HostShare, JournalError, LockErro
 use crate::driver::{Acceptor, DriverError};
 
 pub use crate::driver::{GivenAddress, ProjectRules};
+pub use catalog::CATALOG_PORT;
 pub use muster_sched::SiteGrace;
 use muster_transport::endpoint::{EndpointError, LinkRate, Listener, listen};
 use muster_transport::identity::{Credentials, IdentityError};
+pub use read_journal::read_spool;
 
 pub use catalog::{CatalogOptions, run_catalog};
 pub use foreman::{ForemanOptions, ForemanRules, UrlPolicy, run_foreman};
@@ -47,9 +49,9 @@ pub use master::{MasterOptions, MasterStart};
 pub use master_roles::{run_embedded_master, run_master};
 pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
+pub use read_journal::StoppedMaster;
 pub use standby_driver::backup;
 pub use state::host_name;
-pub use stopped_master::StoppedMaster;
 pub use store_dir::{OWNER_LINK, STORE_DIR, STORES_DIR, clean_stopped_foreman};
 pub use task_log::task_log_files;
 pub use worker::{FileSource, ParentSource, WorkerOptions, lock_state_dir, run_worker};

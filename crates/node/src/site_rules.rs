@@ -35,7 +35,7 @@ pub struct RulesFile {
     /// When tasks may begin, such as `Mon-Fri 18:00-08:00`; always, if it is empty.
     hours: Vec<Hours>,
     /// The projects that are served: a regular expression for whole names.
-    projects: Option<String>,
+    pub projects: Option<String>,
     /// Those that are not.
     banned_projects: Option<String>,
     /// The people whose tasks run; all, if it is empty.
@@ -123,8 +123,8 @@ impl Hours {
 /// A site whose work whoever runs the cluster has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopOrder {
-    /// Whether running tasks end, too.
-    pub at_once: bool,
+    /// What happens to the tasks and files at the site.
+    pub state: SiteState,
     /// The reason, for users.
     pub reason: String,
 }
@@ -144,7 +144,11 @@ impl StopOrder {
         let text = fs::read_to_string(order_path(state_dir)).ok()?;
         let (how, reason) = text.split_once('\n')?;
         Some(StopOrder {
-            at_once: how == "now",
+            state: match how {
+                "now" => SiteState::Stopped,
+                "leaving" => SiteState::Leaving,
+                _ => SiteState::Closed,
+            },
             reason: reason.trim().to_owned(),
         })
     }
@@ -158,7 +162,11 @@ impl StopOrder {
                 Ok(()) | Err(_) => Ok(()),
             };
         };
-        let how = if order.at_once { "now" } else { "later" };
+        let how = match order.state {
+            SiteState::Stopped => "now",
+            SiteState::Leaving => "leaving",
+            SiteState::Open | SiteState::Closed => "later",
+        };
         let draft = path.with_extension("new");
         fs::write(&draft, format!("{how}\n{}\n", order.reason))?;
         fs::rename(draft, path)
@@ -197,13 +205,8 @@ impl RulesFile {
         let contact = self.contact.clone();
         let (state, note) = match order {
             Some(order) => {
-                let state = if order.at_once {
-                    SiteState::Stopped
-                } else {
-                    SiteState::Closed
-                };
                 let reason = order.reason.clone();
-                (state, Some(NoteKind::SiteStopped { reason, contact }))
+                (order.state, Some(NoteKind::SiteStopped { reason, contact }))
             }
             None if !is_open => (SiteState::Closed, Some(NoteKind::SiteClosed { contact })),
             None => (SiteState::Open, None),
@@ -309,7 +312,7 @@ mod tests {
             (Some(40_000), SiteState::Open)
         );
         let order = StopOrder {
-            at_once: true,
+            state: SiteState::Stopped,
             reason: "power cut".to_owned(),
         };
         StopOrder::write(Some(&order), dir.path()).expect("a disk");

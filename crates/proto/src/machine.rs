@@ -190,6 +190,7 @@ impl Urgency {
 
 /// An output of a state machine; `E` is its journal's record, `C` has the outputs of its role.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "most outputs are frames")]
 pub enum Output<E, C> {
     /// Append a record to the journal; it gets the next [`Lsn`].
     Record(E),

@@ -107,8 +107,13 @@ impl PoolTracker {
     /// owner's keys, or with the keys of a host of `site`. Only they may retire workers.
     pub fn connect_user(&mut self, link: LinkId, peer: &Peer, site: Option<&str>) {
         if peer.role == Role::User || Some(peer.site.as_str()) == site {
-            self.operators.insert(link);
+            self.add_operator(link);
         }
+    }
+
+    /// Notes that the pools at a link belong to the site's operator, who may retire workers.
+    pub fn add_operator(&mut self, link: LinkId) {
+        self.operators.insert(link);
     }
 
     /// Notes what a peer reports about its pools.

@@ -54,6 +54,9 @@ pub enum PrimaryInput {
     BacklogDropped,
     /// The owner wants the standby to take over.
     HandOver,
+    /// Whether the standby may take over. If not, it still gets the mirror, but the catalog does
+    /// not name it. This takes effect with the next input.
+    AllowTakeOver(bool),
     /// The process shuts down. It leaves its standby in the record, so that that takes over.
     Leaving,
 }
@@ -86,6 +89,7 @@ pub enum PrimaryOutput {
 
 /// The state machine of a primary.
 #[derive(Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub struct Primary {
     config: PrimaryConfig,
     rng: Rng,
@@ -99,6 +103,7 @@ pub struct Primary {
     named_at: Option<u64>,
     next_call: NextCall,
     hand_over_until: Option<Time>,
+    allows_take_over: bool,
     is_leaving: bool,
     is_replaced: bool,
     /// The time of the last input.
@@ -126,6 +131,7 @@ impl Primary {
             named_at: None,
             next_call: NextCall::At(now),
             hand_over_until: None,
+            allows_take_over: true,
             is_leaving: false,
             is_replaced: false,
             now,
@@ -146,6 +152,11 @@ impl Primary {
     /// Returns the last record that the standby has confirmed.
     pub fn confirmed(&self) -> Option<Lsn> {
         self.mirror.as_ref()?.confirmed
+    }
+
+    /// Returns whether the catalog may name a standby, which could then take over.
+    pub fn may_be_taken_over(&self) -> bool {
+        self.named_at.is_some()
     }
 
     /// Returns the state of the standby, if there is one.
@@ -264,7 +275,7 @@ impl Primary {
             .as_ref()
             .filter(|mirror| self.is_healthy(mirror));
         let wanted = healthy
-            .filter(|mirror| mirror.is_complete())
+            .filter(|mirror| mirror.is_complete() && self.allows_take_over)
             .map(|mirror| mirror.id);
         if healthy.is_none()
             && self.named_at.is_none()
@@ -314,6 +325,10 @@ impl Machine for Primary {
             PrimaryInput::Tick => {}
             PrimaryInput::Appended(last) => {
                 self.last = last;
+                return;
+            }
+            PrimaryInput::AllowTakeOver(is_allowed) => {
+                self.allows_take_over = is_allowed;
                 return;
             }
             PrimaryInput::Catalog(answer) => self.take_answer(answer, out),

@@ -43,7 +43,7 @@ pub use dial::{DialError, answers_by_udp, dial, dial_parallel};
 pub(crate) use dial::{Patience, dial_within};
 pub use link::{Carrier, CloseReason, Link, LinkStatistics};
 pub use listen::{Listener, listen};
-pub use proxy::{Proxy, ProxyError, remember_host_name};
+pub use proxy::{Proxy, ProxyError, remember_host_name, set_ssh_tunnel_file};
 pub use rate_limiter::LinkRate;
 pub use rate_limiter::RateLimiter;
 pub use transfer_threads::transfer_threads;

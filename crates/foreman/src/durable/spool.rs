@@ -45,6 +45,24 @@ impl Spool {
             .collect()
     }
 
+    /// Returns the names of the projects that have results or files here, unless their owners have
+    /// created them anew.
+    pub fn projects_with_files(&self) -> BTreeSet<&str> {
+        let masters = self
+            .results
+            .keys()
+            .map(|attempt| attempt.key.master)
+            .chain(self.retained.keys().map(|(master, _)| *master));
+        let current = masters.filter(|master| {
+            self.projects
+                .get(master)
+                .is_none_or(|project| !project.is_replaced)
+        });
+        current
+            .map(|master| crate::links::projects::project_of(self, master).unwrap_or("unknown"))
+            .collect()
+    }
+
     /// Applies an event. The same events give the same spool.
     pub fn apply(&mut self, event: &SpoolEvent) {
         match event {

@@ -13,7 +13,7 @@ use muster_sched::{Cache, send_now};
 
 use crate::links::projects::project_of;
 use crate::links::site_links::SiteLinks;
-use crate::links::site_rules::SitePolicy;
+use crate::links::site_rules::{Access, SitePolicy};
 use crate::{Effect, LocalRequest, Spool};
 
 /// Asks the driver to write a file. `sender_has_file` says whether the store has it.
@@ -71,9 +71,12 @@ impl SiteWrites {
             .children
             .link_to_site(&frame.place.site)
             .filter(|_| !is_here);
-        let may_write =
-            policy.rules.people.allow_person(person) && policy.rules.writers.allow_person(person);
-        let refusal = if !policy.serves_project(spool, frame.master) || is_here && !may_write {
+        let access = if is_here {
+            Access::Write(person)
+        } else {
+            Access::ProjectOnly
+        };
+        let refusal = if !policy.permits(spool, frame.master, access) {
             WriteFailure::NotAllowed
         } else if !is_here && child.is_none() {
             WriteFailure::NoSite

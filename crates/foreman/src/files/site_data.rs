@@ -11,12 +11,12 @@ use muster_sched::{Cache, send_after, send_now};
 use crate::attempts::arrivals::SiteArrivals;
 use crate::durable::journal::SpoolJournal;
 use crate::links::site_links::SiteLinks;
-use crate::links::site_rules::SitePolicy;
+use crate::links::site_rules::{Access, SitePolicy};
 use crate::{Effect, LocalRequest, SiteRules, SpoolEvent};
 
 /// An input that only foremen have.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "all are rare")]
+#[allow(clippy::large_enum_variant, reason = "all are rare")]
 pub enum ForemanInput {
     /// What the site allows from now on.
     Rules(SiteRules),
@@ -24,6 +24,13 @@ pub enum ForemanInput {
     Found(DataRequest, Result<FileRef, DataUnavailable>),
     /// The answer to a [`WriteRequest`](crate::WriteRequest).
     Written(muster_proto::wire::DataWritten),
+    /// The pools in the foreman's process report, and ask for a [`SiteAnswer`](crate::SiteAnswer).
+    OwnPools {
+        /// Their state.
+        pools: muster_proto::wire::Pools,
+        /// The number of workers that they can still start.
+        room: u32,
+    },
 }
 
 /// Asks the driver to put a file of an offered directory into the store.
@@ -121,10 +128,15 @@ impl ForwardedData {
             master,
             path: find.path.clone(),
         };
-        if !policy.serves_project(journal.spool(), master) {
+        let is_here = links.site.as_ref().is_none_or(|own| *own == find.site);
+        let access = match &find.person {
+            Some(person) if is_here => Access::Read(Some(person)),
+            Some(_) | None => Access::ProjectOnly,
+        };
+        if !policy.permits(journal.spool(), master, access) {
             return send_found(journal, &request, Err(DataUnavailable::NotAllowed), out);
         }
-        if links.site.as_ref().is_none_or(|own| *own == find.site) {
+        if is_here {
             return out.push(Output::Local(LocalRequest::Data(request)));
         }
         let Some(child) = links.children.link_to_site(&find.site) else {

@@ -196,7 +196,9 @@ impl ChildOffers {
         out: &mut Vec<Effect>,
     ) {
         // Masters then take their site outputs home.
-        let is_disk_full = disk.is_full() || cache.exceeds_room();
+        let is_disk_full = disk.is_full()
+            || cache.exceeds_room()
+            || policy.rules.state == crate::SiteState::Leaving;
         let was_disk_full = std::mem::replace(&mut self.is_disk_full, is_disk_full);
         let has_changed = std::mem::take(&mut self.has_changed) || was_disk_full != is_disk_full;
         if !has_changed && policy.is_open() && !links.parents.needs_update() {

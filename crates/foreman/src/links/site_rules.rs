@@ -75,6 +75,18 @@ pub enum SiteState {
     Closed,
     /// None runs. Those that ran are returned to their masters, and run again elsewhere.
     Stopped,
+    /// Like `Closed`, and the masters download the outputs that they have left at the site.
+    Leaving,
+}
+
+/// What a person wants to do at a site. The person is `None` for the federation's owner.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Access<'a> {
+    Run(Option<&'a str>),
+    Read(Option<&'a str>),
+    Write(Option<&'a str>),
+    /// A request that names no person, or that only passes through to a site below.
+    ProjectOnly,
 }
 
 /// Decides what the site takes on: by its rules, and nothing once the foreman drains.
@@ -94,19 +106,31 @@ impl SitePolicy {
         sched.set_weight(master, weight);
     }
 
-    /// Whether the site runs tasks of this master and template.
-    pub fn serves(&self, spool: &Spool, master: MasterId, template: &Template) -> bool {
-        self.rules.people.allow(template) && self.serves_project(spool, master)
-    }
-
-    /// Whether the site runs tasks of this master, and gives it its data.
-    pub fn serves_project(&self, spool: &Spool, master: MasterId) -> bool {
+    /// Returns whether the rules allow an access by the project of `master`. All checks of people
+    /// and projects are made here.
+    pub fn permits(&self, spool: &Spool, master: MasterId, access: Access<'_>) -> bool {
         let rule = self
             .rules
             .projects
             .as_ref()
             .zip(projects::project_of(spool, master));
-        rule.is_none_or(|(projects, name)| (projects.allows)(name))
+        rule.is_none_or(|(projects, name)| (projects.allows)(name)) && self.permits_person(access)
+    }
+
+    fn permits_person(&self, access: Access<'_>) -> bool {
+        let SiteRules {
+            people, writers, ..
+        } = &self.rules;
+        match access {
+            Access::Run(person) | Access::Read(person) => people.allow_person(person),
+            Access::Write(person) => people.allow_person(person) && writers.allow_person(person),
+            Access::ProjectOnly => true,
+        }
+    }
+
+    /// Returns whether the site runs tasks of this master and template.
+    pub fn serves(&self, spool: &Spool, master: MasterId, template: &Template) -> bool {
+        self.permits(spool, master, Access::Run(template.submitter.as_deref()))
     }
 
     /// Whether the site gives tasks to its workers.
@@ -130,7 +154,7 @@ impl SitePolicy {
 
     /// Whether the site would run these tasks of a parent.
     pub fn serves_waiting(&self, tasks: &WaitingTasks) -> bool {
-        self.rules.people.allow_person(tasks.submitter.as_deref())
+        self.permits_person(Access::Run(tasks.submitter.as_deref()))
     }
 }
 
@@ -149,8 +173,12 @@ pub(crate) fn vacate_forbidden(
             Some(Loss::NotServed)
         }
         SiteState::Open => None,
-        SiteState::Closed if matches!(lease.stage, LeaseStage::Leased { .. }) => None,
-        SiteState::Closed | SiteState::Stopped => Some(Loss::Evicted),
+        SiteState::Closed | SiteState::Leaving
+            if matches!(lease.stage, LeaseStage::Leased { .. }) =>
+        {
+            None
+        }
+        SiteState::Closed | SiteState::Leaving | SiteState::Stopped => Some(Loss::Evicted),
     };
     let ended = leases.by_task.iter();
     let ended = ended.filter_map(|(key, lease)| Some((*key, loss_of(key, lease)?)));

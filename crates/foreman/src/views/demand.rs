@@ -12,6 +12,15 @@ use crate::links::parent_links::ParentLinks;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
+/// What a foreman or master tells its pools.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SiteAnswer {
+    /// The tasks that wait for a worker.
+    pub demand: Demand,
+    /// The connected workers and foremen.
+    pub children: Vec<muster_proto::wire::LinkStatus>,
+}
+
 /// Notes how many workers the pools at `link` can still start, and tells the parents, which
 /// answer with their demand.
 pub(crate) fn set_room(
@@ -26,18 +35,17 @@ pub(crate) fn set_room(
     send_room(pools, parents, out);
 }
 
-/// Sends pools the tasks that wait here and, as parents last said, there.
-pub(crate) fn send_demand(
+/// Returns the tasks that wait here, and those that the parents have last reported.
+pub(crate) fn current_demand(
     pools: &mut PoolTracker,
     sched: &Scheduler,
     links: &SiteLinks,
     offers: &ChildOffers,
     policy: &SitePolicy,
     link: LinkId,
-    out: &mut Vec<Effect>,
-) {
+) -> Demand {
     if !policy.is_open() {
-        return out.push(send_now(link, Demand::default()));
+        return Demand::default();
     }
     let mut waiting = sched.waiting_tasks();
     waiting.extend(links.parents.demand().cloned());
@@ -47,8 +55,7 @@ pub(crate) fn send_demand(
             && policy.serves_waiting(tasks)
             && u64::from(tasks.resources.cores_milli) <= cores_left
     });
-    let demand = pools.demand(link, &waiting, &links.children, sched);
-    out.push(send_now(link, demand));
+    pools.demand(link, &waiting, &links.children, sched)
 }
 
 /// Returns why the pools of this site and those below start no workers.

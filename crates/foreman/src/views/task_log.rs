@@ -25,6 +25,8 @@ pub enum LocalRequest {
     AbortWrite(u64),
     /// Add a task to the site's log. The driver sets the time and the site.
     Log(Box<SiteTask>),
+    /// Answer the pools in this process.
+    AnswerPools(Box<crate::SiteAnswer>),
 }
 
 /// Adds a leased task that has run to the site's log.

@@ -131,6 +131,7 @@ impl Harness {
                 Output::Local(
                     LocalRequest::Log(_)
                     | LocalRequest::DataPaths(_)
+                    | LocalRequest::AnswerPools(_)
                     | LocalRequest::Write(_)
                     | LocalRequest::AbortWrite(_),
                 ) => {}

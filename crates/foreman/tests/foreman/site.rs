@@ -645,6 +645,7 @@ fn a_file_that_lies_at_the_site_is_kept_for_the_master_that_asked() {
         master,
         site: "s1".to_owned(),
         path: RelPath::new("genomes/x").expect("a path"),
+        person: None,
     };
     harness.receive(worker, find(Some(MASTER)));
     assert_eq!(harness.data_requests, [], "workers may not ask");
@@ -663,4 +664,30 @@ fn a_file_that_lies_at_the_site_is_kept_for_the_master_that_asked() {
     let reply = reply.expect("a reply");
     assert_eq!(reply, (FoundData { ask: 7, found }.into(), harness.lsn()));
     harness.restart();
+}
+
+#[test]
+fn only_people_whom_the_site_serves_read_its_data() {
+    let (mut harness, master, _) = site(1);
+    let mut rules = muster_foreman::SiteRules::default();
+    rules.people.served = vec!["owner".to_owned(), "carol".to_owned()];
+    rules.people.banned = vec!["carol".to_owned()];
+    harness.input(Input::Local(ForemanInput::Rules(rules)));
+
+    for (person, is_served) in [("owner", true), ("carol", false), ("dave", false)] {
+        let find = FindData {
+            ask: 7,
+            master: Some(MASTER),
+            site: "s1".to_owned(),
+            path: RelPath::new("genomes/x").expect("a path"),
+            person: Some(person.to_owned()),
+        };
+        let mut bytes = Vec::new();
+        Frame::from(find).encode(&mut bytes);
+        let (head, payload) = bytes.split_first_chunk().expect("a header");
+        let header = muster_proto::wire::Header::read(*head).expect("a valid header");
+        harness.receive(master, Frame::decode(header, payload).expect("a frame"));
+
+        assert_eq!(harness.data_requests.pop().is_some(), is_served, "{person}");
+    }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::batch::cut;
 use muster_proto::machine::Output;
+use muster_proto::served_people::OWNER;
 use muster_proto::task::DataPlace;
 use muster_proto::wire::{
     DataPaths, DataUnavailable, DataWritten, FindData, FoundData, Frame, WriteData, WriteFailure,
@@ -63,6 +64,7 @@ impl DataRequests {
         state: &DurableState,
         children: &ChildRegistry,
         link: LinkId,
+        person: Option<&str>,
         find: FindData,
         out: &mut Vec<Effect>,
     ) {
@@ -83,6 +85,7 @@ impl DataRequests {
                         place,
                         foreman,
                     },
+                    Some(person.unwrap_or(OWNER)),
                     out,
                 );
             }
@@ -173,7 +176,7 @@ impl DataRequests {
                 },
                 foreman,
             };
-            self.ask(state, request, out);
+            self.ask(state, request, None, out);
         }
         true
     }
@@ -227,7 +230,13 @@ impl DataRequests {
         unanswered
     }
 
-    fn ask(&mut self, state: &DurableState, request: UserDataRequest, out: &mut Vec<Effect>) {
+    fn ask(
+        &mut self,
+        state: &DurableState,
+        request: UserDataRequest,
+        person: Option<&str>,
+        out: &mut Vec<Effect>,
+    ) {
         self.count += 1;
         let ask = FIRST_DATA_REQUEST + self.count;
         let find = FindData {
@@ -235,6 +244,7 @@ impl DataRequests {
             master: Some(state.master),
             site: request.place.site.clone(),
             path: request.place.path.clone(),
+            person: person.map(str::to_owned),
         };
         out.push(send_now(request.foreman, find));
         self.open.insert(ask, request);

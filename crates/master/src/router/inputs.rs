@@ -203,7 +203,7 @@ impl Master {
             Frame::ExplainReply(reply) => views.queries.add_file(link, reply, &leases.children),
             Frame::FindData(find) => {
                 let requests = &mut self.files.data_requests;
-                requests.find(state, &leases.children, link, find, out);
+                requests.find(state, &leases.children, link, name, find, out);
             }
             Frame::WriteData(check) => self.files.data_requests.check_writable(
                 state,

@@ -1,6 +1,6 @@
 //! Tells pools which tasks wait for workers, and users why pools start none.
 
-use muster_proto::reason::{Note, NoteKind, Sentence};
+use muster_proto::reason::{IdlePool, Note, NoteKind, Sentence};
 use muster_proto::{LinkId, TaskKey};
 use muster_sched::{ChildRegistry, PoolTracker, Scheduler, send_now};
 
@@ -56,4 +56,15 @@ pub(crate) fn pool_notes_of(pools: &PoolTracker, sched: &Scheduler, key: TaskKey
         .iter()
         .filter(|note| kind.iter().any(|tasks| note.concerns(tasks)));
     notes.map(|note| note.note.to_sent_text()).collect()
+}
+
+/// Returns the pools that start no workers for any task, each with its site.
+pub(crate) fn idle_pools(pools: &PoolTracker) -> impl Iterator<Item = (String, IdlePool)> {
+    let general = pools.notes().iter().filter(|note| note.tasks.is_none());
+    general.filter_map(|note| {
+        let NoteKind::PoolsIdle { site, pools } = &note.note.typed()?.kind else {
+            return None;
+        };
+        Some((site.clone(), pools.first()?.clone()))
+    })
 }

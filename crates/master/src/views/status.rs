@@ -20,7 +20,7 @@ use crate::attempts::project_resources::project_resources_note;
 use crate::attempts::recovery::RecoveryWait;
 use crate::chains::recompute::{mixture_notes, recompute_note};
 use crate::users::drains::drain_notes;
-use crate::views::demand::pool_notes;
+use crate::views::demand::{idle_pools, pool_notes};
 use crate::views::phases::PhaseView;
 
 /// What the status is made from.
@@ -94,6 +94,7 @@ impl StatusView<'_> {
                 .collect(),
             notes,
             pool_notes: untyped,
+            idle_pools: idle_pools(self.pools).collect(),
             cache: Box::default(),
             sites: below.sites,
             owner: self.owner.map(Box::from),

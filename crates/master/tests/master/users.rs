@@ -390,6 +390,7 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
         master: None,
         site: peer(Role::Foreman, "f1").site,
         path: RelPath::new("genomes/x").expect("a path"),
+        person: None,
     };
     harness.receive(user, find);
     let asked = harness.take_frames(foreman).pop().expect("a request");

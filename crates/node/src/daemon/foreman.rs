@@ -22,6 +22,7 @@ use super::{
 use crate::catalog::NamePattern;
 use crate::catalog::watch::KnownItems;
 use crate::driver::{self, DriverConfig, GivenAddress, Parents, ProjectRules, listen_for_shutdown};
+use crate::pools::{PoolParent, start_keeper};
 use crate::storage::{DataOffer, SiteStorage};
 use muster_transfer::StoreHandle;
 use muster_transport::clock::Clock;
@@ -54,6 +55,8 @@ pub struct ForemanOptions {
     pub rules: watch::Receiver<ForemanRules>,
     /// The data that it offers, by name.
     pub data: BTreeMap<String, DataOffer>,
+    /// Where its pools are, if it keeps any.
+    pub pools: Option<PoolParent>,
 }
 
 /// Rules and found files that wait for the foreman.
@@ -178,7 +181,6 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let acceptor = open_acceptor(common, &credentials, &RELATIONS, None)?;
         let shutdown = listen_for_shutdown().map_err(DaemonError::System)?;
         let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
-        let _port_file = report_ready(common, &credentials, listener)?;
         let mut tasks = Tasks::new();
         let (inputs, local_inputs) = mpsc::channel(LOCAL_INPUTS_MAX);
         let address = listener.map(|listener| listener.local_address());
@@ -192,6 +194,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let project_rules =
             follow_rules(options.rules.clone(), weights, &mut tasks, inputs.clone());
         let effects = start_effects(options, &store, &credentials.peer().to_string(), inputs)?;
+        let _port_file = report_ready(common, &credentials, listener)?;
         let setup = DriverConfig {
             clock,
             credentials,
@@ -221,7 +224,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     })
 }
 
-/// Opens the site's storage and its log, for the foreman with this identity.
+/// Opens the site's storage and its log, and starts its pools, for the foreman with this identity.
 fn start_effects(
     options: &ForemanOptions,
     store: &Arc<muster_store::ContentStore>,
@@ -233,6 +236,10 @@ fn start_effects(
         .keeps_task_log
         .then(|| TaskLog::start(state_dir, options.site.clone()));
     Ok(ForemanEffects {
+        pools: options
+            .pools
+            .clone()
+            .map(|parent| start_keeper(parent, inputs.clone())),
         data: OfferedData::new(
             SiteStorage::new(&options.data, store, state_dir, identity),
             inputs,

@@ -138,6 +138,25 @@ impl Drop for AddressFile {
     }
 }
 
+/// Removes the address file that a killed primary with this state directory has left. Commands
+/// would otherwise take the standby for the primary.
+pub(super) fn remove_stale_address(options: &MasterOptions) {
+    if let Some(path) = &options.register
+        && let (Ok(text), Ok(dir)) = (
+            fs::read_to_string(path),
+            std::path::absolute(&options.common.state_dir),
+        )
+        && text
+            .lines()
+            .skip(1)
+            .take(2)
+            .eq([state::host_name(), dir.display().to_string()])
+    {
+        // If it stays, commands take longer to find the primary.
+        fs::remove_file(path).ok();
+    }
+}
+
 /// Runs the primary until it is told to stop, or is replaced.
 pub(super) async fn run_primary(
     process: &mut RoleContext<'_>,

@@ -21,6 +21,7 @@ use crate::storage::SiteStorage;
 pub(super) struct ForemanEffects {
     pub data: OfferedData,
     pub log: Option<TaskLog>,
+    pub pools: Option<mpsc::Sender<muster_foreman::SiteAnswer>>,
 }
 
 impl LocalEffects<LocalRequest> for ForemanEffects {
@@ -36,6 +37,12 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
             }
             (LocalRequest::Log(task), Some(log)) => log.add(*task),
             (LocalRequest::Log(_), None) => {}
+            (LocalRequest::AnswerPools(answer), _) => {
+                if let Some(keeper) = &self.pools {
+                    // The channel has room, because the keeper waits for each answer.
+                    keeper.try_send(*answer).ok();
+                }
+            }
         }
     }
 }

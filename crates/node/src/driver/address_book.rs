@@ -106,4 +106,4 @@ impl AddressBook {
 }
 
 /// Sites that a note names.
-const NAMED_SITES_MAX: usize = 8;
+pub(super) const NAMED_SITES_MAX: usize = 8;

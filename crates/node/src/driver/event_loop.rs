@@ -524,7 +524,11 @@ where
                 .space_note
                 .warning(self.clock.now(), self.store.contents());
             reply.notes.splice(..0, space.map(Into::into));
-            status::add_unreached_sites(reply, &self.addresses);
+            let excluding = self
+                .feed
+                .as_ref()
+                .map(|feed| feed.excluding_sites(self.clock.now()));
+            status::add_missing_sites(reply, &self.addresses, excluding.unwrap_or_default());
             status::add_certificates(reply, &self.credentials);
             status::fill_status(
                 reply,

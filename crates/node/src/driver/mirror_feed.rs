@@ -1,5 +1,6 @@
 //! What a master's event loop shares with the tasks that mirror, back up and fence it.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -38,6 +39,12 @@ pub(crate) struct FeedState {
     pub standby: Option<(String, StandbyState, Lsn)>,
     /// The last host that was not allowed as the standby, with the time and its key.
     pub refused: Option<(Time, String, Digest)>,
+    /// Whether the owner has denied the last standby, which is therefore not shown as lost.
+    pub is_standby_denied: bool,
+    /// The addresses of each standby's host to which the primary could not connect.
+    pub unreachable: BTreeMap<String, Vec<String>>,
+    /// The sites whose rules exclude the project, each with the time at which it has last said so.
+    pub excluding_sites: BTreeMap<String, Time>,
     /// Whether users are to be disconnected, so that they look for a successor.
     pub redirects_users: bool,
     /// The reason to stop.
@@ -101,6 +108,9 @@ impl MirrorFeed {
             backups: 0,
             standby: None,
             refused: None,
+            is_standby_denied: false,
+            unreachable: BTreeMap::new(),
+            excluding_sites: BTreeMap::new(),
             redirects_users: false,
             successor: None,
         };
@@ -185,7 +195,11 @@ impl MirrorFeed {
     /// Adds the standby to a status.
     pub(super) fn fill_status(&self, now: Time, reply: &mut StatusReply) {
         let feed = self.lock();
-        reply.standby = feed.standby.clone().map(|(host, state, confirmed)| {
+        let standby = feed
+            .standby
+            .clone()
+            .filter(|(_, state, _)| *state != StandbyState::Lost || !feed.is_standby_denied);
+        reply.standby = standby.map(|(host, state, confirmed)| {
             let oldest = feed.backlog.as_ref().and_then(Backlog::oldest);
             let lag = oldest.map_or(Span::ZERO, |at| now.since(at));
             Box::new(StandbyStatus {
@@ -205,8 +219,24 @@ impl MirrorFeed {
                 .notes
                 .push(NoteKind::StandbyRefused { host, key }.into());
         }
+        if let Some((host, state, _)) = &feed.standby
+            && *state != StandbyState::Lost
+            && let Some(addresses) = feed.unreachable.get(host).cloned()
+        {
+            let host = host.clone();
+            reply
+                .notes
+                .push(NoteKind::StandbyUnreachable { host, addresses }.into());
+        }
+    }
+
+    /// Returns the sites that have lately said that their rules exclude the project.
+    pub(super) fn excluding_sites(&self, now: Time) -> Vec<String> {
+        let sites = &mut self.lock().excluding_sites;
+        sites.retain(|_, told| now.since(*told) < REFUSAL_SHOWN);
+        sites.keys().cloned().collect()
     }
 }
 
-/// The time for which a status mentions a refused standby, which tries again more often.
+/// The time for which a status mentions a refused standby or an excluding site. Both ask more often.
 const REFUSAL_SHOWN: Span = Span::secs(15);

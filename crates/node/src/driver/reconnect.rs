@@ -16,6 +16,8 @@ use super::link_task::LinkContext;
 use super::{Parent, Parents, ProjectRules};
 use crate::catalog::addresses::resolve;
 use crate::catalog::find_project::find_project;
+use crate::copy_request::{Accepted, ask};
+use muster_proto::wire::copies::CopyRequest;
 use muster_transport::backoff::{BACKOFF_MAX, Backoff};
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
@@ -204,13 +206,22 @@ impl LinkRules {
     ) -> Option<String> {
         let peer = link.peer().clone();
         let is_other = parent.peer.as_ref().is_some_and(|wanted| *wanted != peer);
-        if is_other || !self.project_rules.borrow().allow(&peer) {
+        if is_other {
             link.close(CloseCode::Done);
-            return Some(if is_other {
-                format!("an unexpected peer, {peer}, answers at this address")
-            } else {
-                format!("the rules of this site exclude {peer}")
-            });
+            return Some(format!(
+                "an unexpected peer, {peer}, answers at this address"
+            ));
+        }
+        if !self.project_rules.borrow().allow(&peer) {
+            link.close(CloseCode::Done);
+            let mut rules = self.project_rules.clone();
+            tokio::select! {
+                () = report_exclusion(address, &peer, &context.credentials) => {}
+                _ = rules.wait_for(|rules| rules.allow(&peer)) => return None,
+                Ok(()) = target.changed() => {}
+                _ = context.shutting_down.wait_for(|is_set| *is_set) => {}
+            }
+            return Some(format!("the rules of this site exclude {peer}"));
         }
         if self.linked.borrow().contains(&peer) {
             // It is linked by another of its addresses. This one is used when that link is lost.
@@ -261,6 +272,20 @@ impl LinkRules {
         ended.err().map(|why| why.to_string())
     }
 }
+
+/// Keeps telling a master that this site excludes its project. Returns when the master is gone.
+async fn report_exclusion(address: SocketAddr, master: &Peer, credentials: &Credentials) {
+    while let Ok(Accepted { link, .. }) =
+        ask(address, credentials, &CopyRequest::ExcludedBySite).await
+        && link.peer() == master
+    {
+        link.finish(CloseCode::Done).await;
+        sleep(EXCLUSION_INTERVAL).await;
+    }
+}
+
+/// A master shows an exclusion for 15 seconds.
+const EXCLUSION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Closes the link to a master when the catalog has other addresses for it: another process has
 /// taken over. Returns when the link has ended.

@@ -6,6 +6,7 @@ use muster_proto::reason::{NoteKind, OmittedItems, Sentence};
 use muster_proto::wire::{Answer, Frame, LinkStatus, StatusReply};
 use muster_proto::{Peer, Span, Time};
 
+use super::address_book::NAMED_SITES_MAX;
 use super::link_table::LinkTable;
 use muster_transfer::ConnectionPool;
 use muster_transport::clock::wall_ms;
@@ -62,14 +63,40 @@ pub(super) fn fill_status(
     reply.notes.extend(notes.into_iter().map(Sentence::from));
 }
 
-/// Names the sites that should have a link to a master and have none.
-pub(super) fn add_unreached_sites(reply: &mut StatusReply, addresses: &super::AddressBook) {
+/// Names the sites without a link to a master: the `excluding` sites, and those that should have one.
+pub(super) fn add_missing_sites(
+    reply: &mut StatusReply,
+    addresses: &super::AddressBook,
+    mut excluding: Vec<String>,
+) {
     let is_linked = |site: &str| {
         let peers = reply.links.iter().map(|it| &it.peer);
         (peers.chain(reply.sites.iter().map(|it| &it.peer))).any(|peer| peer.site == site)
     };
-    let note = addresses.unreached_note(is_linked);
+    excluding.retain(|site| !is_linked(site));
+    let note = addresses
+        .unreached_note(|site| is_linked(site) || excluding.iter().any(|name| name == site));
     reply.notes.splice(..0, note.map(Sentence::from));
+    if excluding.is_empty() {
+        return;
+    }
+    // A site that has closed its link on purpose is not lost.
+    reply.notes.retain(|note| !matches!(note.typed().map(|note| &note.kind), Some(NoteKind::SiteLost { site }) if excluding.contains(site)));
+    if let Some(activity) = &mut reply.activity {
+        activity
+            .sites
+            .retain(|site| !site.is_lost() || !excluding.contains(&site.site));
+    }
+    excluding.truncate(NAMED_SITES_MAX);
+    let has_other_sites = !reply.links.is_empty();
+    reply.notes.insert(
+        0,
+        NoteKind::ExcludedBySites {
+            sites: excluding,
+            has_other_sites,
+        }
+        .into(),
+    );
 }
 
 /// Adds when the certificates of this process and its host expire, and what holds up their renewal.

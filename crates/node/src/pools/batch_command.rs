@@ -10,6 +10,7 @@ use std::time::Duration;
 use muster_pool::systems::{CommandInput, CommandLine};
 use muster_proto::text::shell::quote_line;
 
+use super::secrets::is_storage_credential;
 use crate::host::real_program;
 
 /// A command that has ended, or was given up.
@@ -87,6 +88,12 @@ fn try_run(
     let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
     let program = real_program(program, environment.get("PATH").map(String::as_str))?;
     let mut command = Command::new(program);
+    for (name, value) in std::env::vars_os() {
+        if is_storage_credential(&name.to_string_lossy(), &value.to_string_lossy()) {
+            command.env_remove(name);
+        }
+    }
+    // A pool of EC2 has its own credentials here.
     command.args(args).envs(environment);
     let names = std::env::vars_os()
         .map(|(name, _)| name)

@@ -19,8 +19,8 @@ use muster_transport::clock::{Clock, wall_ms};
 
 use super::job_output::explain_starts;
 use super::job_watch::JobWatch;
-use super::site_state::{SiteAnswer, SiteLoad};
-use super::{PoolDir, Ran, Submitter, excluded_nodes, run_command, trial};
+use super::site_state::SiteLoad;
+use super::{PoolDir, Ran, SiteAnswer, Submitter, excluded_nodes, run_command, trial};
 use crate::catalog::addresses::{addresses_for_nodes, near_address};
 use crate::runtime::runtime;
 use crate::site_rules::RulesFile;
@@ -73,8 +73,7 @@ impl PoolParent {
     }
 }
 
-/// The connection from the pool keeper to its foreman or master. The client library is above this
-/// crate, so the caller provides it.
+/// The connection from the pool keeper to its own foreman, or to the master of a factory.
 pub trait ParentLink {
     /// Reports the pools, and asks for the workers and for up to `room` workers' waiting tasks.
     /// Connects first if needed.
@@ -84,9 +83,6 @@ pub trait ParentLink {
         room: u32,
         pools: Pools,
     ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
-
-    /// Closes the connection, because there is no pool.
-    fn disconnect(&mut self);
 }
 
 type SharedSite = Arc<Mutex<SiteLoad>>;
@@ -123,9 +119,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
             }
         }
         // The parent also learns that the last pool is gone.
-        if keepers.is_empty() && !had_pools {
-            link.disconnect();
-        } else {
+        if !keepers.is_empty() || had_pools {
             let rules = parent.pools.parent().map(RulesFile::read);
             if let Some(Ok(rules)) = rules {
                 lock(&site_state).jobs_max = rules.jobs;
@@ -151,7 +145,7 @@ async fn update(
     Ok(())
 }
 
-/// The back-off of questions that the foreman has not answered, for example for lack of a certificate.
+/// The back-off of questions that a factory's master has not answered.
 #[derive(Default)]
 struct Failures {
     in_a_row: u32,
@@ -358,5 +352,5 @@ fn list(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> 
 /// The time between two looks at tasks, workers and definitions.
 const INTERVAL: Span = Span::secs(1);
 
-/// Questions without a back-off: a foreman that starts does not listen yet.
+/// Questions without a back-off: a master that starts does not listen yet.
 const QUICK_TRIES: u32 = 5;

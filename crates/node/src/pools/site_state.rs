@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_foreman::SiteAnswer;
 use muster_pool::{Definition, Desired, Pool, PoolPlan, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::{BATCH_MAX, POOL_NOTES_MAX, POOLS_MAX};
@@ -174,25 +175,22 @@ impl SiteLoad {
     /// Notes what the foreman has answered.
     pub fn update(&mut self, site: &str, answer: SiteAnswer) {
         self.since_answer = Some(Clock::start());
-        self.workers = answer.workers;
-        self.waiting = answer.waiting;
+        let SiteAnswer { demand, children } = answer;
+        let workers = children.into_iter().map(|link| {
+            (
+                link.peer.name,
+                WorkerUse {
+                    slots: link.slots,
+                    tasks: link.leased,
+                },
+            )
+        });
+        self.workers = workers.collect();
+        self.waiting = demand.tasks;
         (self.waiting).retain(|tasks| tasks.excluded.iter().all(|name| name != site));
-        self.drained = answer.drained;
-        self.samples = answer.samples;
+        self.drained = demand.drained.into_iter().collect();
+        self.samples = demand.samples;
     }
-}
-
-/// What a foreman or master tells its pools.
-#[derive(Debug)]
-pub struct SiteAnswer {
-    /// The connected workers, by name.
-    pub workers: BTreeMap<String, WorkerUse>,
-    /// The tasks that wait for a worker.
-    pub waiting: Vec<WaitingTasks>,
-    /// The hosts that are drained.
-    pub drained: BTreeSet<String>,
-    /// The latest jobs, each with what its worker has offered.
-    pub samples: Vec<(String, WorkerLimits)>,
 }
 
 /// The time for which an answer of the foreman counts.

@@ -1,4 +1,4 @@
-//! The variables of a user's shell that pools and services keep.
+//! The variables of a user's shell that pools keep.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -49,15 +49,6 @@ const JOB_PREFIXES: [&str; 9] = [
     "_CONDOR_MACHINE_AD",
     "_CONDOR_SCRATCH_DIR",
 ];
-/// Those that say where a daemon's files are, and its time zone.
-const OF_DAEMONS: [&str; 6] = [
-    "RCLONE_CONFIG",
-    "XDG_STATE_HOME",
-    "XDG_CONFIG_HOME",
-    "XDG_CACHE_HOME",
-    "XDG_DATA_HOME",
-    "TZ",
-];
 
 /// Returns the variables that the commands of a pool need. Keys of AWS are kept only for systems
 /// that use them, because jobs inherit the variables.
@@ -68,11 +59,6 @@ pub fn pool_variables(system: &BatchSystem) -> BTreeMap<String, String> {
         matches!(system, BatchSystem::Ec2(_))
     };
     select(|name| uses_aws && name.starts_with("AWS_"))
-}
-
-/// Returns the variables that a master, foreman or catalog replica needs.
-pub fn service_variables() -> BTreeMap<String, String> {
-    select(|name| name.starts_with("MUSTER_") || OF_DAEMONS.contains(&name))
 }
 
 fn select(is_extra: impl Fn(&str) -> bool) -> BTreeMap<String, String> {

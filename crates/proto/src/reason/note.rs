@@ -120,6 +120,23 @@ pub enum NoteKind {
     },
     /// A site that was linked to the master is not.
     SiteLost { site: String },
+    /// The rules of these `sites` exclude the project. `has_other_sites` says whether anything else
+    /// is linked to its master.
+    ExcludedBySites {
+        sites: Vec<String>,
+        has_other_sites: bool,
+    },
+    /// The primary cannot reach its standby on `host` at these `addresses`.
+    StandbyUnreachable {
+        host: String,
+        addresses: Vec<String>,
+    },
+    /// The ssh tunnel to `site` is down, and `reason` is ssh's message. The user's side makes this note.
+    TunnelDown {
+        site: String,
+        reason: String,
+        needs_login: bool,
+    },
 }
 
 /// The failures of one program at a host or site.
@@ -276,6 +293,10 @@ impl NoteKind {
                 | NoteKind::SubmitterExcluded { .. }
                 | NoteKind::ProjectHasTooFew { .. }
                 | NoteKind::MasterDiskFull
+                | NoteKind::ExcludedBySites {
+                    has_other_sites: false,
+                    ..
+                }
                 | NoteKind::OutlastsJob { .. }
         )
     }

@@ -150,6 +150,26 @@ impl Display for NoteKind {
             ),
             NoteKind::HostFails(failure) => failure.fmt(f),
             NoteKind::SiteLost { site } => write_lost_site(f, site),
+            NoteKind::ExcludedBySites { sites, .. } => write!(
+                f,
+                "the rules of these sites exclude this project: {}; a site's operator can change \
+                 them (`muster site rules` there)",
+                sites.join(", ")
+            ),
+            NoteKind::StandbyUnreachable { host, addresses } => write!(
+                f,
+                "the standby on {host} is unreachable at {}, so it will not take over; open that \
+                 port, or give the standby --advertise",
+                addresses.join(", ")
+            ),
+            NoteKind::TunnelDown { site, reason, needs_login: true } => write!(
+                f,
+                "the ssh tunnel to {site} needs you to log in again, with a password or second \
+                 factor ({reason}); run `muster site add {site}`"
+            ),
+            NoteKind::TunnelDown { site, reason, .. } => {
+                write!(f, "the ssh tunnel to {site} is down: {reason}")
+            }
             NoteKind::NotReached { sites, addresses, translated } => {
                 write_not_reached(f, sites, addresses, translated.as_deref())
             }

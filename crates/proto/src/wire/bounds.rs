@@ -70,7 +70,9 @@ impl Bounded for Frame {
             Frame::Drains(frame) => frame.is_within(),
             Frame::WriteData(frame) => frame.is_within(),
             Frame::DataPaths(frame) => frame.files.len() <= BATCH_MAX,
-            Frame::FindData(frame) => is_name(&frame.site),
+            Frame::FindData(frame) => {
+                is_name(&frame.site) && frame.person.as_deref().is_none_or(is_name)
+            }
             Frame::Pools(frame) => frame.is_within(),
             Frame::QueueInfo(frame) => frame.numbering.is_valid(),
             Frame::TaskStates(frame) => all(&frame.ranges),

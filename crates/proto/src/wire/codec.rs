@@ -212,12 +212,14 @@ fn decode_tagged(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> 
 struct Trailer {
     /// The types of the lines of an explanation, or of the notes of a page of workers.
     kinds: Kinds,
+    /// The person who asks for a site's data.
+    person: Option<String>,
 }
 
 tagged_fields!(Trailer {
     fixed: [],
     required: [],
-    ignorable: [kinds],
+    ignorable: [kinds, person],
 });
 
 impl Trailer {
@@ -229,10 +231,20 @@ impl Trailer {
             && let Answer::Workers(page) = &reply.answer
         {
             Kinds::of(&page.notes)
+        } else if let Frame::FindData(find) = frame
+            && find.person.is_some()
+        {
+            return Some(Trailer {
+                kinds: Kinds::default(),
+                person: find.person.clone(),
+            });
         } else {
             return None;
         };
-        (kinds != Kinds::default()).then_some(Trailer { kinds })
+        (kinds != Kinds::default()).then_some(Trailer {
+            kinds,
+            person: None,
+        })
     }
 
     fn apply_to(self, frame: &mut Frame) {
@@ -242,6 +254,8 @@ impl Trailer {
             && let Answer::Workers(page) = &mut reply.answer
         {
             self.kinds.apply_to(&mut page.notes);
+        } else if let Frame::FindData(find) = frame {
+            find.person = self.person;
         }
     }
 }

@@ -58,6 +58,18 @@ pub enum CopyRequest {
     DenyStandby(Digest),
     /// A foreman asks which process this is.
     Identify,
+    /// A standby asks the primary to connect to it. Earlier releases close the connection on this
+    /// request and on the following ones.
+    CheckReach {
+        /// The name of its host.
+        host: String,
+        /// The addresses that it would register as the primary.
+        addresses: Vec<String>,
+    },
+    /// The owner is about to stop the primary, and the standby must not take over.
+    PrepareStop,
+    /// A foreman opens no link, because the rules of its site exclude the project.
+    ExcludedBySite,
 }
 
 /// The end of a mirror on a standby's disk.
@@ -135,6 +147,14 @@ pub enum CopyRefusal {
     /// The owner denies the host of the primary.
     #[error("the primary runs on that host; hand the project over to a standby first")]
     OwnHost,
+    /// The primary cannot connect to the standby.
+    #[error("the primary cannot connect to the standby")]
+    Unreachable,
+    /// The catalog has not recorded a stop.
+    #[error(
+        "the catalog does not answer, so the standby would take over later; start its replicas"
+    )]
+    StopNotRecorded,
 }
 
 /// A message from a primary to its standby.

@@ -17,6 +17,10 @@ pub struct FindData {
     pub site: String,
     /// The name of the offered directory, and the path below it. `DIR/*` asks for a tar archive.
     pub path: RelPath,
+    /// The person who asks, which the master fills in. It is missing when a master reads a lost file
+    /// again, and from masters of earlier releases. It is sent as a tagged field.
+    #[serde(skip)]
+    pub person: Option<String>,
 }
 
 /// The answer to a [`FindData`].
@@ -63,7 +67,7 @@ pub enum DataUnavailable {
         "a task that has not ended will write this file; wait for that task, or take its output with --input-from TASK:NAME"
     )]
     BeingWritten,
-    /// The site's rules exclude the project. Since version 10.
-    #[error("the rules of that site do not allow this project; ask the site's operator")]
+    /// The site's rules exclude the project or the person. Since version 10.
+    #[error("the rules of that site do not allow this project or person; ask the site's operator")]
     NotAllowed,
 }

@@ -60,6 +60,8 @@ pub struct StatusReply {
     pub activity: Option<Box<ActivitySummary>>,
     /// The people who have tasks in a master's project; at most [`PEOPLE_LISTED_MAX`].
     pub people: ThinVec<PersonUsage>,
+    /// The pools that start no workers for any task, each with its site.
+    pub idle_pools: ThinVec<(String, crate::reason::IdlePool)>,
 }
 
 /// The tasks of one person in a project, at all sites.
@@ -87,7 +89,8 @@ tagged_fields!(StatusReply {
         pool_notes,
         standby,
         activity,
-        people
+        people,
+        idle_pools
     ],
     kinds: note_kinds of notes,
 });
@@ -157,6 +160,11 @@ impl StatusReply {
             .people
             .iter()
             .map(|person| person.name.len() + 32)
+            .sum::<usize>();
+        bytes += self
+            .idle_pools
+            .iter()
+            .map(|(site, pool)| site.len() + pool.name.len() + pool.reason.len() + 8)
             .sum::<usize>();
         // Version 9 gets some texts twice.
         bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();

@@ -71,6 +71,9 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::SlotCopies { workers: 2, bytes: 1 << 30 },
         NoteKind::NotReached { sites: vec![text("campus")], addresses: vec![text("10.0.0.2:9123")], translated: Some(text("192.0.2.7")) },
         NoteKind::SiteLost { site: text("campus") },
+        NoteKind::ExcludedBySites { sites: vec![text("campus")], has_other_sites: false },
+        NoteKind::StandbyUnreachable { host: text("head"), addresses: vec![text("10.0.0.2:9123")] },
+        NoteKind::TunnelDown { site: text("campus"), reason: text("Permission denied"), needs_login: true },
     ]
 }
 

@@ -28,6 +28,7 @@ pub fn about_data(kind: FrameKind) -> Vec<Frame> {
             master,
             site: "nd".to_owned(),
             path: path("genomes/hg38.fa"),
+            person: None,
         };
         return vec![find(None).into(), find(Some(MasterId(7))).into()];
     }

@@ -20,7 +20,7 @@ use super::link::{Carrier, CloseReason, Link, OTHER_FEDERATION};
 use super::proxy::Proxy;
 use super::transfer_threads::next_runtime;
 use super::tuning::{self, HANDSHAKE_TIMEOUT, Route};
-use super::unanswered_tries::{Reached, TCP_DELAY, tries_of};
+use super::unanswered_tries::{KNOWN_TCP_DELAY, Reached, TCP_DELAY, tries_of};
 use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
@@ -174,16 +174,30 @@ pub(super) async fn dial_once(
         expected,
         thread: None,
     };
-    let before_tcp = tries_of(credentials.peer())
-        .tcp_delay(address)
-        .or(patience.before_tcp);
+    // Workers share the foreman's home directory, but not its host.
+    let ssh_tunnel = if credentials.peer().role == Role::Worker {
+        None
+    } else {
+        Proxy::of_ssh_tunnel()
+    };
+    let before_tcp = match ssh_tunnel {
+        Some(_) => Some(KNOWN_TCP_DELAY),
+        None => tries_of(credentials.peer())
+            .tcp_delay(address)
+            .or(patience.before_tcp),
+    };
     let udp = target.dial_udp(patience.answer);
     let tcp = async {
         match before_tcp {
             Some(delay) => sleep(delay).await,
             None => return Err(DialError::NoAnswer { address }),
         }
-        target.dial_tcp(patience.answer).await
+        target
+            .dial_tcp(
+                ssh_tunnel.or_else(|| Proxy::for_peer(address)),
+                patience.answer,
+            )
+            .await
     };
     tokio::pin!(udp, tcp);
     // An answer by either is final, be it a refusal.
@@ -249,10 +263,14 @@ impl Target<'_> {
         self.connect(&endpoint, Carrier::Udp, answer_timeout).await
     }
 
-    async fn dial_tcp(&self, answer_timeout: Duration) -> Result<Link, DialError> {
+    async fn dial_tcp(
+        &self,
+        proxy: Option<Proxy>,
+        answer_timeout: Duration,
+    ) -> Result<Link, DialError> {
         let address = self.address;
         let no_answer = || DialError::NoAnswer { address };
-        let proxied = match Proxy::for_peer(address) {
+        let proxied = match proxy {
             Some(proxy) => proxy.connect(address).await.map_err(Some),
             None => Err(None),
         };

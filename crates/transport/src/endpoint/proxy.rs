@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::env;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
+use std::path::PathBuf;
+use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -95,7 +96,28 @@ fn host_name_of(far: SocketAddr) -> Option<String> {
         .cloned()
 }
 
+/// The file with the loopback port of this account's ssh tunnel. It exists while there is a tunnel.
+static SSH_TUNNEL_FILE: OnceLock<PathBuf> = OnceLock::new();
+
+/// Lets this process reach its peers through the ssh tunnel whose port is in the file at `path`.
+pub fn set_ssh_tunnel_file(path: PathBuf) {
+    SSH_TUNNEL_FILE.get_or_init(|| path);
+}
+
 impl Proxy {
+    /// Returns the proxy behind the ssh tunnel, if there is one. Each new tunnel has another port.
+    pub(super) fn of_ssh_tunnel() -> Option<Proxy> {
+        let port: u16 = std::fs::read_to_string(SSH_TUNNEL_FILE.get()?)
+            .ok()?
+            .trim()
+            .parse()
+            .ok()?;
+        Some(Proxy {
+            address: format!("127.0.0.1:{port}"),
+            login: None,
+        })
+    }
+
     /// Returns the proxy for connections to `far`, by `https_proxy`, `all_proxy` and `no_proxy`.
     pub fn for_peer(far: SocketAddr) -> Option<Proxy> {
         let variable = |names: [&str; 2]| {

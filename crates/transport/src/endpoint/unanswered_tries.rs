@@ -12,7 +12,7 @@ const UDP_TRIES: u32 = 3;
 /// The time that UDP has before TCP is tried as well.
 pub(crate) const TCP_DELAY: Duration = Duration::from_secs(1);
 /// The same for addresses that were reached by TCP only.
-const KNOWN_TCP_DELAY: Duration = Duration::from_millis(200);
+pub(super) const KNOWN_TCP_DELAY: Duration = Duration::from_millis(200);
 /// Addresses to remember. Beyond it all are forgotten: the next tries take longer.
 const ADDRESSES_MAX: usize = 10_000;
 

@@ -437,20 +437,29 @@ pub fn join_host<E: From<IdentityError>>(
         credentials,
         dir: place,
     };
+    if host.roles().len() == 1 {
+        write_lines(&dir.join(ADDRESSES), &[])?;
+        write_lines(&dir.join(CATALOG), &[])?;
+    }
+    add_addresses(dir, &host, token)?;
+    write_lines(&host.dir.join(INVITATION), &[digest_of(token)])?;
+    Ok(host)
+}
+
+/// Puts the addresses of a token before those that the account knows.
+fn add_addresses(dir: &Path, host: &JoinedHost, token: &Token) -> Result<(), IdentityError> {
     let replicas = match token.replicas {
         0 => replicas_of(&host.peers_at(token.addresses.clone())),
         count => token.addresses[..count].to_vec(),
     };
-    let has_other_roles = host.roles().len() > 1;
     for (file, mut lines) in [(ADDRESSES, token.addresses.clone()), (CATALOG, replicas)] {
-        let earlier = read_lines(&dir.join(file)).filter(|_| has_other_roles);
+        let earlier = read_lines(&dir.join(file));
         for line in earlier.unwrap_or_default() {
             lines.extend((!lines.contains(&line)).then_some(line));
         }
         write_lines(&dir.join(file), &lines)?;
     }
-    write_lines(&host.dir.join(INVITATION), &[digest_of(token)])?;
-    Ok(host)
+    Ok(())
 }
 
 /// Returns the role for which the account with the keys in `dir` has used this token already.
@@ -462,7 +471,8 @@ pub fn joined_by(dir: &Path, token: &Token) -> Option<JoinedHost> {
     })
 }
 
-/// Returns the account's role `SITE/ROLE`, if the authority of this token still renews it. Blocks.
+/// Returns the account's role `SITE/ROLE`, if the authority of this token still renews it. The
+/// account then also knows the token's addresses. Blocks.
 pub fn confirm_role(dir: &Path, token: &Token, site_and_role: &str) -> Option<JoinedHost> {
     let mut roles = roles::open_all(dir).ok()?.into_iter();
     let is_meant = |peer: &Peer| format!("{}/{}", peer.site, peer.role.as_str()) == site_and_role;
@@ -470,6 +480,7 @@ pub fn confirm_role(dir: &Path, token: &Token, site_and_role: &str) -> Option<Jo
     block_on(renew(&host.credentials, &resolve(&token.addresses)))
         .ok()?
         .ok()?;
+    add_addresses(dir, &host, token).ok()?;
     Some(host)
 }
 

@@ -46,6 +46,7 @@ impl DataFinder {
             master: None,
             site: site.to_owned(),
             path,
+            person: None,
         });
         let (sender, receiver) = oneshot::channel();
         let lost = || io::Error::other("the connection to the master is lost");
@@ -78,6 +79,7 @@ impl super::Client {
             master: None,
             site,
             path,
+            person: None,
         };
         self.request(frame.into(), |reply| ReplySender::Data(ask, reply))
             .await

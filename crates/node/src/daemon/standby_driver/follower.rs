@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use muster_proto::MasterId;
@@ -20,7 +21,9 @@ use tokio::time::{sleep, timeout};
 use super::mirror_dir::MirrorDir;
 use super::{HEARTBEAT_INTERVAL, pipe};
 use crate::catalog::CatalogClient;
+use crate::catalog::addresses::resolve;
 use crate::catalog::find_project::find_project;
+use crate::catalog::own_addresses::OwnAddresses;
 use crate::copy_request::{Accepted, CopyRequestError, ask, read_message, write_message};
 use crate::daemon::state::host_name;
 
@@ -37,7 +40,9 @@ pub(super) struct Follower {
     pub credentials: Arc<Credentials>,
     pub catalog: CatalogClient,
     /// The addresses of this process, which the catalog has if it was the primary.
-    pub own_addresses: Vec<SocketAddr>,
+    pub own_addresses: OwnAddresses,
+    /// Whether the primary could connect to those addresses at the last check.
+    pub is_reachable: AtomicBool,
     /// Is locked as long as a thread writes to it.
     pub dir: Arc<Mutex<MirrorDir>>,
     pub events: mpsc::Sender<FollowerEvent>,
@@ -79,7 +84,8 @@ impl Follower {
         for round in 0.. {
             if let Ok(found) = find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await {
                 addresses = found;
-                addresses.retain(|address| !self.own_addresses.contains(address));
+                let own = resolve(&self.own_addresses.current()).await;
+                addresses.retain(|address| !own.contains(address));
             }
             let error = match addresses.get(round % addresses.len().max(1)) {
                 Some(address) => self
@@ -107,6 +113,10 @@ impl Follower {
     }
 
     async fn follow(&self, address: SocketAddr) -> Result<(), MirrorError> {
+        // Before the mirror begins, so that the catalog never names an unreachable standby.
+        if !self.is_reachable.load(Ordering::Relaxed) {
+            self.check_reach(address).await;
+        }
         let mut dir = Arc::clone(&self.dir).lock_owned().await;
         let (master, position) = blocking(move || Ok((dir.master(), dir.position()?))).await?;
         let request = CopyRequest::Mirror {
@@ -132,10 +142,35 @@ impl Follower {
             ended = self.read_signals(&mut receiving) => ended,
             ended = send_progress(&mut sending, reported) => ended,
             ended = self.receive_items(&link, start, progress) => ended,
+            () = self.keep_checking_reach(address) => Ok(()),
             () = link.close_when_revoked() => Ok(()),
         };
         link.close(CloseCode::Done);
         ended
+    }
+
+    /// Asks the primary to connect to this process.
+    async fn check_reach(&self, primary: SocketAddr) {
+        let request = CopyRequest::CheckReach {
+            host: host_name(),
+            addresses: self.own_addresses.current(),
+        };
+        match ask(primary, &self.credentials, &request).await {
+            Ok(accepted) => {
+                accepted.link.close(CloseCode::Done);
+                self.is_reachable.store(true, Ordering::Relaxed);
+            }
+            Err(CopyRequestError::Refused(_)) => self.is_reachable.store(false, Ordering::Relaxed),
+            // The primary is gone, or of a release that does not check.
+            Err(_) => {}
+        }
+    }
+
+    async fn keep_checking_reach(&self, primary: SocketAddr) {
+        loop {
+            sleep(REACH_INTERVAL).await;
+            self.check_reach(primary).await;
+        }
     }
 
     async fn read_signals(&self, receiving: &mut RecvStream) -> Result<(), MirrorError> {
@@ -203,3 +238,5 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a failure of the disk. Each try may cost the primary a snapshot.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
+/// The interval at which a firewall that was closed or opened is noticed.
+const REACH_INTERVAL: Duration = Duration::from_secs(5);

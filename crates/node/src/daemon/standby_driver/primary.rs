@@ -55,6 +55,7 @@ pub(super) struct PrimaryContext {
     pub clock: Clock,
     pub dir: PathBuf,
     pub keys_dir: PathBuf,
+    pub credentials: Credentials,
     pub project: String,
     pub store: Arc<ContentStore>,
     pub master: MasterId,
@@ -84,6 +85,8 @@ pub(super) enum Event {
     },
     /// The owner asks for a hand-over. The sender gets a refusal, or is dropped with the process's role.
     HandOver(oneshot::Sender<CopyRefusal>),
+    /// The owner will stop this process. The sender is dropped when no standby can take over.
+    PrepareStop(oneshot::Sender<()>),
 }
 
 /// An order to the task of a standby's link. The link is closed when the sender is dropped.
@@ -142,12 +145,7 @@ impl PrimaryTasks {
         setup: PrimarySetup<'_>,
         master: &Master,
     ) -> Result<(PrimaryTasks, Copies), DaemonError> {
-        let PrimarySetup {
-            common,
-            clock,
-            config,
-            ..
-        } = setup;
+        let (common, clock, config) = (setup.common, setup.clock, setup.config);
         let dir = common.state_dir.clone();
         let standby_hosts =
             settings::load_standby_hosts(&dir).map_err(|source| DaemonError::State {
@@ -161,6 +159,7 @@ impl PrimaryTasks {
             clock,
             dir,
             keys_dir: common.keys_dir.clone(),
+            credentials: setup.credentials.clone(),
             project: config.own.project.clone(),
             store: Arc::clone(setup.store),
             master: master.id(),
@@ -313,6 +312,9 @@ struct PrimaryDriver {
     /// The host of each standby's link, and the way to its task.
     links: BTreeMap<LinkId, (String, mpsc::UnboundedSender<Order>)>,
     hand_overs: Vec<oneshot::Sender<CopyRefusal>>,
+    stops: Vec<oneshot::Sender<()>>,
+    /// The standby may not take over before this time, because the owner stops the project.
+    stopping_until: Time,
     /// The time at which users are sent to the catalog, if the standby blocks until then.
     next_redirect: Time,
 }
@@ -330,6 +332,8 @@ impl PrimaryDriver {
             jobs,
             links: BTreeMap::new(),
             hand_overs: Vec::new(),
+            stops: Vec::new(),
+            stopping_until: Time(0),
             next_redirect: Time(0),
         }
     }
@@ -357,6 +361,11 @@ impl PrimaryDriver {
                     self.links.insert(link, (host, orders));
                     PrimaryInput::Connected { link, position }
                 }
+                Some(Event::PrepareStop(reply)) => {
+                    self.stops.push(reply);
+                    self.stopping_until = clock.now() + STOP_TIMEOUT;
+                    PrimaryInput::Tick
+                }
                 Some(Event::HandOver(reply)) => {
                     self.hand_overs.push(reply);
                     PrimaryInput::HandOver
@@ -376,8 +385,15 @@ impl PrimaryDriver {
             self.links.remove(&link);
         }
         let is_dropped = self.machine.standby_state().is_some() && state.backlog.is_none();
+        let is_reachable = state
+            .standby
+            .as_ref()
+            .is_none_or(|(host, ..)| !state.unreachable.contains_key(host));
         let inputs = [
             Some(PrimaryInput::Appended(state.last)),
+            Some(PrimaryInput::AllowTakeOver(
+                is_reachable && now >= self.stopping_until,
+            )),
             is_dropped.then_some(PrimaryInput::BacklogDropped),
             Some(input),
         ];
@@ -388,6 +404,9 @@ impl PrimaryDriver {
         outputs
             .into_iter()
             .for_each(|output| self.perform(output, state));
+        if !self.machine.may_be_taken_over() {
+            self.stops.clear();
+        }
         state.limit = self.machine.limit();
         if let Some((backlog, confirmed)) = state.backlog.as_mut().zip(self.machine.confirmed()) {
             backlog.release(confirmed);
@@ -400,6 +419,7 @@ impl PrimaryDriver {
             PrimaryOutput::Catalog(call) => drop(self.jobs.send(Job::Call(call))),
             PrimaryOutput::Alone => drop(self.jobs.send(Job::MarkAlone)),
             PrimaryOutput::Begin(link, mirror) => {
+                state.is_standby_denied = false;
                 state.backlog = Some(Backlog::after(state.last));
                 state.standby = self
                     .links
@@ -472,3 +492,5 @@ const EVENTS_MAX: usize = 256;
 const LOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which a master that cannot acknowledge makes its users ask the catalog.
 const REDIRECT_INTERVAL: Span = Span::secs(5);
+/// The time after which the standby counts again, if an announced stop has not come.
+const STOP_TIMEOUT: Span = Span::secs(60);

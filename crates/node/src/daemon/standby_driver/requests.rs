@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use muster_proto::limits::STANDBY_HOSTS_MAX;
+use muster_proto::limits::{ADDRESSES_MAX, STANDBY_HOSTS_MAX};
 use muster_proto::peer::is_name;
 use muster_proto::wire::copies::{
     CopyRefusal, CopyRequest, MirrorPosition, MirrorStart, Reply, Signal,
@@ -15,7 +15,7 @@ use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, Role};
 use muster_standby::PrimaryInput;
 use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, TransferError};
-use muster_transport::endpoint::Link;
+use muster_transport::endpoint::{Link, LinkKind, dial};
 use muster_transport::keys::Keys;
 use muster_transport::tasks::Tasks;
 use quinn::{RecvStream, SendStream};
@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use super::primary::{Event, Order, PrimaryContext};
 use super::{HEARTBEAT_INTERVAL, pipe, sender, settings};
+use crate::catalog::addresses::resolve;
 use crate::copy_request::{read_message, write_message};
 use crate::driver::{MirrorFeed, SuccessorNotice};
 
@@ -106,6 +107,21 @@ impl Connection {
                     .map_err(Failure::Refused)?;
                 return self.mirror(host, position, sending, receiving).await;
             }
+            (CopyRequest::CheckReach { host, addresses }, Role::Master)
+                if peer.name == self.context.project && is_name(&host) =>
+            {
+                self.check_reach(host, &addresses).await
+            }
+            (CopyRequest::ExcludedBySite, Role::Foreman) => {
+                let now = self.context.clock.now();
+                self.context
+                    .feed
+                    .lock()
+                    .excluding_sites
+                    .insert(peer.site.clone(), now);
+                Ok(Reply::Accepted)
+            }
+            (CopyRequest::PrepareStop, Role::User) => self.prepare_stop().await,
             (CopyRequest::Identify, Role::Foreman) => {
                 return self.identify(sending, receiving).await;
             }
@@ -182,6 +198,69 @@ impl Connection {
             .await
             .map_err(|_| CopyRefusal::NotInSync)?;
         refused.await.map_or(Ok(Reply::Accepted), Err)
+    }
+
+    /// Returns when the catalog no longer names the standby.
+    async fn prepare_stop(&self) -> Result<Reply, CopyRefusal> {
+        let (sender, prepared) = oneshot::channel();
+        // A master without a catalog has no task for these events, and no standby.
+        self.context
+            .events
+            .send(Event::PrepareStop(sender))
+            .await
+            .ok();
+        timeout(ANSWER_TIMEOUT, prepared)
+            .await
+            .map(|_| Reply::Accepted)
+            .map_err(|_| CopyRefusal::StopNotRecorded)
+    }
+
+    /// Connects to a standby, as sites and users would after a take-over, and notes the result.
+    async fn check_reach(&self, host: String, addresses: &[String]) -> Result<Reply, CopyRefusal> {
+        self.check_standby(&host, None).await?;
+        let addresses = resolve(addresses).await;
+        let ((sender, mut answers), mut probes) = (mpsc::channel(1), Tasks::new());
+        for &address in addresses.iter().take(ADDRESSES_MAX) {
+            let (sender, context, key) = (
+                sender.clone(),
+                Arc::clone(&self.context),
+                self.link.member_key(),
+            );
+            probes.spawn("probe of a standby", async move {
+                if let Ok(link) = dial(
+                    address,
+                    &context.credentials,
+                    LinkKind::Certificates,
+                    &[Role::Master],
+                )
+                .await
+                {
+                    link.close(CloseCode::Done);
+                    if link.member_key() == key {
+                        sender.send(()).await.ok();
+                    }
+                }
+            });
+        }
+        drop(sender);
+        let is_reached = timeout(ANSWER_TIMEOUT, answers.recv()).await == Ok(Some(()));
+        let unreachable = &mut self.context.feed.lock().unreachable;
+        if is_reached {
+            unreachable.remove(&host);
+            return Ok(Reply::Accepted);
+        }
+        if unreachable.len() >= STANDBY_HOSTS_MAX {
+            unreachable.pop_first();
+        }
+        unreachable.insert(
+            host,
+            addresses
+                .iter()
+                .take(ADDRESSES_MAX)
+                .map(ToString::to_string)
+                .collect(),
+        );
+        Err(CopyRefusal::Unreachable)
     }
 
     async fn change_hosts(
@@ -319,6 +398,9 @@ impl Connection {
             };
             write_message(sending, &signal).await?;
         }
+        if was_listed && !self.is_listed() {
+            self.context.feed.lock().is_standby_denied = true;
+        }
         Ok(())
     }
 
@@ -369,3 +451,5 @@ impl Drop for KeptFiles<'_> {
 
 /// The time that a peer has to send its request, and to read the last bytes of the answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time in which a standby or the catalog has to answer, also by TCP or after an election.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);

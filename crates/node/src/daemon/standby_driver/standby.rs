@@ -19,8 +19,7 @@ use super::follower::{Follower, FollowerEvent};
 use super::mirror_dir::MirrorDir;
 use super::{HEARTBEAT_INTERVAL, primary_record};
 use crate::catalog::CatalogClient;
-use crate::catalog::addresses::resolve;
-use crate::daemon::master::{MasterStart, RELATIONS, load_identity};
+use crate::daemon::master::{MasterStart, RELATIONS, load_identity, remove_stale_address};
 use crate::daemon::master_roles::RoleContext;
 use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
 
@@ -35,6 +34,7 @@ pub(in crate::daemon) async fn run_standby(
         .ok_or(DaemonError::NeedsCatalog)?;
     let mut dir = MirrorDir::open(&common.state_dir)?;
     dir.set_took_over(options.start == MasterStart::TakeOver)?;
+    remove_stale_address(options);
     let credentials = Arc::new(load_identity(options)?);
     // It keeps its port for the take-over.
     let mut listener =
@@ -61,7 +61,8 @@ pub(in crate::daemon) async fn run_standby(
         project: options.project.clone(),
         credentials,
         catalog: catalog.clone(),
-        own_addresses: resolve(&own_addresses.current()).await,
+        own_addresses,
+        is_reachable: false.into(),
         dir: Arc::clone(&dir),
         events,
     };

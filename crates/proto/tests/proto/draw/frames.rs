@@ -161,6 +161,7 @@ impl Draw {
             attempts: self.number(),
         };
         StatusReply {
+            idle_pools: Default::default(),
             people: thin_vec::ThinVec::new(),
             activity: None,
             standby: None,

@@ -114,6 +114,7 @@ impl TopologyBuilder {
                         master: None,
                         site: rng.pick(&sites).clone(),
                         path,
+                        person: None,
                     }),
                 ));
             }

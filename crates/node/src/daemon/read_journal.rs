@@ -1,11 +1,13 @@
-//! Reads what a master that does not run has left in its journal.
+//! Reads the journal of a master or foreman from outside its process.
 
 use std::path::Path;
 
+use muster_foreman::{Spool, SpoolEvent};
 use muster_master::{DurableState, MasterEvent};
 use muster_proto::machine::Record as _;
 use muster_store::journal;
 
+use super::standby_driver::copy_role::{CopyRole, RoleFile};
 use super::state::JOURNAL_DIR;
 
 /// The work that waits for a stopped master.
@@ -18,6 +20,12 @@ pub struct StoppedMaster {
 }
 
 impl StoppedMaster {
+    /// Returns whether a state directory is that of a standby, or of a primary whose standby may take over.
+    pub fn is_paired(state_dir: &Path) -> bool {
+        RoleFile::load(state_dir)
+            .is_ok_and(|file| matches!(file.role(), CopyRole::Paired | CopyRole::Mirror(_)))
+    }
+
     /// Reads the journal in a state directory, and changes nothing. Returns none if that fails.
     pub fn read(state_dir: &Path) -> Option<StoppedMaster> {
         let mut state = DurableState::default();
@@ -29,4 +37,14 @@ impl StoppedMaster {
             undelivered: state.undelivered.len(),
         })
     }
+}
+
+/// Reads what a foreman keeps for its masters, and changes nothing. Returns `None` if that fails,
+/// for example while the foreman compacts its journal.
+pub fn read_spool(state_dir: &Path) -> Option<Spool> {
+    let mut spool = Spool::default();
+    for record in journal::read(&state_dir.join(JOURNAL_DIR)).ok()? {
+        spool.apply(&SpoolEvent::decode(&record.ok()?.1).ok()?);
+    }
+    Some(spool)
 }
