@@ -71,8 +71,12 @@ class Host:
         kill_all(self.namespace)
 
     def boot(self) -> None:
-        """Runs what its crontab has for that."""
+        """Connects it again, and starts its services."""
         run(f"ip netns exec {self.namespace} nft delete table inet off")
+        self.run_crontab()
+
+    def run_crontab(self) -> None:
+        """Starts the services as cron does."""
         for line in (self.home / "crontab").read_text().splitlines():
             if line.startswith("@reboot "):
                 self.start(line.removeprefix("@reboot ").partition(" >> ")[0])

@@ -166,3 +166,24 @@ fn c11_a_federation_grows_and_survives_the_loss_of_its_first_host() {
 
     assert!(ended.expect("Python runs").success());
 }
+
+/// The story is in `tests/network/book.py`; `cargo xtask soak campuses` runs ten seeds.
+#[test]
+fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
+    if !require_root("creating networks") {
+        return;
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/book.py");
+    let is_long = std::env::var("MUSTER_SOAK").is_ok_and(|name| name == "campuses");
+
+    // Seed 2 removes a site last, so that all other steps have all sites.
+    for seed in if is_long { 1..=10 } else { 2..=2 } {
+        let ended = Command::new("unshare")
+            .args(["--mount", "python3", "-B", script])
+            .arg(Fixture::binary())
+            .arg(seed.to_string())
+            .status();
+
+        assert!(ended.expect("Python runs").success(), "seed {seed}");
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
+use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -32,7 +33,7 @@ fn a_project_outlives_the_session_that_started_it_and_down_leaves_no_process() {
 }
 
 #[test]
-fn up_says_if_its_services_run_another_build() {
+fn up_restarts_services_that_run_another_build() {
     let host = host(&[("crontab", CRONTAB)]);
     let first = host.run("up lab --pool local").ended_with(0);
     let (usual, copy) = (
@@ -57,8 +58,12 @@ fn up_says_if_its_services_run_another_build() {
     let second = host.finish(other).ended_with(0);
     host.run("down").ended_with(0);
 
-    assert!(!first.stderr.contains("another build"), "{first:?}");
-    assert!(second.stderr.contains("runs another build"), "{second:?}");
+    assert_eq!(first.stdout.matches("(started)").count(), 2, "{first:?}");
+    assert_eq!(
+        second.stdout.matches("(restarted)").count(),
+        2,
+        "{second:?}"
+    );
 }
 
 #[test]
@@ -282,6 +287,67 @@ fn a_pool_within_a_job_passes_nothing_of_that_job_on() {
     let has = |name: &str| passed.lines().any(|it| it.starts_with(&format!("{name}=")));
     assert!(has("SBATCH_ACCOUNT") && has("SLURM_CONF") && !has("TMPDIR"));
     assert_eq!(of_job.iter().find(|(name, _)| has(name)), None);
+    host.run("down").ended_with(0);
+}
+
+#[test]
+fn services_store_no_secret_and_tasks_get_no_storage_credential() {
+    let host = host(&[]);
+    let mut up = host.fixture.muster("up lab --pool local");
+    up.envs([
+        ("AWS_SECRET_ACCESS_KEY", "hidden"),
+        ("PYTHONPATH", "/opt/lab"),
+    ]);
+    host.finish(up).ended_with(0);
+
+    let seen = host.run("run --on lab env").ended_with(0).stdout;
+
+    let file = "state/services/muster-foreman-lab/service.json";
+    for text in [seen, read(&host, file)] {
+        assert!(
+            text.contains("/opt/lab") && !text.contains("hidden"),
+            "{text}"
+        );
+    }
+    assert_eq!(
+        fs::metadata(host.fixture.path(file))
+            .expect("a file")
+            .mode()
+            & 0o777,
+        0o600
+    );
+    host.run("down").ended_with(0);
+}
+
+#[test]
+fn a_second_project_uses_the_first_site_and_down_leaves_no_catalog() {
+    let host = host(&[]);
+    host.run("up lab --pool local").ended_with(0);
+    host.run("up two --pool none").ended_with(0);
+
+    assert_eq!(
+        host.run("run --on two echo hi").ended_with(0).stdout,
+        "hi\n"
+    );
+
+    host.run("down two").ended_with(0);
+    host.run("down lab").ended_with(0);
+    assert_eq!(processes(&host), []);
+}
+
+#[test]
+fn net_check_fails_for_a_pool_whose_workers_do_not_start() {
+    let host = host(&[]);
+    host.run("up lab --pool local --prolog false --min-workers 1")
+        .ended_with(0);
+
+    until_true("the check names the pool", SOON, || {
+        host.run("net check --all")
+            .stdout
+            .contains("starts no workers")
+    });
+
+    host.run("net check --all").ended_with(1);
     host.run("down").ended_with(0);
 }
 

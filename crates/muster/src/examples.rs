@@ -323,7 +323,12 @@ net check
 site add
     muster site add nd --ssh me@login.example.org
     muster site add nd --ssh nd-login --pool slurm --replica --standby
+    muster site add nd --max-workers 50 -- --partition long --account bio
+    muster site add closed --ssh me@hpc.example.org --tunnel
     muster site add lab --ssh lab --pool local --address 203.0.113.7:9123
+site remove
+    muster site remove nd
+    muster site remove nd --ssh me@login2.example.org
 site forget
     muster site forget nd
     muster site forget nd --project first

@@ -6,6 +6,7 @@
 
 mod allocation;
 mod args;
+mod cluster;
 mod commands;
 mod defaults;
 mod error;
@@ -13,14 +14,18 @@ mod examples;
 mod foreman_dir;
 mod help;
 mod host_capacity;
+mod joining;
+mod key_spread;
 mod log_repeats;
 mod logging;
 mod old_names;
 mod output;
 mod pool_link;
 mod pool_site;
+mod private_file;
 mod receive;
 mod recorder;
+mod remote_site;
 mod replace_keys;
 mod services;
 mod simulation;
@@ -118,6 +123,8 @@ enum Command {
     LocalCluster(local_cluster::LocalClusterArgs),
     #[command(name = "__node-worker", hide = true)]
     NodeWorker(commands::node_worker::NodeWorkerArgs),
+    #[command(name = "__site", hide = true, subcommand)]
+    SiteHelper(remote_site::HelperCommand),
     #[command(name = "work_queue_worker", hide = true)]
     WorkQueueWorker(Box<work_queue::WorkQueueWorkerArgs>),
     #[command(name = "work_queue_status", hide = true)]
@@ -190,6 +197,7 @@ impl Command {
                 local_cluster::local_cluster(args).map(|()| ExitCode::Success)
             }
             Command::NodeWorker(args) => commands::node_worker::node_worker(args),
+            Command::SiteHelper(command) => command.run(),
             Command::WorkQueueWorker(args) => work_queue::worker(args),
             Command::WorkQueueStatus(args) => work_queue::status(args),
             Command::WorkQueueFactory(args) => work_queue::factory(args),
@@ -250,6 +258,7 @@ impl Command {
             | Command::Journal(_)
             | Command::LocalCluster(_)
             | Command::NodeWorker(_)
+            | Command::SiteHelper(_)
             | Command::WorkQueueWorker(_)
             | Command::WorkQueueStatus(_)
             | Command::WorkQueueFactory(_)
@@ -311,6 +320,7 @@ fn main() -> process::ExitCode {
         })
     });
     logging::init(muster.command.log_format());
+    remote_site::tunnel::use_if_present();
     let exit = muster.command.run().unwrap_or_else(|error| {
         output::print_error(&*error);
         error.exit_code()

@@ -18,6 +18,7 @@ mod tally;
 mod terminal_reporter;
 mod unmatched_patterns;
 mod unoptimised;
+mod waiting;
 
 pub use blocked_tasks::{find_blocked, print_blocked};
 pub use catalog_item::item_json;
@@ -38,3 +39,4 @@ pub use tally::Tally;
 pub use terminal_reporter::TerminalReporter;
 pub use unmatched_patterns::UnmatchedPatterns;
 pub use unoptimised::warn_if_unoptimised;
+pub use waiting::{Waiting, wait_for};

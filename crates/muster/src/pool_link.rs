@@ -1,4 +1,4 @@
-//! Connects the pool keeper to its foreman or master through the client library.
+//! Connects a factory's pool to its master through the client library.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use muster_frontend::{Client, ClientOptions, ShareDir, user_credentials};
 use muster_node::pools::{ParentLink, PoolParent, SiteAnswer};
-use muster_pool::WorkerUse;
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
@@ -29,24 +28,12 @@ impl ParentLink for ClientLink {
         };
         client.report_pools(pools).await?;
         // Workers come first: a task that one has taken by then no longer counts as waiting.
-        let links = client.status().await?.links.into_iter();
-        let workers = links.filter(|link| link.is_below).map(|link| {
-            let (slots, tasks) = (link.slots, link.leased);
-            (link.peer.name, WorkerUse { slots, tasks })
-        });
+        let mut children = client.status().await?.links;
+        children.retain(|link| link.is_below);
         // A master of an earlier release does not report its demand.
         let demand = client.demand(room).await?.unwrap_or_default();
         self.0 = Some(client);
-        Ok(SiteAnswer {
-            workers: workers.collect(),
-            waiting: demand.tasks,
-            samples: demand.samples,
-            drained: demand.drained.into_iter().collect(),
-        })
-    }
-
-    fn disconnect(&mut self) {
-        self.0 = None;
+        Ok(SiteAnswer { demand, children })
     }
 }
 

@@ -10,12 +10,13 @@ use muster_node::catalog::addresses::any_address;
 use muster_node::pools::{
     PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
 };
-use muster_pool::{BatchSystem, Definition, Job, JobRequest};
+use muster_pool::{BatchSystem, Definition, Desired, Job, JobRequest};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_store::DirLock;
 
 use crate::defaults::FOREMAN_PORT;
+use crate::output::Waiting;
 
 /// The foreman of a site, and the directory of its pools.
 pub struct Site {
@@ -126,20 +127,30 @@ pub fn note_loopback(site: &Site, definition: &Definition) -> Result<(), Command
     Ok(())
 }
 
+/// Cancels the jobs of these pools, and waits until the pools are gone. Returns their names.
+pub fn remove_pools(site: &Site, pools: &[PoolDir]) -> Result<Vec<String>, CommandError> {
+    let mut names = Vec::new();
+    for dir in pools {
+        let definition = Definition {
+            desired: Desired::Removed,
+            ..dir.definition()?
+        };
+        dir.define(&definition)?;
+        names.push(definition.name);
+    }
+    pools
+        .iter()
+        .try_for_each(|dir| wait_for_removal(site, dir))?;
+    Ok(names)
+}
+
 /// Waits until a pool that is marked as removed is gone. Without a foreman, cancels its jobs itself.
 pub fn wait_for_removal(site: &Site, dir: &PoolDir) -> Result<(), CommandError> {
-    let mut waited = Duration::ZERO;
+    let _waiting =
+        Waiting::for_event("the pool's jobs to end; the foreman goes on if you interrupt this");
     while dir.exists() {
         match site.lock() {
-            None => {
-                thread::park_timeout(INTERVAL);
-                waited += INTERVAL;
-                if waited == PATIENCE {
-                    eprintln!(
-                        "muster: waiting for the end of jobs; the foreman goes on if you interrupt this"
-                    );
-                }
-            }
+            None => thread::park_timeout(INTERVAL),
             Some(_lock) => finish_removal(&site.parent()?, dir)?,
         }
     }
@@ -190,5 +201,3 @@ impl Diagnostic for PoolError {
 
 /// The time between two looks at a pool.
 pub const INTERVAL: Duration = Duration::from_millis(200);
-/// The time after which a user learns why nothing happens.
-const PATIENCE: Duration = Duration::from_secs(10);

@@ -5,6 +5,7 @@
 
 mod cron;
 pub mod definition;
+pub mod environment;
 pub mod launch;
 pub mod own_catalog;
 mod systemd;
@@ -18,6 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use self::definition::{OtherHost, ServiceDefinition, Whereabouts};
 use self::launch::Launch;
+use crate::output::Waiting;
 
 /// What keeps services running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,14 +52,25 @@ impl Manager {
         }
     }
 
+    /// Returns the manager for the services of `muster up`. Units that end at logout are of no use,
+    /// and the node of a batch job must not start daemons after the job.
+    pub fn lasting() -> Manager {
+        if muster_node::host::is_in_batch_job() {
+            return Manager::None;
+        }
+        match Manager::find() {
+            Manager::SystemdUntilLogout | Manager::None => Manager::None,
+            manager @ (Manager::Systemd | Manager::Cron) => manager,
+        }
+    }
+
     /// Stores a service and starts it.
     pub fn install(self, definition: &ServiceDefinition) -> Result<Launch, CommandError> {
         crate::output::warn_if_unoptimised();
         definition.save()?;
         self.enable(definition)?;
         if matches!(self, Manager::Systemd | Manager::SystemdUntilLogout) {
-            systemd::restart(definition)?;
-            return Ok(Launch::by_systemd(definition));
+            return Launch::by_systemd(definition);
         }
         Launch::detached(definition)
     }
@@ -87,6 +100,11 @@ impl Manager {
 /// Makes a service run as `wanted` says, and returns its address when it is ready. If it does not get
 /// ready, all is as it was before.
 pub fn converge(manager: Manager, wanted: &ServiceDefinition) -> Result<String, CommandError> {
+    let _waiting = Waiting::for_event(&format!(
+        "{} to start; its log is {}",
+        wanted.name(),
+        wanted.log().display()
+    ));
     let earlier = find_here(wanted.name())?;
     let launch = match &earlier {
         Some(earlier) if earlier.runs_as(wanted) => {
@@ -154,7 +172,8 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     Ok(())
 }
 
-fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
+/// Stops the process of a service, if it runs on this host.
+pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
     if let Whereabouts::Process(pid) = definition.whereabouts()? {
         // It may have ended just now.
         let send = |signal| {

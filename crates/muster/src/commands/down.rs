@@ -2,29 +2,33 @@
 
 use clap::Args;
 use muster_frontend::connect::find_master::projects_here;
-use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, find_on_this_host};
 use muster_frontend::connect::joined;
-use muster_frontend::records::dirs;
-use muster_node::daemon::StoppedMaster;
+use muster_node::daemon::{StoppedMaster, read_spool};
 use muster_node::pools::PoolDir;
-use muster_pool::{Definition, Desired};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::text::quantity::counted;
-use muster_proto::wire::StandbyState;
+use muster_proto::wire::copies::CopyRequest;
+use muster_proto::{Role, Span};
 
+use crate::args::KeysArgs;
 use crate::args::offered_data::OfferedDataArgs;
+use crate::args::pool_words::{pool_add_words, pool_words};
 use crate::args::values::parse_name;
-use crate::output::{print, shell_quote};
-use crate::pool_site::{Site, wait_for_removal};
-use crate::runtime::runtime;
-use crate::services;
+use crate::cluster::batch_system::PoolChoice;
+use crate::cluster::daemon::{Daemon, on_any_port};
+use crate::cluster::site_plan::{SiteKind, has_own_options};
+use crate::cluster::{account, primary};
+use crate::output::{Waiting, print, shell_quote, wait_for};
+use crate::pool_site::{Site, remove_pools};
+use crate::services::{self, Manager, own_catalog};
 
 /// Stop a project that `muster up` has started, and cancel the jobs of its pools
 ///
 /// Tasks and results are kept, and `muster up` continues with them. Tasks that are running save their checkpoints, and run again then.
+/// A standby does not take over. The command prints the `muster up` that restores the project.
 #[derive(Args, Debug)]
 pub struct DownArgs {
-    /// Name of the project [default: the only one that is up]
+    /// Name of the project, or of a site without a master [default: the only one that is up]
     #[arg(value_parser = parse_name)]
     name: Option<String>,
 }
@@ -38,85 +42,187 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     else {
         return print("no project is up\n");
     };
-    let foreman = services::find_here(&services::foreman_name(&name))?;
-    let master = services::find_here(&services::master_name(&name))?;
-    let state_dir = dirs::state()?.join("masters").join(&name);
-    if master.is_none() && projects_here()?.contains(&name) {
+    services::find_here(&services::foreman_name(&name))?;
+    services::find_here(&services::master_name(&name))?;
+    let site = Site::named(&name)?;
+    let (foreman, master) = (Daemon::foreman(&site)?, Daemon::master(&name)?);
+    let kind = if account::is_only_site(&name)? {
+        SiteKind::Joined
+    } else {
+        SiteKind::OfProject
+    };
+    if master.installed.is_none() && projects_here()?.contains(&name) {
         return Err(DownError::StartedByHand(name).into());
     }
-    if master.is_none() && !state_dir.exists() {
+    if kind == SiteKind::OfProject && master.installed.is_none() && !master.state_dir.exists() {
         return Err(DownError::Unknown(name).into());
     }
-    let has_other_master = has_other_master(&name);
-    remove_pools(&Site::named(&name)?)?;
-    for service in foreman.iter().chain(&master) {
-        services::remove(service)?;
+    let restore = restoring_commands(&site, kind, &master, &foreman)?;
+    // First, so that a refusal changes nothing.
+    let other_master = hold_back_standby(&master)?;
+    for pool in remove_pools(&site, &PoolDir::all(&site.pools()))? {
+        print(&format!(
+            "pool {pool} is removed; it has no jobs any more\n"
+        ))?;
     }
-    if has_other_master {
+    foreman.uninstall()?;
+    if other_master == OtherMaster::HeldBack {
+        // The first request lapses if the jobs take long to end.
+        primary::request(&primary::of_project(&name), &CopyRequest::PrepareStop)?;
+    }
+    master.uninstall()?;
+    remove_unused_catalog()?;
+    note_results_of_others(&site);
+    if other_master == OtherMaster::GoesOn {
         return print(&format!(
-            "{name} is down on this host, and goes on with its master on another one; there, \
-             `muster service remove {}` stops it\n",
-            services::master_name(&name)
+            "{name} is down on this host only, because its master on another host is in charge; `{restore}` starts it here again\n"
         ));
     }
-    let kept = StoppedMaster::read(&state_dir).map_or_else(String::new, |queue| {
+    let kept = StoppedMaster::read(&master.state_dir).map_or_else(String::new, |queue| {
         format!(
             " with {} and {} to fetch",
             counted(queue.open_tasks, "waiting task"),
             counted(queue.undelivered, "result")
         )
     });
-    let data = foreman.map(|it| OfferedDataArgs::words_among(it.words()));
-    let words = shell_quote(&[vec![name.clone()], data.unwrap_or_default()].concat());
     print(&format!(
-        "{name} is down{kept}; `muster up {words}` starts it again\n"
+        "{name} is down{kept}; `{restore}` starts it again\n"
     ))
 }
 
-/// Whether the project has a standby that takes over, or its primary on another host.
-fn has_other_master(name: &str) -> bool {
-    let primary = MasterLocation {
-        project: Some(name.to_owned()),
-        ..MasterLocation::default()
-    };
-    let asked = async {
-        let client = primary.connect(CONNECT_TIMEOUT).await.ok()?;
-        let standby = client.status().await.ok().and_then(|it| it.standby);
-        client.close().await;
-        let is_elsewhere = find_on_this_host(name).ok()?.is_none();
-        Some(is_elsewhere || standby.is_some_and(|it| it.state == StandbyState::InSync))
-    };
-    // A standby needs a catalog.
-    joined::catalog(None).is_some() && runtime().is_ok_and(|it| it.block_on(asked) == Some(true))
+/// What becomes of the project's master on another host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OtherMaster {
+    None,
+    /// It is a standby that waits for the next `muster up`.
+    HeldBack,
+    GoesOn,
 }
 
-/// Returns the project whose master is a service, if there is one.
+/// Makes this host's master the primary, and keeps its standby from taking over.
+fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
+    if master.has_argument("--standby") {
+        return Ok(OtherMaster::GoesOn);
+    }
+    if master.installed.is_none() || !may_have_partner(master) {
+        return Ok(OtherMaster::None);
+    }
+    let _waiting = Waiting::for_event("the standby to be told that the project stops");
+    // It may have crashed, or be of a release that does not know the request.
+    master.start_if_installed(Manager::lasting())?;
+    let location = primary::of_project(&master.name);
+    if wait_for("the primary master to answer", Span::secs(20), || {
+        primary::status(&location)
+    })
+    .is_none()
+    {
+        return Ok(OtherMaster::GoesOn);
+    }
+    if !primary::is_here(&master.name) {
+        if !primary::wait_for_standby(&location) {
+            return Err(DownError::PrimaryElsewhere(master.name.clone()).into());
+        }
+        primary::hand_over(&location)?;
+    }
+    primary::request(&location, &CopyRequest::PrepareStop)?;
+    Ok(OtherMaster::HeldBack)
+}
+
+fn may_have_partner(master: &Daemon) -> bool {
+    let has_standby = || {
+        primary::status(&primary::of_project(&master.name))
+            .is_some_and(|status| status.standby.is_some())
+    };
+    StoppedMaster::is_paired(&master.state_dir) || joined::catalog(None).is_some() && has_standby()
+}
+
+/// Returns the shell command that brings back the services and pools with all their options.
+fn restoring_commands(
+    site: &Site,
+    kind: SiteKind,
+    master: &Daemon,
+    foreman: &Daemon,
+) -> Result<String, CommandError> {
+    let install =
+        |daemon: &Daemon| format!("muster service install {}", shell_quote(daemon.words()));
+    let (mut commands, mut up) = (Vec::new(), vec![site.name.clone()]);
+    if master.installed.is_some()
+        && master.words() != on_any_port(&["master", "--project", &site.name])
+    {
+        commands.push(install(master));
+    }
+    if has_own_options(foreman, kind) {
+        commands.push(install(foreman));
+    } else {
+        up.extend(OfferedDataArgs::words_among(foreman.words()));
+    }
+    let main = kind
+        .main_pool(site, PoolChoice::Auto)?
+        .filter(|pool| PoolChoice::can_name(&pool.system));
+    if let Some(pool) = &main {
+        up.push(format!("--pool={}", pool.system.name()));
+        up.extend(pool_words(pool, kind.overlay()));
+    } else if foreman.installed.is_some() {
+        up.push("--pool=none".to_owned());
+    }
+    commands.push(format!("muster up {}", shell_quote(&up)));
+    for dir in PoolDir::all(&site.pools()) {
+        let pool = dir.definition()?;
+        if Some(&pool) != main.as_ref() {
+            commands.push(format!(
+                "muster pool add {}",
+                shell_quote(&pool_add_words(&site.name, &pool))
+            ));
+        }
+    }
+    Ok(commands.join(" && "))
+}
+
+/// Stops the catalog that a second `muster up` has started, once nobody else can need it.
+fn remove_unused_catalog() -> Result<(), CommandError> {
+    let catalog = Daemon::catalog()?;
+    if let [only] = &services::definition::all(None)?[..]
+        && catalog.words() == on_any_port(&["catalog", "start"])
+        && joined::host(None).is_none()
+        && (KeysArgs { keys: None })
+            .authority()?
+            .members()?
+            .iter()
+            .all(|member| member.revoked.is_some())
+    {
+        let address = only.last_address().unwrap_or_default();
+        catalog.uninstall()?;
+        own_catalog::forget(&address)?;
+    }
+    Ok(())
+}
+
+fn note_results_of_others(site: &Site) {
+    let spool = read_spool(&site.state_dir).unwrap_or_default();
+    for project in spool
+        .projects_with_files()
+        .into_iter()
+        .filter(|project| *project != site.name)
+    {
+        eprintln!(
+            "muster: warning: this site keeps files of the project {project}, which gets them when the site is up again"
+        );
+    }
+}
+
+/// Returns the project whose master is a service, or else the site for which this account has joined.
 fn only_project() -> Result<Option<String>, CommandError> {
     let mut projects = services::projects()?;
     if projects.len() > 1 {
         return Err(DownError::Ambiguous(projects.join(", ")).into());
     }
-    Ok(projects.pop())
-}
-
-fn remove_pools(site: &Site) -> Result<(), CommandError> {
-    let pools = PoolDir::all(&site.pools());
-    let mut names = Vec::new();
-    for dir in &pools {
-        let definition = Definition {
-            desired: Desired::Removed,
-            ..dir.definition()?
-        };
-        dir.define(&definition)?;
-        names.push(definition.name);
-    }
-    for (dir, name) in pools.iter().zip(names) {
-        wait_for_removal(site, dir)?;
-        print(&format!(
-            "pool {name} is removed; it has no jobs any more\n"
-        ))?;
-    }
-    Ok(())
+    let site = account::roles()
+        .into_iter()
+        .find(|own| own.role == Role::Foreman)
+        .map(|own| own.site);
+    Ok(projects.pop().or(
+        site.filter(|site| services::definition::open(&services::foreman_name(site), None).is_ok())
+    ))
 }
 
 /// The project to stop is not found.
@@ -128,6 +234,10 @@ enum DownError {
     Ambiguous(String),
     #[error("the master of {0} was not started by `muster up`: stop it with `kill`")]
     StartedByHand(String),
+    #[error(
+        "the standby of {0} has taken over, and this host has not caught up with it yet; try again when `muster status` shows it in sync"
+    )]
+    PrimaryElsewhere(String),
 }
 
 impl Diagnostic for DownError {

@@ -1,14 +1,12 @@
 //! `muster foreman`: runs the foreman of a site.
 
-use std::thread;
-
 use clap::Args;
 use muster_frontend::connect::address::given_address;
 use muster_frontend::records::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::catalog::addresses::any_address;
 use muster_node::daemon::{self, ForemanOptions, UrlPolicy};
-use muster_node::pools::{PoolParent, keep_pools, pools_of};
+use muster_node::pools::{PoolParent, pools_of};
 use muster_node::site_rules::{Weight, follow_rules};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
@@ -16,7 +14,6 @@ use muster_proto::diagnostic::CommandError;
 use crate::args::values::{parse_name, parse_size};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, NoCatalog, NoParent};
 use crate::defaults::{FOREMAN_PORT, cache_bytes};
-use crate::pool_link::ClientLink;
 
 /// Run a foreman, which schedules the workers of a site
 #[derive(Args, Debug)]
@@ -72,7 +69,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     let data = args.data.offers()?;
     let discovery = args.discovery.discovery(&args.daemon.keys_dir()?);
     let mut parents = args.parents.clone();
-    if args.projects.is_some() && discovery.is_none() {
+    if args.projects.is_some() && discovery.is_none() && parents.is_empty() {
         return Err(NoCatalog.into());
     }
     // The masters of a token need not be registered.
@@ -103,18 +100,14 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         Some(projects) => Some(projects.clone()),
         None => args.parents.is_empty().then(NamePattern::match_all),
     };
-    if !args.daemon.is_embedded() {
-        let parent = PoolParent {
-            pools: pools_of(&options.state_dir),
-            site: args.site.clone(),
-            role: Role::Foreman,
-            keys: options.keys_dir.clone(),
-            listen: options.listen.unwrap_or(listen),
-            port_file: options.state_dir.join("port"),
-        };
-        // It ends with this process. Jobs and their workers stay.
-        thread::spawn(move || keep_pools(&parent, ClientLink::default(), || false));
-    }
+    let pools = (!args.daemon.is_embedded()).then(|| PoolParent {
+        pools: pools_of(&options.state_dir),
+        site: args.site.clone(),
+        role: Role::Foreman,
+        keys: options.keys_dir.clone(),
+        listen: options.listen.unwrap_or(listen),
+        port_file: options.state_dir.join("port"),
+    });
     daemon::run_foreman(&ForemanOptions {
         keeps_task_log: !args.daemon.is_embedded(),
         common: args.links.apply(options),
@@ -127,6 +120,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         urls: args.file_source,
         rules,
         data,
+        pools,
     })?;
     Ok(())
 }

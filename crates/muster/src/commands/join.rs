@@ -8,18 +8,17 @@ use clap::Args;
 use muster_frontend::FileError;
 use muster_frontend::connect::joined;
 use muster_frontend::describe::arguments::plain_text;
-use muster_node::daemon::host_name;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::peer::is_name;
-use muster_transport::identity::{IdentityError, InvalidToken, Token};
-use muster_transport::keys::{JoinedHost, confirm_role, join_host, joined_by};
+use muster_transport::identity::{InvalidToken, Token};
+use muster_transport::keys::{JoinedHost, confirm_role, joined_by};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::KeysArgs;
 use crate::args::values::parse_name;
+use crate::joining::{join_as, join_with_free_name};
 use crate::output::print;
-use crate::replace_keys::{check_replaceable, set_aside, set_aside_within};
+use crate::replace_keys::check_replaceable;
 
 /// Join a federation by the token that `muster key invite` has printed
 ///
@@ -38,7 +37,7 @@ pub struct JoinArgs {
     replace: bool,
     #[command(flatten)]
     keys: KeysArgs,
-    /// Leave the token unused, and print nothing, if the account has this role. `site add` gives it.
+    /// Leave the token unused, and print nothing, if the account has this role.
     #[arg(long, hide = true, value_name = "SITE/ROLE")]
     unless_joined: Option<String>,
     /// A token that others can see.
@@ -97,53 +96,6 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
         }
     }
     print(&format!("{text}{}\n", next_step(&joined, &dir)))
-}
-
-/// The reason why one attempt to join has failed.
-enum JoinError {
-    Identity(IdentityError),
-    Other(CommandError),
-}
-
-impl From<IdentityError> for JoinError {
-    fn from(error: IdentityError) -> JoinError {
-        JoinError::Identity(error)
-    }
-}
-
-impl From<JoinError> for CommandError {
-    fn from(error: JoinError) -> CommandError {
-        match error {
-            JoinError::Identity(error) => error.into(),
-            JoinError::Other(error) => error,
-        }
-    }
-}
-
-fn join_as(dir: &Path, token: &Token, name: &str, replaces: bool) -> Result<JoinedHost, JoinError> {
-    join_host(dir, token, name, || {
-        if dir.join("authority.key").exists() {
-            set_aside(dir).map_err(JoinError::Other)
-        } else if replaces && dir.join("identity.pem").exists() {
-            set_aside_within(dir).map_err(JoinError::Other)
-        } else {
-            Ok(())
-        }
-    })
-}
-
-/// Joins under the user's own name, with a number if another person has that.
-fn join_with_free_name(dir: &Path, token: &Token, replaces: bool) -> Result<JoinedHost, JoinError> {
-    let own = own_name();
-    let mut joined = join_as(dir, token, &own, replaces);
-    for number in 2..=NUMBERED_NAMES_MAX {
-        if !matches!(&joined, Err(JoinError::Identity(IdentityError::Refused(refusal))) if refusal.is_name_taken())
-        {
-            break;
-        }
-        joined = join_as(dir, token, &format!("{own:.58}-{number}"), replaces);
-    }
-    joined
 }
 
 fn next_step(joined: &JoinedHost, dir: &Path) -> String {
@@ -212,17 +164,6 @@ fn read_hidden() -> io::Result<String> {
     eprintln!();
     read.map(|_| text)
 }
-
-/// A name for this host that others are unlikely to have.
-fn own_name() -> String {
-    let host = host_name();
-    let login = std::env::var("USER").unwrap_or_default();
-    let name = format!("{login}-{host}");
-    if is_name(&name) { name } else { host }
-}
-
-/// The greatest number behind a name that was not chosen.
-const NUMBERED_NAMES_MAX: u32 = 50;
 
 /// A token has about 200 characters.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;

@@ -4,7 +4,6 @@ mod backup;
 mod list;
 mod revoke;
 mod rotate;
-mod spread;
 
 use clap::{Args, Subcommand};
 use muster_proto::certificates::PEOPLE;

@@ -32,8 +32,8 @@ pub enum Service {
 
 /// Start a master, foreman, catalog replica or web server now, at each boot, and again whenever it has ended
 ///
-/// Uses systemd's user units if these may outlive a logout, or else the crontab. The service has the present directory, PATH, and
-/// the variables of Muster, of proxies, of batch systems and for the directories of XDG. A service that exists is started
+/// Uses systemd's user units if these may outlive a logout, or else the crontab. The service keeps the current directory,
+/// umask, resource limits and environment variables, except secrets. A service that exists is started
 /// again if any of these differ. The command ends when the service is ready; if it fails, what ran before runs again.
 #[derive(Args, Debug)]
 pub struct InstallArgs {
@@ -109,7 +109,10 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
             log.display()
         )
     } else {
-        format!("{name} runs as a unit of systemd: systemctl --user status {name}\n")
+        format!(
+            "{name} runs as a unit of systemd: systemctl --user status {name}; its log is {}\n",
+            definition.log().display()
+        )
     };
     if manager == Manager::SystemdUntilLogout {
         text +=

@@ -3,22 +3,26 @@
 mod add;
 mod forget;
 mod redundancy;
+mod remove;
 
 use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use muster_node::daemon::SiteState;
 use muster_node::site_rules::{RulesFile, StopOrder, rules_path};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::args::values::parse_name;
 use crate::foreman_dir::{NoSite, foreman_dir};
 use crate::output::print;
+use crate::remote_site::{SiteError, SiteRecord};
 
-/// Add or forget a site, or decide at the host of its foreman what it does
+/// Add, remove or forget a site, or decide at the host of its foreman what it does
 #[derive(Subcommand, Debug)]
 pub enum SiteCommand {
     Add(Box<add::AddArgs>),
+    Remove(remove::RemoveArgs),
     Forget(forget::ForgetArgs),
     Stop(StopArgs),
     Start(StartArgs),
@@ -78,10 +82,15 @@ impl SiteArgs {
 pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
     match command {
         SiteCommand::Add(args) => add::add(args),
+        SiteCommand::Remove(args) => remove::remove(args),
         SiteCommand::Forget(args) => forget::forget(args),
         SiteCommand::Stop(args) => {
             let order = StopOrder {
-                at_once: args.now,
+                state: if args.now {
+                    SiteState::Stopped
+                } else {
+                    SiteState::Closed
+                },
                 reason: args.reason.clone(),
             };
             set_order(&args.site, Some(&order))?;
@@ -97,6 +106,23 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
         }
         SiteCommand::Rules(args) => rules(&args.site),
     }
+}
+
+/// Refuses a host that `ssh` would read as an option.
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() || text.starts_with('-') {
+        Err("write it as HOST or USER@HOST")
+    } else {
+        Ok(text.to_owned())
+    }
+}
+
+/// Returns the given login node of a site, or else the recorded one.
+fn ssh_host(given: Option<&String>, record: &SiteRecord) -> Result<String, SiteError> {
+    let host = given.or(record.ssh.as_ref()).cloned();
+    host.ok_or_else(|| {
+        SiteError::Usage("give the site's login node with --ssh USER@HOST".to_owned())
+    })
 }
 
 fn set_order(site: &SiteArgs, order: Option<&StopOrder>) -> Result<(), CommandError> {
@@ -127,7 +153,7 @@ connections = 200                       # the most workers and foremen that are 
 hours = ["Mon-Fri 18:00-08:00", "Sat-Sun 00:00-24:00"]   # when tasks may begin
 projects = "fold.*|genome"              # the projects that are served
 banned_projects = "fold-old"
-people = ["owner", "carol"]             # whose tasks run; owner is who holds the key of the federation
+people = ["owner", "carol"]             # who may run tasks and read data; owner holds the federation's key
 banned_people = ["dave"]
 writers = ["carol"]                     # who may write to --writable-data; without it, all whose tasks run
 weights = { genome = 3 }                # it gets three times as much as each other project

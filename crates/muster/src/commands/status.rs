@@ -69,7 +69,13 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
         };
         let clock = Clock::start();
         loop {
-            live.add(clock.now().0 / 1_000, client.status().await?);
+            let mut status = client.status().await?;
+            status.notes.extend(
+                crate::remote_site::tunnel::notes()
+                    .into_iter()
+                    .map(Into::into),
+            );
+            live.add(clock.now().0 / 1_000, status);
             add_reasons(client, &mut live).await?;
             let text = if args.json {
                 to_json(&master, &live)

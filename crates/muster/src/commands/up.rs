@@ -1,38 +1,32 @@
-//! `muster up`: starts a project on this cluster.
-//!
-//! It installs a master and a foreman as services, and defines one pool. Project, site and pool have
-//! the same name, so no further record is needed. Each step first looks at what there is, so the
-//! command can be repeated, also after it was interrupted.
+//! `muster up`: starts a project on this cluster, or repairs it. Project, site and pool have the
+//! same name.
 
-mod batch_system;
-mod daemons;
-mod pool_change;
-
-use std::fs::{self, File};
+use std::fs::File;
+use std::net::SocketAddr;
 
 use clap::Args;
-use muster_frontend::records::dirs;
-use muster_node::host::is_in_batch_job;
-use muster_node::pools::PoolDir;
+use muster_frontend::connect::joined;
+use muster_node::catalog::addresses::near_address;
 use muster_pool::{BatchSystem, Definition};
-use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::{Role, Span};
 use muster_store::FileSystem;
 
-use self::batch_system::SystemName;
-use self::daemons::Daemons;
-use self::pool_change::PoolChange;
-use crate::args::offered_data::OfferedDataArgs;
+use crate::args::site_options::SiteOptions;
 use crate::args::values::parse_name;
-use crate::args::{OverlayName, PoolOptions};
-use crate::output::print;
-use crate::pool_site::{PoolError, Site, check_with_batch_system, note_loopback};
-use crate::services::Manager;
+use crate::cluster::batch_system::PoolChoice;
+use crate::cluster::daemon::{Daemon, start_catalog};
+use crate::cluster::site_plan::{SiteKind, SitePlan};
+use crate::cluster::{ClusterError, account, primary};
+use crate::output::{print, wait_for};
+use crate::remote_site::tunnel;
+use crate::services::{self, Manager};
 
 /// Start a project on this cluster: a master, a foreman, and a pool of workers
 ///
 /// Master and foreman run as services, and outlive your logout. The pool submits workers to this host's batch system while tasks
-/// wait; without a batch system, a worker runs on this host. Repeat the command with other options to change the pool.
-/// `muster down` stops everything.
+/// wait; without a batch system, a worker runs on this host. Repeat the command to change the pool, after a reboot, or after an
+/// upgrade. `muster down` stops everything.
 #[derive(Args, Debug)]
 pub struct UpArgs {
     /// Name of the project, its site and its pool
@@ -40,95 +34,102 @@ pub struct UpArgs {
     name: String,
     /// Where workers run [default: the batch system that answers on this host, or else local]
     #[arg(long = "pool", value_name = "SYSTEM", value_enum)]
-    system: Option<SystemName>,
+    system: Option<PoolChoice>,
     #[command(flatten)]
-    data: OfferedDataArgs,
-    #[command(flatten)]
-    pool: PoolOptions,
+    options: SiteOptions,
 }
 
 /// Starts what is missing, and changes what differs.
 pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
-    let name = &args.name;
-    let site = Site::named(name)?;
-    args.data.offers()?;
-    let daemons = Daemons::find(&site, args.data.words())?;
-    let dir = PoolDir::new(&site.pools(), name);
-    let earlier = dir.exists().then(|| dir.definition()).transpose()?;
-    let system = args.system(earlier.as_ref())?;
-    let mut wanted = args.pool.definition(name, system, &dirs::keys()?)?;
-    if !args.pool.has_overlay() {
-        wanted.overlay = OverlayName::Always.worker_option();
+    let (name, choice) = (&args.name, args.system.unwrap_or(PoolChoice::Auto));
+    if account::is_only_site(name)? {
+        return up_without_master(&SitePlan::new(
+            name,
+            SiteKind::Joined,
+            choice,
+            &args.options,
+        )?);
     }
-    args.pool.check(&wanted).map_err(PoolError::BadOption)?;
-    let change = PoolChange::new(earlier, wanted);
-    if change.has_other_jobs() {
-        check_with_batch_system(&site, &dir, change.definition()).inspect_err(|_| {
-            // An empty directory would count as a site. Others are not removed.
-            fs::remove_dir(site.pools()).ok();
-            fs::remove_dir(&site.state_dir).ok();
-        })?;
+    account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
+    let master = Daemon::master(name)?.on_this_host()?;
+    let has_site = account::may_run(Role::Foreman, name).is_ok();
+    let site = has_site
+        .then(|| SitePlan::new(name, SiteKind::OfProject, choice, &args.options))
+        .transpose()?;
+    let manager = Manager::lasting();
+    prepare_catalog(name, manager)?;
+    let started = master.start(manager, &["master", "--project", name])?;
+    print(&started.to_string())?;
+    let location = primary::of_project(name);
+    let event = format!(
+        "the primary master of {name} to answer; after a take-over, it is on the standby's host"
+    );
+    wait_for(&event, TIMEOUT, || primary::status(&location))
+        .ok_or_else(|| ClusterError::NoPrimary(name.clone()))?;
+    if !primary::is_here(name) {
+        print("         it is the standby now; `muster master hand-over` makes it the primary\n")?;
     }
-    let manager = find_manager();
-    print(&daemons.start(manager)?)?;
-    print(&change.apply(&site, &dir)?)?;
-    note_loopback(&site, change.definition())?;
-    if manager == Manager::None {
-        note_missing_manager();
-    }
-    print(&describe_use(change.definition()))
-}
-
-impl UpArgs {
-    /// Returns the given system, or that of the earlier pool, or that of this host.
-    fn system(&self, earlier: Option<&Definition>) -> Result<BatchSystem, UpError> {
-        let earlier = earlier.map(|definition| definition.system.clone());
-        // Options for a batch system ask for one.
-        let earlier =
-            earlier.filter(|it| *it != BatchSystem::Local || !self.pool.has_batch_options());
-        let known = self.system.map(SystemName::system).or(earlier);
-        let system = known.map_or_else(batch_system::detect, Ok)?;
-        if system == BatchSystem::Local && self.pool.has_batch_options() {
-            return Err(UpError::NoBatchSystem);
-        }
-        Ok(system)
-    }
-}
-
-/// Returns what is to keep the services running. Units that end at logout do not serve, and the
-/// node of a batch job must not start daemons after the job.
-fn find_manager() -> Manager {
-    if is_in_batch_job() {
-        return Manager::None;
-    }
-    match Manager::find() {
-        Manager::SystemdUntilLogout | Manager::None => Manager::None,
-        manager @ (Manager::Systemd | Manager::Cron) => manager,
-    }
-}
-
-fn note_missing_manager() {
-    if is_in_batch_job() {
-        eprintln!(
-            "muster: master and foreman end with this batch job; run `muster down` before it ends"
-        );
+    if let Some(site) = &site {
+        let parent = started.address.parse::<SocketAddr>().ok().map(near_address);
+        print(&site.apply(manager, Some(name), parent)?)?;
+        primary::wait_for_site(&location, name)?;
     } else {
+        note_missing_site(name)?;
+    }
+    print(&tunnel::start_all(manager)?)?;
+    print(&describe_use(name, site.as_ref().and_then(SitePlan::pool)))
+}
+
+/// Starts the services of a site that `muster site add` has set up.
+fn up_without_master(site: &SitePlan) -> Result<ExitCode, CommandError> {
+    let manager = Manager::lasting();
+    for daemon in [Daemon::catalog()?].into_iter().chain(Daemon::standbys()?) {
+        print(&daemon.start_if_installed(manager)?)?;
+    }
+    print(&site.apply(manager, None, None)?)
+}
+
+/// Starts the account's replica if it has one. A second project gets a new catalog, because sites
+/// find further masters only there.
+fn prepare_catalog(name: &str, manager: Manager) -> Result<ExitCode, CommandError> {
+    let is_second = services::projects()?.iter().any(|other| other != name);
+    if joined::catalog(None).is_none() {
+        if joined::host(None).is_some() {
+            // A master tells those who connect about a catalog that is newer than their token.
+            for project in joined::projects(None) {
+                primary::status(&primary::of_project(&project));
+            }
+        } else if is_second && !names_catalog() {
+            return print(&start_catalog(manager)?);
+        }
+    }
+    print(&Daemon::catalog()?.start_if_installed(manager)?)
+}
+
+fn names_catalog() -> bool {
+    std::env::var_os("MUSTER_CATALOG").is_some_and(|value| !value.is_empty())
+}
+
+fn note_missing_site(name: &str) -> Result<ExitCode, CommandError> {
+    if joined::catalog(None).is_none() && !names_catalog() {
         eprintln!(
-            "muster: neither systemd nor cron restarts master and foreman on this host; repeat \
-             this command after a reboot"
+            "muster: warning: no site can find {name}, because the federation has no catalog. Ask its \
+             owner to run `muster service install catalog start`, and then repeat this command"
         );
     }
+    print(
+        "pool     none, and no data: this account runs only a master, and the federation's sites run its tasks\n",
+    )
 }
 
 /// Returns the commands to try next.
-fn describe_use(pool: &Definition) -> String {
-    let name = &pool.name;
+fn describe_use(name: &str, pool: Option<&Definition>) -> String {
     let mut text = format!(
         "\n{name} is ready.\n  try it:   muster run --on {name} echo hello {{}} ::: world\n  \
          stop it:  muster down {name}\n"
     );
     let file_system = File::open(".").and_then(FileSystem::of);
-    let reason = if pool.system == BatchSystem::Local {
+    let reason = if pool.is_some_and(|pool| pool.system == BatchSystem::Local) {
         Some("Tasks run on this host")
     } else if file_system.is_ok_and(FileSystem::is_remote) {
         Some("This directory is on a shared file system")
@@ -143,48 +144,5 @@ fn describe_use(pool: &Definition) -> String {
     text
 }
 
-/// A project cannot be started.
-#[derive(Debug, thiserror::Error)]
-enum UpError {
-    #[error(
-        "the options after `--` are for a batch system, and the workers would run on this host: \
-         leave them out, or name the batch system with --pool"
-    )]
-    NoBatchSystem,
-    #[error(
-        "{system} is set up on this host, but does not answer: {answer}. Try again later, or give \
-         --pool local to run the tasks on this host"
-    )]
-    SilentBatchSystem {
-        system: &'static str,
-        answer: String,
-    },
-    #[error(
-        "the {role} of {name} was started by hand ({holder}): stop it first, or choose another name"
-    )]
-    StartedByHand {
-        role: &'static str,
-        name: String,
-        holder: String,
-    },
-    #[error(
-        "the service {0} has options of your own, which `muster up` does not change: give the \
-         data to `muster service install`, or remove the service first"
-    )]
-    OwnService(String),
-}
-
-impl Diagnostic for UpError {
-    fn code(&self) -> &'static str {
-        "MU0204"
-    }
-
-    fn exit_code(&self) -> ExitCode {
-        match self {
-            UpError::NoBatchSystem | UpError::StartedByHand { .. } | UpError::OwnService(_) => {
-                ExitCode::Usage
-            }
-            UpError::SilentBatchSystem { .. } => ExitCode::Unreachable,
-        }
-    }
-}
+/// Longer than a take-over, with an election in the catalog before it.
+const TIMEOUT: Span = Span::secs(30);

@@ -1,6 +1,5 @@
 //! The file that says what a service runs.
 
-use std::collections::BTreeMap;
 use std::env;
 use std::fs;
 use std::io::ErrorKind;
@@ -14,11 +13,13 @@ use muster_frontend::FileError;
 use muster_frontend::records::dirs;
 use muster_node::daemon::DaemonError;
 use muster_node::daemon::service_dir::{self, DEFINITION_FILE as FILE};
-use muster_node::pools::service_variables;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::sort::IndexSort as _;
 use muster_store::{DirLock, LockError, LockHolder};
 use serde::{Deserialize, Serialize};
+
+use super::environment::{self, ProcessSettings, Variables};
+use crate::private_file;
 
 /// A service.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,7 +29,10 @@ pub struct ServiceDefinition {
     program: PathBuf,
     words: Vec<String>,
     directory: PathBuf,
-    environment: BTreeMap<String, String>,
+    environment: Variables,
+    /// Earlier releases stored no settings and only a few variables. Their services inherit the rest.
+    #[serde(default)]
+    settings: Option<ProcessSettings>,
     /// The host on which it was installed. Others may share the home directory.
     #[serde(default)]
     host: Option<String>,
@@ -44,7 +48,8 @@ impl ServiceDefinition {
             program: env::current_exe().map_err(DaemonError::System)?,
             words: words.to_vec(),
             directory: env::current_dir().map_err(DaemonError::System)?,
-            environment: service_variables(),
+            environment: environment::stored_variables(),
+            settings: Some(ProcessSettings::current()),
             host: Some(this_host()),
             place: services()?.join(name),
         })
@@ -59,6 +64,28 @@ impl ServiceDefinition {
         }
         self.directory = PathBuf::from("/");
         self
+    }
+
+    /// Returns the same service with this program and these arguments.
+    pub fn with_command(&self, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+        let program = env::current_exe().map_err(DaemonError::System)?;
+        Ok(ServiceDefinition {
+            program,
+            words: words.to_vec(),
+            ..self.clone()
+        })
+    }
+
+    /// Gives the service the environment of this process. It keeps the variables of Muster and of
+    /// proxies that this process lacks, because the daemon may not work without them.
+    pub fn renew_environment(&mut self) -> Result<(), CommandError> {
+        let current = ServiceDefinition::new(&self.name, &self.words)?.without_directory();
+        self.environment.retain(|name, _| {
+            name.starts_with("MUSTER_") || name.to_ascii_lowercase().ends_with("_proxy")
+        });
+        self.environment.extend(current.environment);
+        self.settings = current.settings;
+        Ok(())
     }
 
     /// Its name.
@@ -83,20 +110,14 @@ impl ServiceDefinition {
         ["service", "start", &self.name, "--dir", &dir].map(str::to_owned)
     }
 
-    /// The file for what it writes, if nothing else keeps that.
+    /// Returns the path of its log file.
     pub fn log(&self) -> PathBuf {
         self.place.join("log")
     }
 
     /// Writes the file.
     pub fn save(&self) -> Result<(), FileError> {
-        let path = self.place.join(FILE);
-        let text = serde_json::to_string_pretty(self).map_err(std::io::Error::from);
-        let written = text.and_then(|text| {
-            dirs::create_private(&self.place)?;
-            fs::write(&path, text + "\n")
-        });
-        written.map_err(|source| FileError::new(&path, source))
+        private_file::write(&self.place.join(FILE), self)
     }
 
     /// Removes the file. From now on the service cannot start.
@@ -154,7 +175,8 @@ impl ServiceDefinition {
         // The link of a program that was replaced ends in "(deleted)".
         fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|it| it == wanted.program)
             && (&self.words, &self.directory) == (&wanted.words, &wanted.directory)
-            && self.environment == wanted.environment
+            && self.settings == wanted.settings
+            && environment::are_alike(&self.environment, &wanted.environment)
     }
 
     /// Whether its command or environment names a catalog.
@@ -237,10 +259,38 @@ impl ServiceDefinition {
         };
         // This fails for the leader of a session, which has what it needs.
         let _ = rustix::process::setsid();
+        // With a full disk, the service still starts, and logs where its starter does.
+        if let Ok(log) = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.log())
+        {
+            rustix::stdio::dup2_stdout(&log)
+                .and_then(|()| rustix::stdio::dup2_stderr(&log))
+                .ok();
+        }
+        self.settings.iter().for_each(ProcessSettings::apply);
+        DaemonError::System(self.command().stdin(input).exec()).into()
+    }
+
+    fn command(&self) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(&self.words).envs(&self.environment);
-        command.current_dir(&self.directory).stdin(input);
-        DaemonError::System(command.exec()).into()
+        if self.settings.is_some() {
+            command.env_clear().envs(environment::unstored_variables());
+        }
+        command
+            .args(&self.words)
+            .envs(&self.environment)
+            .current_dir(&self.directory);
+        // Some hosts give each login a directory that a reboot removes.
+        if self
+            .environment
+            .get("TMPDIR")
+            .is_some_and(|dir| !self.directory.join(dir).is_dir())
+        {
+            command.env_remove("TMPDIR");
+        }
+        command
     }
 
     fn locked(&self, source: LockError) -> CommandError {

@@ -18,8 +18,8 @@ pub struct Launch {
     definition: ServiceDefinition,
     /// Its process, if this one has started it.
     process: Option<Child>,
-    /// The length of its log before; none if systemd has the log.
-    log_bytes: Option<u64>,
+    /// The length of its log before this start.
+    log_bytes: u64,
 }
 
 impl Launch {
@@ -35,16 +35,19 @@ impl Launch {
         command.stdin(Stdio::null()).stdout(log).stderr(errors);
         Ok(Launch {
             process: Some(command.spawn().map_err(DaemonError::System)?),
-            log_bytes: Some(log_bytes),
+            log_bytes,
             ..Launch::earlier(definition)
         })
     }
 
-    pub(super) fn by_systemd(definition: &ServiceDefinition) -> Launch {
-        Launch {
-            log_bytes: None,
+    /// Lets systemd start a service.
+    pub(super) fn by_systemd(definition: &ServiceDefinition) -> Result<Launch, CommandError> {
+        let log_bytes = fs::metadata(definition.log()).map_or(0, |log| log.len());
+        super::systemd::restart(definition)?;
+        Ok(Launch {
+            log_bytes,
             ..Launch::earlier(definition)
-        }
+        })
     }
 
     /// Returns that of a service that was running before.
@@ -52,7 +55,7 @@ impl Launch {
         Launch {
             definition: definition.clone(),
             process: None,
-            log_bytes: Some(0),
+            log_bytes: 0,
         }
     }
 
@@ -79,11 +82,11 @@ impl Launch {
     }
 
     /// Waits until `look` finds something. Fails if the service ends, or takes too long.
-    pub fn wait<T>(&mut self, look: impl Fn() -> Option<T>) -> Result<T, CommandError> {
+    fn wait<T>(&mut self, look: impl Fn() -> Option<T>) -> Result<T, CommandError> {
         if self.is_other_program() {
             eprintln!(
                 " note: the service {} runs another build of Muster, {}; to switch it to this build, \
-                 run `muster down` and `muster up`, or repeat `muster service install`",
+                 repeat `muster up` or `muster service install`",
                 self.definition.name(),
                 self.definition.program().display()
             );
@@ -112,14 +115,14 @@ impl Launch {
 
     fn describe_log(&self) -> String {
         let (path, name) = (self.definition.log(), self.definition.name());
-        let log = fs::read(&path).ok();
-        let before = self.log_bytes.and_then(|it| usize::try_from(it).ok());
+        let log = fs::read(&path).unwrap_or_default();
         let Some(log) = log
-            .as_ref()
-            .zip(before)
-            .and_then(|(log, before)| log.get(before..))
+            .get(self.log_bytes as usize..)
+            .filter(|new| !new.is_empty())
         else {
-            return format!("see `journalctl --user --unit {name}`");
+            return format!(
+                "it has logged nothing; under systemd, see `journalctl --user --unit {name}`"
+            );
         };
         let log = String::from_utf8_lossy(log);
         let lines = Vec::from_iter(log.lines());

@@ -9,20 +9,11 @@ use muster_node::catalog::addresses::{is_own_address, near_address};
 use muster_proto::diagnostic::CommandError;
 use muster_transport::keys::KnownReplicas;
 
-use super::definition::{self, ServiceDefinition, Whereabouts};
-use super::{MASTER_PREFIX, Manager, converge};
+use super::definition::{self, Whereabouts};
+use super::{MASTER_PREFIX, Manager};
 
 /// The name of the service of a replica.
 pub const CATALOG_SERVICE: &str = "muster-catalog";
-
-/// Starts a catalog on this host. Returns what else has changed, for people.
-pub fn found() -> Result<String, CommandError> {
-    let words = ["catalog", "start"].map(str::to_owned);
-    let wanted = ServiceDefinition::new(CATALOG_SERVICE, &words)?.without_directory();
-    let manager = Manager::find();
-    let wanted = super::find_here(CATALOG_SERVICE)?.unwrap_or(wanted);
-    adopt(manager, &converge(manager, &wanted)?)
-}
 
 /// Makes the replica at `address` the account's catalog, unless it has one. Masters that are
 /// services and have none start again, and register. Returns what has changed, for people.

@@ -16,8 +16,8 @@ use muster_report::escape::escape_control;
 use muster_transport::identity::{IdentityError, JoinedMember};
 
 use super::KEY_DIGITS;
-use super::spread::{Spread, location_at};
 use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::key_spread::{Spread, location_at};
 use crate::output::confirm;
 use crate::output::print;
 use crate::runtime::runtime;

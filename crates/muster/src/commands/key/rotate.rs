@@ -4,8 +4,8 @@ use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::identity::Authority;
 
-use super::spread::Spread;
 use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::key_spread::Spread;
 use crate::output::confirm;
 use crate::output::print;
 use crate::runtime::runtime;

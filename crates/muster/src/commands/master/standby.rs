@@ -1,22 +1,17 @@
 //! `muster master hand-over`, `allow-standby` and `deny-standby`: the owner's commands about a standby.
 
-use std::time::Duration;
-
 use clap::Args;
 use muster_frontend::records::dirs;
-use muster_node::copy_request::{CopyRequestError, ask};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::wire::CloseCode;
-use muster_proto::wire::copies::{CopyRefusal, CopyRequest, Reply};
+use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::{Digest, Role};
 use muster_report::escape::escape_control;
 use muster_transport::identity::JoinedMember;
 use muster_transport::keys::Keys;
-use tokio::time::{sleep, timeout};
 
 use crate::args::MasterAddressArgs;
+use crate::cluster::primary;
 use crate::output::print;
-use crate::runtime::runtime;
 
 /// Make the standby the primary, and the primary its standby
 #[derive(Args, Debug)]
@@ -62,40 +57,10 @@ impl Diagnostic for UnknownHost {
 
 /// Asks for a hand-over, and returns when the new primary answers.
 pub fn hand_over(args: &HandOverArgs) -> Result<ExitCode, CommandError> {
-    let text = runtime()?.block_on(async {
-        let client = args.master.connect(HAND_OVER_TIMEOUT).await?;
-        let epoch = client.status().await?.epoch;
-        match ask(
-            client.current_address(),
-            client.credentials(),
-            &CopyRequest::HandOver,
-        )
-        .await
-        {
-            // The old primary closes all connections when it has a successor.
-            Ok(_) | Err(CopyRequestError::Interrupted(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
-        let taken_over = async {
-            loop {
-                let status = client.status().await?;
-                if status.epoch > epoch {
-                    return Ok::<_, CommandError>(status.epoch);
-                }
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        let epoch = timeout(HAND_OVER_TIMEOUT, taken_over)
-            .await
-            .map_err(|_| CopyRequestError::Refused(CopyRefusal::NotTakenOver))??;
-        let text = format!(
-            "The master at {} is the primary, with epoch {epoch}.\n",
-            client.current_address()
-        );
-        client.close().await;
-        Ok::<_, CommandError>(text)
-    })?;
-    print(&text)
+    let (address, epoch) = primary::hand_over(&args.master.location())?;
+    print(&format!(
+        "The master at {address} is the primary, with epoch {epoch}.\n"
+    ))
 }
 
 /// Allows a host, if one is named.
@@ -128,15 +93,12 @@ fn change_hosts(
     request: &CopyRequest,
     members: &[JoinedMember],
 ) -> Result<ExitCode, CommandError> {
-    let keys = master.with_address(async |address, credentials| {
-        let accepted = ask(address, credentials, request).await?;
-        accepted.link.finish(CloseCode::Done).await;
-        Ok(if let Reply::StandbyHosts(keys) = accepted.reply {
-            keys
-        } else {
-            Vec::new()
-        })
-    })?;
+    let (_, reply) = primary::request(&master.location(), request)?;
+    let keys = if let Reply::StandbyHosts(keys) = reply {
+        keys
+    } else {
+        Vec::new()
+    };
     let mut text =
         "These hosts may be the standby:\nthose with the same keys as the primary\n".to_owned();
     for key in keys {
@@ -181,8 +143,5 @@ fn find_key(host: &str, members: &[JoinedMember]) -> Result<Digest, UnknownHost>
     }
 }
 
-/// The time in which the new primary has read its journal and answers.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The least digits by which the beginning of a key names a member.
 const KEY_DIGITS_MIN: usize = 8;

@@ -17,7 +17,8 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::copies::{CopyRequest, Reply};
-use muster_proto::wire::{CloseCode, StandbyState, StatusReply};
+use muster_proto::wire::{CloseCode, PoolSummary, StandbyState, StatusReply};
+use muster_report::escape::escape_control;
 use muster_transport::identity::Credentials;
 use std::net::SocketAddr;
 
@@ -72,7 +73,11 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
         }
         check_standby(name, &status, steps);
         check_sites(name, &status, listed.as_ref(), steps);
+        check_pools(&status, steps);
         check_notes(name, &status, steps);
+    }
+    for note in crate::remote_site::tunnel::notes() {
+        steps.add("tunnel", false, note.to_string());
     }
     check_foremen(&listed.unwrap_or_default().foremen, &credentials, steps).await;
     Ok(())
@@ -253,6 +258,11 @@ fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
     let Some(standby) = &status.standby else {
         return;
     };
+    let mut notes = status.notes.iter().filter_map(|note| note.typed());
+    if let Some(note) = notes.find(|note| matches!(note.kind, NoteKind::StandbyUnreachable { .. }))
+    {
+        return steps.add("standby", false, format!("{project}: {note}"));
+    }
     let who = format!("the standby of {project} on {}", standby.host);
     match standby.state {
         StandbyState::InSync => steps.add("standby", true, format!("{who} is in sync")),
@@ -306,6 +316,35 @@ fn check_sites(
     }
 }
 
+/// Judges whether each site can get workers.
+fn check_pools(status: &StatusReply, steps: &mut Steps) {
+    for (site, idle) in &status.idle_pools {
+        let text = format!(
+            "the pool {} of {site} starts no workers: {}; see `muster pool show` there",
+            idle.name,
+            escape_control(&idle.reason)
+        );
+        let is_working = |pool: &PoolSummary| {
+            pool.site == *site && pool.name == idle.name && pool.size.workers > 0
+        };
+        if status.pools.iter().any(is_working) {
+            steps.warn("pool", text);
+        } else {
+            steps.add("pool", false, text);
+        }
+    }
+    for site in status
+        .sites
+        .iter()
+        .filter(|site| site.below == 0)
+        .map(|site| &site.peer.site)
+    {
+        if status.pools.iter().all(|pool| pool.site != *site) {
+            steps.warn("pool", format!("{site} has no worker and reports no pool: add one with `muster site add {site} --pool SYSTEM`, or with `muster pool add` there"));
+        }
+    }
+}
+
 /// Adds the notes of a master and its sites that concern links and certificates.
 fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
     for note in &status.notes {
@@ -337,6 +376,11 @@ fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
             steps.warn("certificate", text);
         } else if matches!(kind, NoteKind::StandbyRefused { .. }) {
             steps.warn("standby", text);
+        } else if matches!(
+            kind,
+            NoteKind::ExcludedBySites { .. } | NoteKind::SiteStopped { .. }
+        ) {
+            steps.warn("site", text);
         }
     }
     if let Some(left_ms) = status.certificates_left.map(|it| it.0 / 1_000) {

@@ -10,6 +10,9 @@ use super::ec2::Ec2Args;
 use super::{SiteArgs, note_missing_foreman};
 use crate::args::PoolOptions;
 use crate::args::values::parse_name;
+use crate::cluster::daemon::Daemon;
+use crate::cluster::project_rule;
+use crate::cluster::site_plan::{SiteKind, has_own_options};
 use crate::output::print;
 use crate::pool_site::{PoolError, Site, check_with_batch_system, note_loopback};
 
@@ -55,6 +58,15 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     }
     args.check(&definition).map_err(PoolError::BadOption)?;
     check_with_batch_system(&site, &dir, &definition)?;
+    let foreman = Daemon::foreman(&site)?;
+    if project_rule::has_batch_options(&definition)
+        && foreman.installed.is_some()
+        && !has_own_options(&foreman, SiteKind::OfProject)
+    {
+        // The foreman of `muster up` would spend this allocation on any project.
+        project_rule::restrict(&site, &site.name)?;
+        eprint!("{}", project_rule::describe(&site)?);
+    }
     dir.define(&definition)?;
     dir.mark_tried();
     note_missing_foreman(&site);

@@ -1,142 +1,236 @@
-//! `muster site add`: sets up a foreman on a host with an ssh login.
-
-use std::fs::File;
-use std::io::{self, Write as _};
-use std::process::{Command, Stdio};
+//! `muster site add`: sets up a site over ssh, with the code of `muster up`.
 
 use clap::Args;
-use muster_frontend::FileError;
-use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
-use muster_proto::Role;
+use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::wire::copies::CopyRequest;
+use muster_proto::{Role, Span};
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, Invitation};
 
-use super::redundancy::{allow_standby, has_standby, has_voter, warn_of_other_standbys};
-use crate::args::KeysArgs;
-use crate::args::MasterAddressArgs;
+use super::redundancy::{Replicas, allow_standby, warn_of_other_standbys};
+use crate::args::site_options::GivenOptions;
 use crate::args::values::parse_name;
+use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::cluster::batch_system::PoolChoice;
+use crate::cluster::daemon::start_catalog;
+use crate::cluster::primary;
 use crate::defaults::standby_name;
-use crate::output::{print, shell_quote};
-use crate::runtime::runtime;
-use crate::services::own_catalog;
-use muster_frontend::records::dirs;
+use crate::output::{print, wait_for};
+use crate::private_file;
+use crate::remote_site::protocol::{Request, Wanted};
+use crate::remote_site::reach::Listening;
+use crate::remote_site::session::Session;
+use crate::remote_site::ssh::Ssh;
+use crate::remote_site::{SiteError, SiteRecord, tunnel};
+use crate::services::Manager;
 
-/// Set up a foreman on another host: install this program, join, start it, and add a pool for the batch system there
+/// Set up a site on another cluster: copy this program there, join, and start a foreman and a pool
 ///
-/// All steps share one ssh connection, so you log in once.
+/// You log in once. The pool and data options are those of `muster up`, and their paths are on that host. Repeat the command
+/// to change, repair or upgrade the site; options that you leave out keep their values.
 #[derive(Args, Debug)]
 pub struct AddArgs {
-    /// Name of the new site
+    /// Name of the site
     #[arg(value_name = "SITE", value_parser = parse_name)]
     site: String,
-    /// The host, as ssh knows it
-    #[arg(long, value_name = "USER@HOST")]
-    ssh: String,
-    /// The pool to add: slurm, sge, condor, local, none, or what is found there
-    #[arg(long, value_name = "SYSTEM", default_value = "auto")]
-    pool: String,
+    /// The login node, as ssh knows it; required the first time
+    #[arg(long, value_name = "USER@HOST", value_parser = super::parse_host)]
+    ssh: Option<String>,
+    /// Where workers run; auto is the batch system that answers there, or else none
+    #[arg(long, value_name = "SYSTEM", value_enum, default_value = "auto")]
+    pool: PoolChoice,
     /// Run a replica of the catalog there too; without a catalog, the first replica is started here
     #[arg(long)]
     replica: bool,
     /// Run the project's standby there too
     #[arg(long)]
     standby: bool,
+    /// Connect the site through an ssh tunnel that this host keeps open, if firewalls admit only ssh
+    #[arg(long)]
+    tunnel: bool,
     /// Where that host reaches the master [default: the catalog, and the masters of this host]
     #[arg(long = "address", value_name = "ADDR:PORT", value_delimiter = ',')]
     addresses: Vec<String>,
     #[command(flatten)]
     master: MasterAddressArgs,
+    #[command(flatten)]
+    options: GivenOptions,
 }
 
-/// What runs on the host. It has no `~`.
-const SCRIPT: &str = include_str!("add.sh");
-/// The life of the invitation: the time to log in, and to send the program over a slow line.
-const VALID_MS: u64 = 3_600_000;
-/// The times that each daemon is looked for, a second apart.
-const LOOKS_MAX: u32 = 60;
-
-/// Sets up a foreman, and waits until its master has it.
+/// Sets up a site, and waits until its master has it.
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
-    let knows_catalog = args
-        .master
-        .catalog
-        .replicas_or_joined(args.master.keys.as_deref())
-        .is_some();
-    let project = args.standby.then(|| args.master.name()).transpose()?;
-    if (args.replica || args.standby) && !knows_catalog {
-        if args
-            .master
-            .keys
-            .as_ref()
-            .is_some_and(|keys| dirs::keys().is_ok_and(|own| own != *keys))
-        {
-            eprintln!("muster: with --keys, start the first replica yourself, and give --catalog");
-            return Ok(ExitCode::Usage);
-        }
-        print(&format!(
-            "started the first replica of the catalog on this host\n{}",
-            own_catalog::found()?
-        ))?;
+    let (site, mut record, mut master) = (
+        &args.site,
+        SiteRecord::read(&args.site)?,
+        args.master.clone(),
+    );
+    let host = super::ssh_host(args.ssh.as_ref(), &record)?;
+    master.project = master.project.or(record.project.clone());
+    let project = match master.master {
+        Some(_) => primary::request(&master.location(), &CopyRequest::ListStandbyHosts)?.0,
+        None => master.name()?,
+    };
+    let authority = KeysArgs {
+        keys: master.keys.clone(),
     }
+    .authority()?;
+    let has_tunnel = args.tunnel || tunnel::find(site).is_some();
+    let ssh = if has_tunnel {
+        Ssh::shared(&host)?
+    } else {
+        Ssh::plain(&host)
+    };
+    let wanted = Wanted {
+        project: project.clone(),
+        pool: args.pool,
+        options: args.options.clone(),
+        has_replica: args.replica,
+        has_standby: args.standby,
+    };
+    let mut session = Session::open(&ssh, site)?;
+    refuse_unreachable(
+        &host,
+        &session.ask::<Vec<Listening>>(&Request::Check(wanted.clone()))?,
+    )?;
+    if args.replica || args.standby {
+        start_first_replica(&master)?;
+    }
+    (record.ssh, record.project) = (Some(host.clone()), Some(project));
+    if !args.addresses.is_empty() {
+        record.addresses.clone_from(&args.addresses);
+    }
+    if has_tunnel {
+        // The tunnel admits the addresses of the record.
+        private_file::write(&SiteRecord::path(site)?, &record)?;
+        print(&tunnel::open(site, &host, &master)?)?;
+    }
+    print(&set_up(
+        args,
+        &mut session,
+        wanted,
+        &authority,
+        &record.addresses,
+    )?)?;
+    private_file::write(&SiteRecord::path(site)?, &record)?;
+    drop(session);
+    wait_until_complete(args, &authority, &master)?;
+    print(&format!(
+        "{site} is linked. Its tasks and workers: muster status\n"
+    ))
+}
+
+fn refuse_unreachable(host: &str, ports: &[Listening]) -> Result<(), SiteError> {
+    match ports.iter().find(|port| !port.is_reachable()) {
+        Some(Listening {
+            option,
+            addresses,
+            port,
+            ..
+        }) => Err(SiteError::Failed(format!(
+            "{option} is refused, because this host cannot reach {host} at {}. Have port {port} opened \
+             there for UDP and TCP, or leave out {option}",
+            addresses.join(" or ")
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn start_first_replica(master: &MasterAddressArgs) -> Result<(), CommandError> {
+    if master
+        .catalog
+        .replicas_or_joined(master.keys.as_deref())
+        .is_some()
+    {
+        return Ok(());
+    }
+    if master
+        .keys
+        .as_ref()
+        .is_some_and(|keys| dirs::keys().is_ok_and(|own| own != *keys))
+    {
+        return Err(SiteError::Usage(
+            "with --keys, start the first replica yourself, and give --catalog".to_owned(),
+        )
+        .into());
+    }
+    let started = start_catalog(Manager::lasting())?;
+    print(&format!(
+        "started the first replica of the catalog on this host\n{started}"
+    ))
+    .map(drop)
+}
+
+/// Invites the site for each of its roles, and lets it start. Returns lines for the user.
+fn set_up(
+    args: &AddArgs,
+    session: &mut Session,
+    wanted: Wanted,
+    authority: &Authority,
+    addresses: &[String],
+) -> Result<String, CommandError> {
     let (catalog, keys) = (&args.master.catalog, args.master.keys.as_deref());
-    let (mut replicas, others) = catalog.token_addresses(&args.addresses, keys)?;
+    let (mut replicas, others) = catalog.token_addresses(addresses, keys)?;
     if replicas.is_empty() && (args.replica || args.standby) {
         // Otherwise the new replica would found a second catalog.
         replicas = catalog.token_addresses(&[], keys)?.0;
     }
     if replicas.is_empty() && others.is_empty() {
-        eprintln!(
-            "muster: no master of yours runs on this host: start one, or give --address ADDR:PORT"
-        );
-        return Ok(ExitCode::Usage);
+        return Err(SiteError::Usage(
+            "no master of yours runs on this host: start one, or give --address ADDR:PORT"
+                .to_owned(),
+        )
+        .into());
     }
-    let keys = KeysArgs {
-        keys: args.master.keys.clone(),
-    };
-    let authority = Authority::open_or_create(&keys.dir()?)?;
-    if args.standby {
-        warn_of_other_standbys(&authority, &args.site, &args.master)?;
-    }
-    let (mut tokens, mut lines) = (Vec::new(), String::new());
+    let (mut tokens, mut by_role) = (Vec::new(), Vec::new());
     for invitation in invitations(args) {
         let token = authority.invite(&invitation, 1, &replicas, &others)?;
-        lines += &format!("{}/{}={token}\n", invitation.site, invitation.role.as_str());
+        by_role.push((
+            format!("{}/{}", invitation.site, invitation.role.as_str()),
+            token.to_string(),
+        ));
         tokens.push(token);
     }
-    let is_set_up = run_there(args, project.as_deref(), &lines);
-    // The host uses no token for a role that it has already.
+    let answer = session.ask(&Request::SetUp(wanted, by_role));
+    // The site uses no token for a role that it has already.
     tokens
         .iter()
         .try_for_each(|token| authority.withdraw(token))?;
-    if !is_set_up? {
-        eprintln!(
-            "muster: setting up the host failed; it is safe to run this command again. If that host reaches \
-             this one at another address, as behind NAT, give --address"
-        );
-        return Ok(ExitCode::Failed);
-    }
-    if args.standby {
-        allow_standby(&authority, &args.site, &args.master)?;
-    }
-    wait_until_complete(args)
+    Ok(answer?)
 }
 
-fn wait_until_complete(args: &AddArgs) -> Result<ExitCode, CommandError> {
-    let is_complete = wait_for("the foreman has not connected", || is_linked(args))?
-        && (!args.replica
-            || wait_for("the replica has no vote", || {
-                has_voter(&args.site, &args.master)
-            })?)
-        && (!args.standby || wait_for("the standby is not in sync", || has_standby(&args.master))?);
-    if is_complete {
-        print(&format!(
-            "{} is linked. Its tasks and workers: muster status\n",
-            args.site
+fn wait_until_complete(
+    args: &AddArgs,
+    authority: &Authority,
+    master: &MasterAddressArgs,
+) -> Result<(), CommandError> {
+    let (site, location) = (&args.site, master.location());
+    let failed = |text: &str| {
+        SiteError::Failed(format!(
+            "{text}. `muster net check --all`, here or on that host, names the step that fails"
         ))
-    } else {
-        Ok(ExitCode::Failed)
+    };
+    primary::wait_for_site(&location, site).map_err(|_| {
+        failed("the foreman has not connected yet; if a firewall admits only ssh, add --tunnel")
+    })?;
+    if args.replica {
+        let has_voter = || {
+            Replicas::read(master)
+                .ok()?
+                .has_voter_at(site)
+                .then_some(())
+        };
+        wait_for("the replica to catch up", Span::secs(60), has_voter)
+            .ok_or_else(|| failed("the replica has no vote yet"))?;
     }
+    if args.standby {
+        warn_of_other_standbys(authority, site, &location)?;
+        allow_standby(authority, site, &location)?;
+        if !primary::wait_for_standby(&location) {
+            return Err(failed("the standby is not in sync yet").into());
+        }
+    }
+    Ok(())
 }
 
 /// Returns an invitation for each role of the host.
@@ -163,61 +257,5 @@ fn invitations(args: &AddArgs) -> Vec<Invitation> {
     )
 }
 
-/// Waits until something is so. Says what is `missing` otherwise.
-fn wait_for(
-    missing: &str,
-    is_so: impl Fn() -> Result<bool, CommandError>,
-) -> Result<bool, CommandError> {
-    for _ in 0..LOOKS_MAX {
-        if is_so()? {
-            return Ok(true);
-        }
-        std::thread::park_timeout(std::time::Duration::from_secs(1));
-    }
-    eprintln!(
-        "muster: {missing} yet. `muster net check --all`, here or on that host, names the step that fails"
-    );
-    Ok(false)
-}
-
-/// Runs the script on the host, and gives it the tokens and this program.
-fn run_there(args: &AddArgs, standby_of: Option<&str>, tokens: &str) -> Result<bool, CommandError> {
-    let machine = std::env::consts::ARCH;
-    let words = [
-        "sh",
-        "-c",
-        r#"eval "$(printf %s "$0" | tr '~' '\n')""#,
-        // Login shells have no common way to quote the end of a line.
-        &SCRIPT.replace('\n', "~"),
-        &args.site,
-        machine,
-        &args.pool,
-        if args.replica { "replica" } else { "" },
-        standby_of.unwrap_or_default(),
-    ];
-    let words = words.map(str::to_owned);
-    let failed = |source: io::Error| FileError::new("ssh", source);
-    let mut ssh = Command::new("ssh")
-        .args([&args.ssh, "--"])
-        .arg(shell_quote(&words))
-        .stdin(Stdio::piped())
-        .spawn()
-        .map_err(failed)?;
-    let mut program = File::open("/proc/self/exe").map_err(failed)?;
-    if let Some(mut input) = ssh.stdin.take() {
-        // The host may refuse before it has read everything. It says why.
-        writeln!(input, "{tokens}")
-            .and_then(|()| io::copy(&mut program, &mut input).map(drop))
-            .ok();
-    }
-    Ok(ssh.wait().map_err(failed)?.success())
-}
-
-fn is_linked(args: &AddArgs) -> Result<bool, CommandError> {
-    runtime()?.block_on(async {
-        let client = args.master.location().connect(CONNECT_TIMEOUT).await?;
-        let status = client.status().await;
-        client.close().await;
-        Ok(status?.links.iter().any(|link| link.peer.site == args.site))
-    })
-}
+/// The life of an invitation. It is withdrawn as soon as the site has answered.
+const VALID_MS: u64 = 3_600_000;

@@ -1,53 +1,55 @@
-//! The replica and the standby that `muster site add` sets up beside a foreman.
+//! The replica and the standby of a site, as the first host sees them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use muster_frontend::connect::find_master::MasterLocation;
 use muster_frontend::user_credentials;
 use muster_node::catalog::CatalogClient;
-use muster_node::copy_request::ask;
-use muster_proto::Role;
+use muster_proto::catalog::{Member, MembershipChange};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::copies::{CopyRequest, Reply};
-use muster_proto::wire::{CloseCode, StandbyState};
+use muster_proto::{Digest, Role, Span};
 use muster_transport::identity::Authority;
 
 use crate::args::MasterAddressArgs;
+use crate::cluster::primary;
 use crate::defaults::standby_name;
+use crate::output::wait_for;
+use crate::remote_site::SiteError;
 use crate::runtime::runtime;
+
+/// Returns the valid keys with which a site may run a standby.
+pub fn standby_keys(authority: &Authority, site: &str) -> Result<Vec<Digest>, CommandError> {
+    let mut hosts = authority.members()?;
+    hosts.retain(|host| {
+        host.peer.role == Role::Master
+            && host.peer.name == standby_name(site)
+            && host.revoked.is_none()
+    });
+    Ok(hosts.iter().map(|host| host.key).collect())
+}
 
 /// Allows the host of a site as the project's standby.
 pub fn allow_standby(
     authority: &Authority,
     site: &str,
-    master: &MasterAddressArgs,
+    master: &MasterLocation,
 ) -> Result<(), CommandError> {
-    let mut hosts = authority.members()?;
-    hosts.retain(|it| {
-        it.peer.role == Role::Master && it.peer.name == standby_name(site) && it.revoked.is_none()
-    });
-    master.with_address(async |address, credentials| {
-        for host in hosts {
-            let accepted = ask(address, credentials, &CopyRequest::AllowStandby(host.key)).await?;
-            accepted.link.finish(CloseCode::Done).await;
-        }
-        Ok(())
-    })
+    let mut keys = standby_keys(authority, site)?.into_iter();
+    keys.try_for_each(|key| primary::request(master, &CopyRequest::AllowStandby(key)).map(drop))
 }
 
 /// Warns if the project allows the host of another site as its standby.
 pub fn warn_of_other_standbys(
     authority: &Authority,
     site: &str,
-    master: &MasterAddressArgs,
+    master: &MasterLocation,
 ) -> Result<(), CommandError> {
-    let reply = master.with_address(async |address, credentials| {
-        let accepted = ask(address, credentials, &CopyRequest::ListStandbyHosts).await?;
-        accepted.link.finish(CloseCode::Done).await;
-        Ok(accepted.reply)
-    });
-    // The master may be starting again for a new catalog. It has had no standby then.
-    let Ok(Reply::StandbyHosts(allowed)) = reply else {
+    let (_, Reply::StandbyHosts(allowed)) =
+        primary::request(master, &CopyRequest::ListStandbyHosts)?
+    else {
         return Ok(());
     };
     for host in authority.members()? {
@@ -62,31 +64,131 @@ pub fn warn_of_other_standbys(
     Ok(())
 }
 
-/// Whether the project has a standby that would take over.
-pub fn has_standby(master: &MasterAddressArgs) -> Result<bool, CommandError> {
-    let standby = master.with_client(async |client| Ok(client.status().await?.standby))?;
-    Ok(standby.is_some_and(|it| it.state == StandbyState::InSync))
+/// The replicas of the catalog. It is empty without a catalog.
+pub struct Replicas(Vec<Replica>);
+
+struct Replica {
+    member: Member,
+    is_voter: bool,
+    answers: bool,
 }
 
-/// Whether a replica of a site has a vote.
-pub fn has_voter(site: &str, master: &MasterAddressArgs) -> Result<bool, CommandError> {
-    let Some(replicas) = master.catalog.replicas_or_joined(master.keys.as_deref()) else {
-        return Ok(false);
-    };
-    let credentials = Arc::new(user_credentials(master.keys.clone())?);
-    Ok(runtime()?.block_on(async {
-        let client = CatalogClient::new(replicas, credentials);
-        let members = client.members(ANSWER_TIMEOUT).await.unwrap_or_default();
-        let voters = client
-            .status(ANSWER_TIMEOUT)
-            .await
-            .map(|it| it.voters)
-            .unwrap_or_default();
-        client.close().await;
-        members
+impl Replicas {
+    /// Lists the replicas, and asks each whether it runs.
+    pub fn read(master: &MasterAddressArgs) -> Result<Replicas, CommandError> {
+        let Some(addresses) = master.catalog.replicas_or_joined(master.keys.as_deref()) else {
+            return Ok(Replicas(Vec::new()));
+        };
+        let credentials = Arc::new(user_credentials(master.keys.clone())?);
+        runtime()?.block_on(async {
+            let client = CatalogClient::new(addresses, Arc::clone(&credentials));
+            let (members, voters) = (
+                client.members(ANSWER_TIMEOUT).await?,
+                client.status(ANSWER_TIMEOUT).await?.voters,
+            );
+            client.close().await;
+            let replicas = members.into_iter().map(async |member| {
+                let client =
+                    CatalogClient::of_replica(member.addresses.clone(), Arc::clone(&credentials));
+                let answers = client
+                    .status(ANSWER_TIMEOUT)
+                    .await
+                    .is_ok_and(|status| status.node == member.node);
+                client.close().await;
+                Replica {
+                    is_voter: voters.contains(&member.node),
+                    answers,
+                    member,
+                }
+            });
+            Ok(Replicas(join_all(replicas).await))
+        })
+    }
+
+    /// Returns whether a replica of the site has a vote.
+    pub fn has_voter_at(&self, site: &str) -> bool {
+        self.0
             .iter()
-            .any(|it| it.peer.site == site && voters.contains(&it.node))
-    }))
+            .any(|replica| replica.is_voter && replica.member.peer.site == site)
+    }
+
+    /// Fails unless a majority of the voters answers, both with and without the site. Returns the
+    /// number of voters that would remain.
+    pub fn check_removal(&self, site: &str) -> Result<usize, SiteError> {
+        let voters = Vec::from_iter(self.0.iter().filter(|replica| replica.is_voter));
+        let others = Vec::from_iter(
+            voters
+                .iter()
+                .copied()
+                .filter(|replica| replica.member.peer.site != site),
+        );
+        let has_majority = |group: &[&Replica]| {
+            2 * group.iter().filter(|replica| replica.answers).count() > group.len()
+        };
+        if !self.has_voter_at(site) || has_majority(&voters) && has_majority(&others) {
+            return Ok(others.len());
+        }
+        let silent = Vec::from_iter(
+            voters
+                .iter()
+                .filter(|replica| !replica.answers)
+                .map(|replica| replica.member.peer.to_string()),
+        );
+        let remedy = if silent.is_empty() {
+            "add another replica first".to_owned()
+        } else {
+            format!("start {} first", silent.join(" and "))
+        };
+        Err(SiteError::Failed(format!(
+            "{site} is not removed, because the catalog would have no quorum: {remedy}"
+        )))
+    }
+
+    /// Takes the replicas of a site out of the catalog.
+    pub fn remove(&self, site: &str, master: &MasterAddressArgs) -> Result<(), CommandError> {
+        self.check_removal(site)?;
+        let credentials = Arc::new(user_credentials(master.keys.clone())?);
+        let (leaving, others): (Vec<_>, Vec<_>) = self
+            .0
+            .iter()
+            .map(|replica| &replica.member)
+            .partition(|member| member.peer.site == site);
+        let (runtime, addresses) = (
+            runtime()?,
+            Vec::from_iter(others.iter().flat_map(|member| member.addresses.clone())),
+        );
+        for member in leaving {
+            let try_once = || {
+                runtime.block_on(async {
+                    let client = CatalogClient::new(addresses.clone(), Arc::clone(&credentials));
+                    // A leader that removes itself may not answer, so the list of members decides.
+                    client
+                        .change_membership(MembershipChange::Remove(member.node), ANSWER_TIMEOUT)
+                        .await
+                        .ok();
+                    let members = client.members(ANSWER_TIMEOUT).await;
+                    client.close().await;
+                    members
+                        .ok()?
+                        .iter()
+                        .all(|known| known.node != member.node)
+                        .then_some(())
+                })
+            };
+            wait_for(
+                "the catalog to remove the replica",
+                Span::secs(60),
+                try_once,
+            )
+            .ok_or_else(|| {
+                SiteError::Failed(format!(
+                    "the catalog has not removed {}; repeat this command",
+                    member.peer
+                ))
+            })?;
+        }
+        Ok(())
+    }
 }
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

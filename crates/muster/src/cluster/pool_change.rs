@@ -9,7 +9,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::text::quantity::counted;
 use muster_transport::clock::Clock;
 
-use crate::output::shell_quote;
+use crate::output::{Waiting, shell_quote};
 use crate::pool_site::{INTERVAL, Site, wait_for_removal};
 
 /// The difference between the pool that there is and the one that is wanted.
@@ -122,6 +122,7 @@ fn compare(earlier: &Definition, wanted: &Definition) -> Kind {
 
 /// Waits until the foreman has cancelled the queued jobs of a paused pool.
 fn wait_for_empty_queue(dir: &PoolDir) -> Result<(), CommandError> {
+    let _waiting = Waiting::for_event("the pool's queued jobs to be cancelled");
     let clock = Clock::start();
     let deadline = clock.now() + CANCEL_TIMEOUT;
     while dir.state()?.jobs.values().any(muster_pool::Job::is_queued) {

@@ -13,45 +13,55 @@ use muster_node::pools::run_command;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::sort::IndexSort as _;
 
-use super::UpError;
+use super::ClusterError;
 
-/// The systems that need no further options.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum SystemName {
+/// The values of `--pool`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize)]
+pub enum PoolChoice {
+    Auto,
     Slurm,
+    #[value(aliases = ["openpbs", "pbspro"])]
     Pbs,
-    #[value(alias = "sge")]
+    #[value(aliases = ["sge", "uge"])]
     Gridengine,
     #[value(alias = "condor")]
     Htcondor,
     Local,
+    None,
 }
 
-impl SystemName {
-    pub fn system(self) -> BatchSystem {
+impl PoolChoice {
+    /// Returns the system that it names, if it names one.
+    pub fn system(self) -> Option<BatchSystem> {
         match self {
-            SystemName::Slurm => BatchSystem::Slurm,
-            SystemName::Pbs => BatchSystem::Pbs,
-            SystemName::Gridengine => BatchSystem::GridEngine,
-            SystemName::Htcondor => BatchSystem::HtCondor,
-            SystemName::Local => BatchSystem::Local,
+            PoolChoice::Slurm => Some(BatchSystem::Slurm),
+            PoolChoice::Pbs => Some(BatchSystem::Pbs),
+            PoolChoice::Gridengine => Some(BatchSystem::GridEngine),
+            PoolChoice::Htcondor => Some(BatchSystem::HtCondor),
+            PoolChoice::Local => Some(BatchSystem::Local),
+            PoolChoice::Auto | PoolChoice::None => None,
         }
+    }
+
+    /// Returns whether `--pool` can name a system.
+    pub fn can_name(system: &BatchSystem) -> bool {
+        PoolChoice::from_str(system.name(), false).is_ok()
     }
 }
 
 /// Returns the first batch system that answers, or `Local` if none is set up. Fails if one is set
 /// up and does not answer: tasks must not run on a login node because a scheduler is down.
-pub fn detect() -> Result<BatchSystem, UpError> {
+pub fn detect() -> Result<BatchSystem, ClusterError> {
     let mut installed = Vec::from_iter(CANDIDATES.iter().filter(|it| it.is_installed()));
     // A loaded module says which one the user means.
     installed.index_sort_by_key(|candidate| !candidate.has_variable());
     let mut silent = None;
     for candidate in installed {
-        let system = candidate.name.system();
+        let system = candidate.system.clone();
         match list_jobs(&system) {
             Ok(()) => return Ok(system),
             Err(answer) if candidate.is_set_up(&answer) => {
-                silent.get_or_insert(UpError::SilentBatchSystem {
+                silent.get_or_insert(ClusterError::SilentBatchSystem {
                     system: system.name(),
                     answer: answer.lines().next().unwrap_or_default().to_owned(),
                 });
@@ -75,7 +85,7 @@ fn list_jobs(system: &BatchSystem) -> Result<(), String> {
 
 /// The signs of a batch system.
 struct Candidate {
-    name: SystemName,
+    system: BatchSystem,
     /// The command that submits jobs.
     program: &'static str,
     /// The variable that names its configuration.
@@ -106,30 +116,30 @@ impl Candidate {
 }
 
 /// Grid Engine comes before PBS, whose commands for a list it also has.
-const CANDIDATES: [Candidate; 4] = [
+static CANDIDATES: [Candidate; 4] = [
     Candidate {
-        name: SystemName::Slurm,
+        system: BatchSystem::Slurm,
         program: "sbatch",
         variable: "SLURM_CONF",
         file: None,
         outage_texts: &["slurm_load_jobs", "Unable to contact", "timed out"],
     },
     Candidate {
-        name: SystemName::Gridengine,
+        system: BatchSystem::GridEngine,
         program: "qsub",
         variable: "SGE_ROOT",
         file: None,
         outage_texts: &[],
     },
     Candidate {
-        name: SystemName::Pbs,
+        system: BatchSystem::Pbs,
         program: "qsub",
         variable: "PBS_CONF_FILE",
         file: Some("/etc/pbs.conf"),
         outage_texts: &["cannot connect to server"],
     },
     Candidate {
-        name: SystemName::Htcondor,
+        system: BatchSystem::HtCondor,
         program: "condor_submit",
         variable: "CONDOR_CONFIG",
         file: Some("/etc/condor/condor_config"),

@@ -1,0 +1,226 @@
+//! `muster site remove`: takes a site out of the federation without losing anything.
+//!
+//! All refusals come first. Then the steps follow the order in which the parts depend on each other:
+//! results need the foreman and the tunnel, a primary needs the catalog to drop its standby, and a
+//! replica must vote on its own removal. Each step can be repeated.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use muster_frontend::connect::find_master::projects_here;
+use muster_frontend::connect::joined;
+use muster_proto::Span;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::wire::copies::CopyRequest;
+use muster_transport::identity::Authority;
+
+use super::redundancy::{Replicas, standby_keys};
+use crate::args::values::parse_name;
+use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::cluster::account::belongs_to_site;
+use crate::cluster::primary;
+use crate::key_spread::Spread;
+use crate::output::{Waiting, print, wait_for};
+use crate::private_file;
+use crate::remote_site::protocol::{Request, Standby};
+use crate::remote_site::session::Session;
+use crate::remote_site::ssh::Ssh;
+use crate::remote_site::{SiteError, SiteRecord, tunnel};
+use crate::runtime::runtime;
+
+/// Remove a site: let its tasks finish, collect their results, remove its pools and services, and revoke its key
+///
+/// Run it on the host of the federation's key. It refuses if results, a project or the catalog's quorum would be lost.
+/// If you interrupt it, repeat it, or keep the site with `muster site add`.
+#[derive(Args, Debug)]
+pub struct RemoveArgs {
+    /// Name of the site
+    #[arg(value_name = "SITE", value_parser = parse_name)]
+    site: String,
+    /// The login node, as ssh knows it [default: that of `muster site add`]
+    #[arg(long, value_name = "USER@HOST", value_parser = super::parse_host)]
+    ssh: Option<String>,
+    /// Give up the tasks and results at the site, and go on even if ssh fails; masters run those tasks again
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    master: MasterAddressArgs,
+}
+
+/// Removes a site.
+pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
+    let (site, master) = (&args.site, &args.master);
+    let (authority, record) = (
+        KeysArgs {
+            keys: master.keys.clone(),
+        }
+        .authority()?,
+        SiteRecord::read(site)?,
+    );
+    let mut members = authority.members()?;
+    members.retain(|member| belongs_to_site(&member.peer, site) && member.revoked.is_none());
+    if members.is_empty() && record.ssh.is_none() {
+        return Err(SiteError::Usage(format!("no site {site} is a member; `muster key list` shows who is. `muster down` stops the site of `muster up`")).into());
+    }
+    let replicas = Replicas::read(master)?;
+    let voters_left = replicas.check_removal(site)?;
+    let mut session = match log_in(args, &record) {
+        Err(error) if args.force => {
+            eprintln!(
+                "muster: warning: the services and jobs at {site} are left as they are: {error}"
+            );
+            None
+        }
+        Err(error) => {
+            return Err(SiteError::Failed(format!(
+                "{site} is not removed: {error}. If that host is gone for good, add --force"
+            ))
+            .into());
+        }
+        Ok(session) => Some(session),
+    };
+    if let Some(session) = &mut session {
+        move_primaries(args, session)?;
+        if !args.force {
+            session.ask::<()>(&Request::Drain)?;
+            // The drain may have taken days.
+            move_primaries(args, session)?;
+        }
+    }
+    let projects = running_projects(master)?;
+    deny_standbys(&authority, site, &projects)?;
+    run_there(session.as_mut(), &Request::RemoveServices)?;
+    Replicas::read(master)?.remove(site, master)?;
+    run_there(session.as_mut(), &Request::RemoveRest)?;
+    drop(session);
+    if let (Some(service), Some(host)) = (tunnel::find(site), &record.ssh) {
+        let ssh = Ssh::shared(host)?;
+        tunnel::remove(&service, &ssh)?;
+        ssh.close();
+    }
+    if !members.is_empty() {
+        authority.revoke(&members, "the site was removed")?;
+        runtime()?.block_on(Spread::run(&authority, master))?;
+    }
+    forget(site, &projects);
+    private_file::remove(&SiteRecord::path(site)?)?;
+    if replicas.has_voter_at(site) && voters_left < 3 {
+        eprintln!(
+            "muster: warning: with fewer than three replicas, the catalog does not survive the loss of a host; `muster site add --replica` adds one"
+        );
+    }
+    print(&format!("{site} is removed, and its key is revoked.\n"))
+}
+
+/// Logs in at the site, and reopens its tunnel if that is down, because the results need it.
+fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandError> {
+    let (site, host) = (&args.site, super::ssh_host(args.ssh.as_ref(), record)?);
+    if tunnel::find(site).is_none() {
+        return Session::open(&Ssh::plain(&host), site);
+    }
+    let session = Session::open(&Ssh::shared(&host)?, site)?;
+    if !args.force {
+        tunnel::open(
+            site,
+            &host,
+            &MasterAddressArgs {
+                project: record.project.clone(),
+                ..args.master.clone()
+            },
+        )?;
+    }
+    Ok(session)
+}
+
+fn run_there(session: Option<&mut Session>, request: &Request) -> Result<(), CommandError> {
+    session.map_or(Ok(()), |session| {
+        print(&session.ask::<String>(request)?).map(drop)
+    })
+}
+
+/// Makes sure that the site holds the newest state of no project.
+fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), CommandError> {
+    let refuse = |project: &str| {
+        SiteError::Failed(format!(
+            "{} is not removed, because it may have the newest state of {project}: start that project's other master, for example with `muster up`",
+            args.site
+        ))
+    };
+    for Standby { project, .. } in session.ask::<Vec<Standby>>(&Request::ListStandbys)? {
+        let location = of_project(&args.master, &project).location();
+        wait_for(&format!("the master of {project}"), Span::secs(15), || {
+            primary::status(&location)
+        })
+        .ok_or_else(|| refuse(&project))?;
+    }
+    // Now that each project has a primary, the site knows whether that is its own master.
+    for Standby {
+        project,
+        is_primary,
+    } in session.ask::<Vec<Standby>>(&Request::ListStandbys)?
+    {
+        let location = of_project(&args.master, &project).location();
+        if is_primary {
+            if !primary::wait_for_standby(&location) {
+                return Err(refuse(&project).into());
+            }
+            let _waiting = Waiting::for_event(&format!("the hand-over of {project}"));
+            print(&format!(
+                "handed {project} over to its master at {}\n",
+                primary::hand_over(&location)?.0
+            ))?;
+        }
+    }
+    Ok(())
+}
+
+fn of_project(master: &MasterAddressArgs, project: &str) -> MasterAddressArgs {
+    MasterAddressArgs {
+        project: Some(project.to_owned()),
+        master: None,
+        ..master.clone()
+    }
+}
+
+fn running_projects(master: &MasterAddressArgs) -> Result<Vec<MasterAddressArgs>, CommandError> {
+    let names = projects_here()?
+        .into_iter()
+        .chain(joined::projects(master.keys.as_deref()))
+        .chain(master.project.clone());
+    let mut projects = Vec::from_iter(
+        BTreeSet::from_iter(names)
+            .iter()
+            .map(|name| of_project(master, name)),
+    );
+    projects.retain(|project| primary::status(&project.location()).is_some());
+    Ok(projects)
+}
+
+/// Ends the mirrors at the site. A primary that runs there refuses this, even with `--force`.
+fn deny_standbys(
+    authority: &Authority,
+    site: &str,
+    projects: &[MasterAddressArgs],
+) -> Result<(), CommandError> {
+    for key in standby_keys(authority, site)? {
+        for project in projects {
+            primary::request(&project.location(), &CopyRequest::DenyStandby(key))?;
+        }
+    }
+    Ok(())
+}
+
+fn forget(site: &str, projects: &[MasterAddressArgs]) {
+    for project in projects {
+        let forgotten = project.with_client(async |client| {
+            client.forget_site(site.to_owned()).await?;
+            // The answer shows that the master has read the request.
+            Ok(client.status().await?)
+        });
+        if let Err(error) = forgotten {
+            eprintln!(
+                "muster: warning: a project still lists the site ({error}); `muster site forget {site}` ends that"
+            );
+        }
+    }
+}
