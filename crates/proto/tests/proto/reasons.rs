@@ -80,7 +80,7 @@ fn the_types_of_version_10_are_read_as_they_were_written() {
         FrameKind::ExplainReply,
         FrameKind::InspectReply,
     ] {
-        let frames = Vec::from_iter(frames().into_iter().filter(|it| it.kind() == kind));
+        let frames = Vec::from_iter(released_frames().into_iter().filter(|it| it.kind() == kind));
         let name = file_name(kind, 10);
         let path = format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"));
         if !std::fs::exists(&path).expect("a folder") {
@@ -262,6 +262,22 @@ fn notes() -> Vec<Sentence<Note>> {
 
 /// Returns each frame that has sentences, with samples of them.
 fn frames() -> Vec<Frame> {
+    frames_with(notes())
+}
+
+/// Returns the frames with only those notes that the golden files have.
+fn released_frames() -> Vec<Frame> {
+    let is_released = |kind: &NoteKind| !matches!(kind, NoteKind::ExcludedBySites { .. });
+    frames_with(
+        note_kinds()
+            .into_iter()
+            .take_while(is_released)
+            .map(Sentence::from)
+            .collect(),
+    )
+}
+
+fn frames_with(notes: Vec<Sentence<Note>>) -> Vec<Frame> {
     let relayed = Sentence::<Note>::from(NoteKind::ForemanDiskFull).relayed_from(&foreman());
     let few = vec![Sentence::cut_text("of an earlier release"), relayed];
     let status = |notes| StatusReply {
@@ -296,7 +312,7 @@ fn frames() -> Vec<Frame> {
     ];
     let mut frames = vec![
         pools.into(),
-        status(notes()).into(),
+        status(notes).into(),
         ExplainReply { lines }.into(),
     ];
     frames.extend(answers.map(|answer| Frame::from(InspectReply { ask: 3, answer })));

@@ -238,8 +238,12 @@ async fn check_allowed_standbys(
 ) {
     let mut is_expected = false;
     if let Ok(accepted) = ask(master, credentials, &CopyRequest::ListStandbyHosts).await {
+        // After a take-over, the list also has the primary's own host.
+        let own = accepted.link.member_key();
         accepted.link.finish(CloseCode::Done).await;
-        is_expected = matches!(accepted.reply, Reply::StandbyHosts(keys) if !keys.is_empty());
+        if let Reply::StandbyHosts(keys) = accepted.reply {
+            is_expected = keys.into_iter().any(|key| Some(key) != own);
+        }
     }
     if is_expected {
         let text = format!(
