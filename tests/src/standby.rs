@@ -235,7 +235,11 @@ fn only_the_owner_decides_which_host_may_be_the_standby() {
         own_host.stderr.contains("hand the project over"),
         "{own_host:?}"
     );
-    wait_for_state(owner, "lost");
+    until_true("no standby is expected", SOON, || {
+        owner
+            .status("p")
+            .is_some_and(|status| status["standby"].is_null())
+    });
     let note = until("the status names the host", SOON, || {
         let status = owner.output("status --project p");
         Some(status.split_once("muster ")?.1.lines().next()?.to_owned())
