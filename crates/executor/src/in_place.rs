@@ -307,6 +307,8 @@ impl OutputStamps {
                 let reason = match stamp(dir, output) {
                     None if has_match(dir, output) => return None,
                     None => MissingReason::Absent,
+                    // A program that overwrites the files of a directory does not change the directory.
+                    Some(_) if is_directory(dir, output) => return None,
                     now if now == *before && output.need == OutputNeed::Required => {
                         MissingReason::Unchanged
                     }
@@ -324,6 +326,11 @@ impl OutputStamps {
 fn stamp(dir: BorrowedFd<'_>, output: &OutputFile) -> Option<FileStamp> {
     let found = rustix::fs::statat(dir, &*output.name.as_bytes(), AtFlags::empty());
     found.ok().map(|found| FileStamp::of(&found))
+}
+
+fn is_directory(dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
+    let found = rustix::fs::statat(dir, &*output.name.as_bytes(), AtFlags::empty());
+    found.is_ok_and(|found| rustix::fs::FileType::from_raw_mode(found.st_mode).is_dir())
 }
 
 /// Returns whether an entry matches the pattern of an output.

@@ -4,6 +4,7 @@
 //!
 //! A task passes the folders in this order: [`describe`], [`submit`] over a session of [`connect`],
 //! and [`receive`]. [`records`] remembers it on this computer, and [`local`] may provide its master.
+//! [`run`] joins these steps for commands.
 //! [`queue`] does all of this in the background for programs, and [`work_queue`] adds the rules of
 //! Work Queue.
 
@@ -13,6 +14,7 @@ pub mod local;
 pub mod queue;
 pub mod receive;
 pub mod records;
+pub mod run;
 pub mod submit;
 pub mod work_queue;
 

@@ -7,6 +7,7 @@
 pub mod destinations;
 pub mod download;
 pub mod notes;
+pub mod replacement;
 pub mod result_places;
 pub(crate) mod stream_contents;
 pub(crate) mod unpack_results;

@@ -13,12 +13,14 @@ pub mod offered_data;
 mod overlay;
 mod people;
 mod place;
+mod planning;
 mod pool;
 pub mod pool_words;
 mod receive;
 mod recorded_run;
 mod site_grace;
 pub mod site_options;
+mod submit;
 mod task_selector;
 mod tasks;
 pub mod values;
@@ -38,12 +40,13 @@ pub use muster_proto::task_set::format_ranges;
 pub use overlay::OverlayName;
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs};
+pub use planning::PlanningArgs;
 pub use pool::PoolOptions;
 pub use receive::ReceiveArgs;
 pub use recorded_run::{RecordedRunArgs, RunName};
 pub use site_grace::SiteGraceArgs;
+pub use submit::SubmitArgs;
 pub use task_selector::{
     BadSelector, TaskSelector, check_last, check_not_reissued, describe_tasks, existing_tasks,
-    read_last,
 };
 pub use tasks::{NoMarker, TaskArgs};

@@ -1,79 +1,186 @@
-//! Waits for the outcomes of tasks and downloads their outputs, for `wait` and `submit --wait`.
+//! Waits for tasks and finds the exit code for them, for `wait`, `submit --wait` and `retry`.
 //!
-//! `selection` finds the tasks, `receiver` takes their results, and `other_tasks` finds out how
-//! those have ended whose results it did not get. Exit code 0 needs a known success of each (M12).
+//! `selection` finds the tasks, a `Run` delivers their results, and `other_tasks` finds out how those
+//! have ended whose results it did not get. Exit code 0 needs a known success of each (M12).
 
-mod late_entries;
 mod other_tasks;
-mod receiver;
 mod selection;
 
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use muster_frontend::Client;
+use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::last_submit::LastWait;
 use muster_frontend::records::submitted_tasks::SubmitHistory;
+use muster_frontend::run::{Run, RunEvent, RunObserver, RunPolicy};
+use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use tokio::time::timeout;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
-use crate::output::{print_blocked, print_pool_notes};
+use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_blocked, print_pool_notes};
 use crate::runtime::Interrupt;
-use receiver::Receiver;
 pub use selection::{People, WaitSelection, note_results_of_others};
 
-/// Receives the outcomes of a selection with their outputs, until the timeout or an interrupt.
-///
-/// # Errors
-/// The selection is wrong, an output cannot be written, or the master is gone for good.
-pub async fn receive(
-    args: &ReceiveArgs,
-    client: &Client,
-    selection: impl Future<Output = Result<WaitSelection, CommandError>>,
-    places: ResultPlaces,
-) -> Result<ExitCode, CommandError> {
-    let mut interrupt = Interrupt::listen()?;
-    let limit = args
-        .timeout
-        .map_or(Duration::MAX, |span| Duration::from_micros(span.0));
-    let mut receiver = None;
-    let complete = async {
-        let selection = selection.await?;
-        let receiver = receiver.insert(Receiver::new(args, client, &selection, places)?);
-        tokio::select! {
-            exit = complete(client, &selection, receiver) => exit,
-            never = print_blocked(client, &selection.watched) => match never {},
+/// A run at a running master, with its printer.
+pub struct Waiter<'a> {
+    pub run: Run<'a>,
+    pub printer: RunPrinter,
+    client: &'a Client,
+    args: &'a ReceiveArgs,
+    _scratch: Option<Scratch>,
+}
+
+/// Leaves the failures that a wait for `all` has seen for the next one. It does that before they are
+/// acknowledged, because it may be killed or time out.
+struct FailureKeeper<'a> {
+    printer: &'a mut RunPrinter,
+    all_of: Option<MasterId>,
+}
+
+impl RunObserver for FailureKeeper<'_> {
+    fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
+        let before = self.printer.exit_code();
+        self.printer.observe(event)?;
+        let exit = self.printer.exit_code();
+        if let Some(master) = self.all_of.filter(|_| exit != before) {
+            LastWait {
+                exit,
+                is_complete: false,
+            }
+            .write(master);
         }
-    };
-    let exit = tokio::select! {
-        received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),
-        () = interrupt.received() => Ok(ExitCode::Interrupted),
-        never = print_pool_notes(client) => match never {},
-    };
-    if let Some(receiver) = receiver {
-        receiver.finish();
+        Ok(())
     }
-    exit
+}
+
+impl<'a> Waiter<'a> {
+    /// Begins a run that takes the results of `people`. Without them, it only submits.
+    ///
+    /// # Errors
+    /// The master cannot be reached, or the state directory is unusable.
+    pub async fn begin(
+        client: &'a Client,
+        args: &'a ReceiveArgs,
+        people: Option<People>,
+    ) -> Result<Waiter<'a>, CommandError> {
+        let scratch = people
+            .map(|_| command_scratch(Cleanup::Remove))
+            .transpose()?;
+        let streams_dir = scratch.iter().map(Scratch::path).collect();
+        let policy = RunPolicy {
+            output_dir: args.output_dir.clone(),
+            takes_from_everyone: people == Some(People::Everyone),
+            lists_successes: args.json,
+            ..RunPolicy::default()
+        };
+        let format = if args.json {
+            StreamFormat::Json
+        } else {
+            StreamFormat::Plain
+        };
+        Ok(Waiter {
+            run: Run::begin(
+                client,
+                policy,
+                ResultPlaces::begin(args.output_dir()),
+                streams_dir,
+            )
+            .await?,
+            printer: RunPrinter::new(PrintStyle::Wait, format, client.durability()),
+            client,
+            args,
+            _scratch: scratch,
+        })
+    }
+
+    /// Receives the outcomes of a selection with their outputs, until the timeout or an interrupt.
+    ///
+    /// # Errors
+    /// The selection is wrong, or the master is gone for good.
+    pub async fn receive(
+        mut self,
+        selection: impl Future<Output = Result<WaitSelection, CommandError>>,
+    ) -> Result<ExitCode, CommandError> {
+        let (client, mut interrupt) = (self.client, Interrupt::listen()?);
+        let limit = self
+            .args
+            .timeout
+            .map_or(Duration::MAX, |span| Duration::from_micros(span.0));
+        let complete = async {
+            let selection = selection.await?;
+            tokio::select! {
+                exit = complete(&selection, &mut self) => exit,
+                never = print_blocked(client, &selection.watched) => match never {},
+            }
+        };
+        let exit = tokio::select! {
+            received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),
+            () = interrupt.received() => Ok(ExitCode::Interrupted),
+            never = print_pool_notes(client) => match never {},
+        };
+        self.printer.summarize(&self.run.report(), false);
+        let tally = &self.printer.tally;
+        if !self.args.json && tally.done() > 0 && (tally.failed > 0 || io::stderr().is_terminal()) {
+            eprintln!("{}", tally.summary(self.printer.progress.elapsed()));
+        }
+        self.run.finish(None).await?;
+        exit
+    }
+
+    /// Takes the results that the master still has or will have.
+    async fn take_results(&mut self, selection: &WaitSelection) -> Result<(), CommandError> {
+        self.printer.watched = selection.watched.clone();
+        let mut observer = FailureKeeper {
+            printer: &mut self.printer,
+            all_of: selection.all_of.is_some().then_some(selection.master),
+        };
+        let (run, mut known) = (&mut self.run, selection.last_known);
+        let mut look_for_new = interval_at(Instant::now() + NEW_TASKS_INTERVAL, NEW_TASKS_INTERVAL);
+        look_for_new.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        run.wait_for(&selection.watched).await?;
+        loop {
+            while !run.is_complete() {
+                tokio::select! {
+                    arrival = run.next() => run.handle(arrival?, &mut observer).await?,
+                    _ = look_for_new.tick() => break,
+                }
+            }
+            run.wait_for(&selection.later_tasks(self.client, &mut known).await?)
+                .await?;
+            if run.is_complete() {
+                selection::note_left_results(self.client, &run.left);
+                return Ok(());
+            }
+        }
+    }
 }
 
 /// Waits until all tasks of a selection have ended, and returns the exit code for them.
 async fn complete(
-    client: &Client,
     selection: &WaitSelection,
-    receiver: &mut Receiver<'_>,
+    waiter: &mut Waiter<'_>,
 ) -> Result<ExitCode, CommandError> {
     let last_wait = selection
         .all_of
         .as_deref()
         .map(|name| (name, LastWait::read(selection.master, name)));
-    let mut exit = receiver.receive_all(selection).await?;
-    let received = receiver.received();
+    waiter.take_results(selection).await?;
+    let (client, received, mut exit) = (
+        waiter.client,
+        waiter.run.received(),
+        waiter.printer.exit_code(),
+    );
     let others = selection
         .awaited
         .ranges()
         .flat_map(|range| received.absent_in(range));
-    exit = worse(exit, receiver.await_others(&others.collect()).await?);
+    exit = worse(
+        exit,
+        other_tasks::await_ends(client, &others.collect(), waiter.args).await?,
+    );
     exit = worse(exit, selection.report_missing());
     let Some((name, before)) = last_wait else {
         return Ok(exit);
@@ -117,3 +224,6 @@ fn worse(one: ExitCode, other: ExitCode) -> ExitCode {
         (one, _) => one,
     }
 }
+
+/// The time between two looks of `wait all` for tasks that were submitted meanwhile.
+const NEW_TASKS_INTERVAL: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use muster_report::live::tables::place_of;
 use muster_report::outcome::describe_failure;
 use serde_json::json;
 
-use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last, read_last};
+use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last};
 use crate::output::{shell_quote, stdout_error};
 
 /// The way in which a list is printed.
@@ -80,11 +80,10 @@ impl TaskFilter {
             None => TaskSelector::parse_at(text, master)?,
         };
         let ranges = selector.ranges(name)?;
-        let last = (selector == TaskSelector::Last).then(|| read_last(name));
         Ok(TaskFilter {
             ranges,
             property,
-            last: last.transpose()?,
+            last: selector.command(name)?,
         })
     }
 
@@ -326,7 +325,7 @@ fn table_line(record: &TaskRecord, blocked: Option<&WaitingQueue>) -> String {
         &escape_control(&place_of(record)),
         &seconds,
     ];
-    let mut command = escape_control(&shell_quote(&record.command));
+    let mut command = escape_control(&shell_quote(&record.shown_command()));
     if exit.is_none() && record.state == TaskState::Failed && record.failure.is_some() {
         command += &format!("  # {}", escape_control(&cause(record)));
     }
@@ -360,7 +359,7 @@ pub fn to_json(record: &TaskRecord) -> serde_json::Value {
         "attempts": record.attempts,
         "category": record.category,
         "retried_as": record.retried_as,
-        "command": shell_quote(&record.command),
+        "command": shell_quote(&record.shown_command()),
         "stderr": record.stderr,
     });
     if let Some(mixed) = record.mixed_input {
@@ -387,7 +386,7 @@ fn csv_cells(record: &TaskRecord) -> Vec<String> {
         seconds(record.ended_ms),
         record.wall.as_secs_f64().to_string(),
         record.attempts.to_string(),
-        csv::text_cell(shell_quote(&record.command)),
+        csv::text_cell(shell_quote(&record.shown_command())),
         csv::text_cell(record.category.clone()),
         seconds(record.submitted_ms),
         retried_as.unwrap_or_default(),

@@ -563,6 +563,17 @@ impl AttemptReport {
 }
 
 impl Outcome {
+    /// Returns whether bash has run its line for the default shell. For a task that has not started,
+    /// returns whether it `prefers_bash`.
+    pub fn is_in_bash(&self, prefers_bash: bool) -> bool {
+        match &self.kind {
+            OutcomeKind::Ran { ran, .. } if ran.measured.wall.0 > 0 => ran.ran_in_bash,
+            OutcomeKind::Ran { .. } | OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
+                prefers_bash
+            }
+        }
+    }
+
     /// An upper bound of its bytes on the wire.
     pub fn weight(&self) -> usize {
         let kind = match &self.kind {

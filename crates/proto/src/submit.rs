@@ -18,7 +18,7 @@ pub struct Signature(pub [u8; 16]);
 pub struct OutputDir {
     /// The absolute working directory of the submit.
     pub base: String,
-    /// The directory as it was given: absolute, or relative to `base`.
+    /// The directory as it was given: absolute, or relative to `base`. Empty if none was given.
     pub path: String,
     /// The submitting computer's signature of both. Only that computer uses an absolute path.
     pub signature: Signature,

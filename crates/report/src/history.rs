@@ -253,7 +253,7 @@ impl History {
                 "{}/{}: {}",
                 record.site,
                 record.host,
-                record.command.join(" ")
+                record.shown_command().join(" ")
             );
             self.slowest.push(Reverse((wall_ms, record.task.0, what)));
             if self.slowest.len() > SLOWEST_MAX {

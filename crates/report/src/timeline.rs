@@ -36,7 +36,7 @@ impl Timeline {
                 "task": record.task.0,
                 "state": record.state,
                 "attempts": record.attempts,
-                "command": record.command.join(" "),
+                "command": record.shown_command().join(" "),
             },
         });
         let runs = self.runs.entry((record.site, record.host)).or_default();

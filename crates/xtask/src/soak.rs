@@ -31,13 +31,17 @@ pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCod
     suite::finish(&steps, &runner, ended.map(|()| summary.to_owned()))
 }
 
-/// Runs 500 sequences of each model of the user's side: resumes, waits and retries, and keys.
+/// Runs 500 sequences of each model of the user's side: resumes, waits and retries, keys, studies.
 pub fn run_models() -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
     let mut command = cargo::command(&["test", "--workspace", "--lib", "_model::u2_"]);
     runner.set_variables(command.env("MUSTER_SOAK", "resume"));
-    let keys = ["crates/python/tests/test_keys_model.py", "--sequences=500"];
+    let keys = [
+        "crates/python/tests/test_keys_model.py",
+        "crates/python/tests/test_studies_model.py",
+        "--sequences=500",
+    ];
     let ended = suite::build_artifacts(&mut steps)
         .and_then(|()| steps.run("resume", &mut command))
         .and_then(|()| python::test_selection(&mut steps, &runner, &keys));

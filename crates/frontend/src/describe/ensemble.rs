@@ -96,6 +96,8 @@ pub struct Ensemble {
     /// The inputs that bypass the stores, if the workers belong to this command.
     direct_inputs: Option<Mutex<DirectInputs>>,
     inputs: Vec<InputOption>,
+    /// The inputs that are declared for tasks in place. They are compared, and not sent.
+    inputs_in_place: Vec<InputOption>,
     outputs: Vec<OutputOption>,
     /// The name and the place of each `--output-to`.
     destinations: Vec<[PlaceholderText; 2]>,
@@ -178,6 +180,7 @@ impl Ensemble {
             site_inputs: Mutex::default(),
             direct_inputs: None,
             inputs: input_options(spec, &sources),
+            inputs_in_place: Vec::new(),
             outputs: output_options(spec, &sources),
             destinations: options::destination_options(spec, &sources),
             own_environment: own_variables(spec, &sources, true).collect(),
@@ -198,6 +201,9 @@ impl Ensemble {
             submitted_count: 0,
             sources,
         };
+        if ensemble.in_place().is_some() {
+            ensemble.inputs_in_place = std::mem::take(&mut ensemble.inputs);
+        }
         ensemble.check_row_requests()?;
         let mut named = ensemble.find_shared_files(&command.given);
         named.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
@@ -288,6 +294,21 @@ impl Ensemble {
     /// Returns the hosts, workers and sites at which its tasks do not run.
     pub fn excluded(&self) -> &[String] {
         &self.settings.excluded
+    }
+
+    /// Returns the number of its tasks that may run at once.
+    pub fn running_max(&self) -> Option<u32> {
+        self.settings.running_max
+    }
+
+    /// Returns whether it has no arguments, and therefore one task.
+    pub fn is_single(&self) -> bool {
+        self.sources.is_empty()
+    }
+
+    /// Returns whether it had any task before some were left out.
+    pub(crate) fn has_rows(&self) -> bool {
+        self.sources.unselected_len() > 0
     }
 
     /// Lets at most so many of its tasks run at once.

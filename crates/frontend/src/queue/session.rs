@@ -8,6 +8,7 @@ use std::time::Duration;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::outcome::Failure;
+use muster_proto::task::Template;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup};
 use muster_proto::{Digest, TaskId};
@@ -25,6 +26,7 @@ use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, TaskError,
 };
 use crate::describe::url_inputs::UrlInputs;
+use crate::records::signer::Signer;
 use crate::submit::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, InputGroups};
 use crate::submit::send_inputs::send_inputs;
 use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, TaskRange, to_ranges};
@@ -38,6 +40,8 @@ pub(super) struct QueueSession<'a> {
     master_use: MasterUse,
     has_dormant_tasks: bool,
     receiver: OutcomeReceiver,
+    /// Signs the directory of tasks, at a master whose results a `muster wait` may take.
+    signer: Option<Signer>,
 }
 
 /// The position at which the next submit continues.
@@ -64,6 +68,9 @@ impl QueueSession<'_> {
             inputs: options.inputs,
             url_inputs: options.url_inputs,
             master_use: options.master_use,
+            signer: (options.master_use == MasterUse::Shared)
+                .then(Signer::open)
+                .and_then(Result::ok),
             has_dormant_tasks,
             receiver: OutcomeReceiver::new(options.streams_dir),
         }
@@ -402,10 +409,18 @@ impl QueueSession<'_> {
             };
             return self.client.submit_rows(&template, tasks).await;
         }
+        let here = self
+            .signer
+            .as_ref()
+            .and_then(|signer| Some((signer, std::env::current_dir().ok()?)));
+        let origin = here.map(|(signer, here)| signer.output_dir(&here, String::new()));
         let groups = batch.chunk_by(has_same_template).map(|tasks| TaskGroup {
-            template: Arc::new(match tasks[0].key {
-                Some(_) => in_keyed_submit(&tasks[0].template),
-                None => self.client.in_own_submit(&tasks[0].template),
+            template: Arc::new(Template {
+                output_dir: origin.clone(),
+                ..match tasks[0].key {
+                    Some(_) => in_keyed_submit(&tasks[0].template),
+                    None => self.client.in_own_submit(&tasks[0].template),
+                }
             }),
             tasks: bodies(tasks),
             keys: tasks.iter().filter_map(work_key).collect(),

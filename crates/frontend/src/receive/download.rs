@@ -2,25 +2,21 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{
     CapturedStream, DropReason, Outcome, OutcomeKind, ReturnedFile, RunResult,
 };
 use muster_proto::task::FileRef;
 use muster_proto::{RelPath, TaskId, os_text};
-use muster_store::{Durability, FileError};
+use muster_store::Durability;
 use muster_transfer::store_handle::blocking;
-use muster_transport::clock::wall_ms;
 
 use crate::connect::client::write_files::path_of;
 use crate::receive::destinations::Destinations;
 use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 use crate::receive::unpack_results::{Unpacked, UnpackedFile, unpack_results};
-use crate::records::dirs;
 use crate::{Client, ClientError, DownloadTarget, ResultFile, StreamContents};
 
 /// The standard streams of a task.
@@ -196,106 +192,6 @@ async fn unpack(
         packed: unpacked.files,
         packed_entries: unpacked.entries,
         ..TaskStreams::default()
-    }
-}
-
-/// Results that could not be placed where they belong.
-#[derive(Clone, Debug, Default)]
-pub struct KeptResults {
-    /// The directory in which they are kept instead.
-    pub dir: PathBuf,
-    /// Their number.
-    pub count: u32,
-    /// The first, where it should be, and why it is not.
-    pub first: Option<(PathBuf, String)>,
-    /// Results that the master has lost.
-    pub lost: Vec<UnplacedResult>,
-    /// Results that could not be kept either. Their outcomes must not be marked as delivered.
-    pub undelivered: Vec<UnplacedResult>,
-}
-
-impl KeptResults {
-    /// Whether every result is in its place.
-    pub fn is_empty(&self) -> bool {
-        self.count == 0 && self.lost.is_empty() && self.undelivered.is_empty()
-    }
-
-    /// Takes the results that could not be placed, and downloads them to a directory of Muster's,
-    /// each below its task's name. Call it before their outcomes are marked as delivered.
-    ///
-    /// # Errors
-    /// There is no such directory, or the master cannot be reached or refuses.
-    pub async fn keep(
-        &mut self,
-        client: &Client,
-        places: &ResultPlaces,
-    ) -> Result<(), CommandError> {
-        // They stay noted until the end, because an interrupt may end this function early.
-        let mut unplaced = Vec::new();
-        places.note(|notes| unplaced.clone_from(&notes.unplaced));
-        let kept = Arc::new(ResultPlaces::default());
-        for result in unplaced {
-            if result.is_lost {
-                self.lost.push(result);
-                continue;
-            }
-            if self.count == 0 {
-                self.dir = dirs::data()?.join("results").join(wall_ms().to_string());
-            }
-            let dir = self.dir.join(result.task.to_string());
-            client
-                .get_results(
-                    &dir,
-                    &kept,
-                    std::slice::from_ref(&result.file),
-                    client.durability(),
-                )
-                .await?;
-            if kept.take_unplaced().is_empty() {
-                self.count += 1;
-                self.first.get_or_insert((result.path, result.error));
-            } else {
-                self.undelivered.push(result);
-            }
-        }
-        places.take_unplaced();
-        Ok(())
-    }
-
-    /// Returns the tasks whose outcomes may be marked as delivered.
-    pub fn deliverable(&self, outcomes: &[Outcome]) -> Vec<TaskId> {
-        let undelivered: BTreeSet<TaskId> = self.undelivered.iter().map(|it| it.task).collect();
-        outcomes
-            .iter()
-            .map(|it| it.task)
-            .filter(|task| !undelivered.contains(task))
-            .collect()
-    }
-
-    /// Checks that each result that the master has is stored here.
-    ///
-    /// # Errors
-    /// The first that is not.
-    pub fn check_stored(&self, client: &Client) -> Result<(), FileError> {
-        let Some(UnplacedResult {
-            task, path, error, ..
-        }) = self.undelivered.first()
-        else {
-            return Ok(());
-        };
-        let advice = match client.durability() {
-            Durability::Synced => format!(
-                "The master keeps the result; when there is room, `muster wait {}` brings it",
-                task.0
-            ),
-            Durability::Unsynced => {
-                "When there is room, --resume-failed runs the task again".to_owned()
-            }
-        };
-        Err(FileError::new(
-            path,
-            std::io::Error::other(format!("{error}. {advice}")),
-        ))
     }
 }
 

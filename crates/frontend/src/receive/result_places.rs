@@ -1,12 +1,8 @@
-//! Where the results of one command go. No result overwrites another, nor what the user has changed meanwhile.
+//! Chooses the names under which the results of one command are placed.
 //!
-//! The records say which task a file has come from. The file of an unsuccessful task gives way to
-//! that of its repeat, and of two results the one of the later run has the name.
-//!
-//! The downloader asks `ResultPlaces::choose` for the name of each file. That looks first at what
-//! this command has written. For other files, `protects` compares the file's change time with the
-//! time of the submit, and its contents with the deliveries in the records. The loser of a conflict
-//! gets its task as a suffix, as in `result.txt.t2`, and a note for the user.
+//! The downloader asks `ResultPlaces::choose` for each file. That finds out what has the name now,
+//! from this command's own results and from the records, and lets `replacement` decide. The loser of
+//! a conflict gets its task as a suffix, as in `result.txt.t2`, and a note for the user.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -20,6 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use muster_proto::{Digest, TaskId};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 
+use super::replacement::{ExistingFile, Provenance, TaskOrigin, Verdict, decide, is_later};
 use crate::ResultFile;
 use crate::records::deliveries::{Deliveries, Delivery, ResultSource};
 use crate::records::dirs;
@@ -45,7 +42,7 @@ pub type FileTime = (i64, i64);
 
 #[derive(Debug, Default)]
 struct Placed {
-    /// The tasks whose results come next, if an earlier command has submitted them.
+    /// The tasks whose results come next.
     origins: HashMap<TaskId, TaskOrigin>,
     /// The deliveries since a time in milliseconds since 1970, once they are needed.
     deliveries: Option<(u64, Deliveries)>,
@@ -53,42 +50,21 @@ struct Placed {
     written: HashMap<PlaceKey, Written>,
     /// The generation before `written`. Files of still older ones are protected by their times.
     older: HashMap<PlaceKey, Written>,
-    /// The paths of each task's results since these were last taken, each with its short digest.
-    files: HashMap<TaskId, Vec<(PathBuf, u64)>>,
+    /// The paths of each task's results since these were last taken.
+    files: HashMap<TaskId, Vec<PlacedFile>>,
     notes: ResultNotes,
 }
 
-/// What is known of a task that an earlier command has submitted.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct TaskOrigin {
-    /// The time of its submit. Its results replace no file that the user has changed since.
-    pub submitted: Option<FileTime>,
-    /// Its place in a recorded run, and the start of that in milliseconds since 1970.
-    pub recorded: Option<(ResultSource, u64)>,
-    /// Where it was submitted.
-    pub provenance: Provenance,
+/// A result that was written.
+#[derive(Clone, Debug)]
+pub struct PlacedFile {
+    /// Its path.
+    pub path: PathBuf,
+    /// The first 64 bits of its digest; 0 for a directory.
+    pub digest: u64,
+    /// Its own name, if a file that is no result of this command has kept that.
+    pub wanted: Option<PathBuf>,
 }
-
-/// Where a task was submitted. This decides which files its results replace.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Provenance {
-    /// On this computer, for the directory that receives its results.
-    #[default]
-    Here,
-    /// In another directory. It replaces only earlier results from there.
-    OtherDirectory,
-    /// By a program or on another computer. It replaces older files, and moves results of runs aside.
-    Foreign {
-        /// Whether it has succeeded.
-        has_succeeded: bool,
-    },
-    /// By the retry of a foreign task. The age of its inputs is unknown, so it replaces no file.
-    ForeignRetry,
-}
-
-const FOREIGN_SUCCESS: Provenance = Provenance::Foreign {
-    has_succeeded: true,
-};
 
 #[derive(Clone, Copy, Debug)]
 struct Written {
@@ -101,6 +77,8 @@ struct Written {
 /// A directory's device and inode, and a name in it.
 type PlaceKey = (u64, u64, Vec<u8>);
 
+/// Replaced files that are named.
+const REPLACED_NAMES_MAX: usize = 5;
 /// Results in one generation of [`Placed`]: about 20 MB.
 const GENERATION_RESULTS_MAX: usize = 100_000;
 
@@ -109,6 +87,8 @@ const GENERATION_RESULTS_MAX: usize = 100_000;
 pub struct ResultNotes {
     /// Results beside a file of the same name, and why.
     pub apart: Vec<RenamedResult>,
+    /// The number of files that results of programs or other computers have replaced, and the first.
+    pub replaced: (usize, Vec<PathBuf>),
     /// Results that could not be placed.
     pub unplaced: Vec<UnplacedResult>,
     /// Sockets, pipes, devices, and links that lead out of a task's directory.
@@ -143,14 +123,8 @@ pub enum ApartReason {
     OtherDirectory,
     /// The task has no record, so the file of this name may be the better result.
     UnknownOrigin,
-}
-
-/// What happens if a result finds a file of its name.
-enum Conflict {
-    /// The file stays, and the result gets another name.
-    Stays(ApartReason),
-    /// The file is an outdated result of this task, and gets another name.
-    Moves(TaskId),
+    /// The task was interrupted, and the file of this name is a complete result.
+    Interrupted,
 }
 
 /// A result that could not be placed.
@@ -201,15 +175,19 @@ impl ResultPlaces {
         self.lock().origins = origins;
     }
 
-    /// Removes and returns the paths of a task's results, each with its short digest.
-    pub fn take_files(&self, task: TaskId) -> Vec<(PathBuf, u64)> {
+    /// Removes and returns the paths of a task's results.
+    pub fn take_files(&self, task: TaskId) -> Vec<PlacedFile> {
         self.lock().files.remove(&task).unwrap_or_default()
     }
 
     /// Notes a directory that a task has returned. Its digest is 0.
     pub(crate) fn add_directory(&self, task: TaskId, path: PathBuf) {
         if self.is_for_command {
-            self.lock().files.entry(task).or_default().push((path, 0));
+            self.lock().files.entry(task).or_default().push(PlacedFile {
+                path,
+                digest: 0,
+                wanted: None,
+            });
         }
     }
 
@@ -248,38 +226,30 @@ impl ResultPlaces {
         if self.since.is_some() && placed.written.len() >= GENERATION_RESULTS_MAX {
             placed.older = std::mem::take(&mut placed.written);
         }
-        let origin = placed.origins.get(&task).copied().unwrap_or_default();
-        let source = origin.recorded.map(|(source, _)| source);
-        let own = key(name);
-        let conflict = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
-            Some(other) => match other.source.zip(source) {
-                // A repeated download, or equal contents: replacing the file loses nothing.
-                _ if other.task == task || other.digest == digest => None,
-                Some((it, next)) if it.gives_way_to(next) => None,
-                Some((it, next)) if it.is_outdated_by(next) => Some(Conflict::Moves(it.task)),
-                None if [other.provenance, origin.provenance] == [FOREIGN_SUCCESS; 2]
-                    && other.task < task =>
-                {
-                    Some(Conflict::Moves(other.task))
-                }
-                Some(_) | None => Some(Conflict::Stays(ApartReason::SameName(other.task))),
-            },
-            None => {
-                let origin = TaskOrigin {
-                    submitted: origin.submitted.into_iter().chain(self.since).min(),
-                    ..origin
-                };
-                placed.protects(dir, name, path, origin, digest)
-            }
+        let mut origin = placed.origins.get(&task).copied().unwrap_or_default();
+        origin.submitted = origin.submitted.into_iter().chain(self.since).min();
+        let (source, own) = (origin.recorded.map(|(source, _)| source), key(name));
+        let existing = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
+            // A repeated download, or equal contents: replacing the file loses nothing.
+            Some(other) if other.task == task || other.digest == digest => None,
+            Some(other) => Some(ExistingFile::JustPlaced(
+                other.task,
+                other.source,
+                other.provenance,
+            )),
+            None => placed.examine(dir, name, path, origin, digest),
         };
-        let reason = match conflict {
-            Some(Conflict::Stays(reason)) => Some(reason),
-            Some(Conflict::Moves(outdated)) => {
-                placed.move_apart(dir, name, path, outdated)?;
-                None
+        let mut reason = None;
+        match existing.map_or(Verdict::Replace, |file| decide(task, origin, file)) {
+            Verdict::Keep(why) => reason = Some(why),
+            Verdict::MoveAside(outdated) => placed.move_apart(dir, name, path, outdated)?,
+            Verdict::ReplaceAndName => {
+                let (count, first) = &mut placed.notes.replaced;
+                first.extend((first.len() < REPLACED_NAMES_MAX).then(|| path.to_owned()));
+                *count += 1;
             }
-            None => None,
-        };
+            Verdict::Replace => {}
+        }
         let mut name = name.to_vec();
         let wanted = path;
         let mut path = path.to_owned();
@@ -304,11 +274,15 @@ impl ResultPlaces {
                 reason,
             });
         }
-        placed
-            .files
-            .entry(task)
-            .or_default()
-            .push((path, short_contents(digest)));
+        let is_displaced = !matches!(
+            reason,
+            None | Some(ApartReason::SameName(_) | ApartReason::Interrupted)
+        );
+        placed.files.entry(task).or_default().push(PlacedFile {
+            path,
+            digest: short_contents(digest),
+            wanted: is_displaced.then(|| wanted.to_owned()),
+        });
         Ok(name)
     }
 
@@ -341,72 +315,50 @@ impl Placed {
         Ok(())
     }
 
-    /// Returns the conflict with a file that this command has not written, unless that is replaced.
-    fn protects(
+    /// Finds out what a file is that this command has not written. Returns none if there is no file,
+    /// or if nothing speaks against replacing it.
+    fn examine(
         &mut self,
         dir: BorrowedFd<'_>,
         name: &[u8],
         path: &Path,
         origin: TaskOrigin,
         digest: Digest,
-    ) -> Option<Conflict> {
+    ) -> Option<ExistingFile> {
         let there = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
         let is_changed = origin
             .submitted
             .is_some_and(|since| change_time(&there) > since);
-        let source = origin.recorded.map(|(source, _)| source);
-        let since_ms = match origin.provenance {
-            Provenance::Here => origin.recorded.map(|(_, ms)| ms),
-            Provenance::OtherDirectory | Provenance::Foreign { .. } => Some(0),
-            Provenance::ForeignRetry => None,
-        };
-        let earlier = since_ms.map_or(&[][..], |ms| self.deliveries_to(path, ms));
-        let is_later = |it: &Delivery| {
-            source.is_some_and(|own| {
-                ResultSource {
-                    has_succeeded: true,
-                    ..own
-                }
-                .is_outdated_by(it.source)
-            })
-        };
-        let may_conflict = match origin.provenance {
-            Provenance::Here => earlier.iter().any(is_later),
-            Provenance::Foreign { .. } => earlier.iter().any(|it| it.source.has_succeeded),
-            Provenance::OtherDirectory | Provenance::ForeignRetry => true,
-        };
-        // The usual case is decided without reading the file.
-        if !is_changed && !may_conflict {
-            return None;
+        // The usual case is decided without reading the file or old records.
+        if !is_changed && !origin.is_interrupted && origin.provenance == Provenance::Here {
+            let (own, started_ms) = origin.recorded?;
+            self.deliveries_to(path, started_ms)
+                .iter()
+                .find(|delivery| is_later(delivery.source, own))?;
         }
         let contents = read_digest(dir, name, &there);
         if contents == Some(digest) {
             return None;
         }
-        // A delivery explains the file only if the file still has the delivered contents.
-        let delivery = earlier
+        // A delivery explains the file if the contents are the same, whatever `chmod` or `touch` did.
+        let delivery = self
+            .deliveries_to(path, 0)
             .iter()
-            .rfind(|it| contents.map(short_contents) == Some(it.digest));
-        let success = delivery.map(|it| it.source).filter(|it| it.has_succeeded);
-        let stays = |reason| Some(Conflict::Stays(reason));
-        match (origin.provenance, delivery.zip(source)) {
-            (Provenance::ForeignRetry, _) => stays(ApartReason::UnknownOrigin),
-            (_, Some((delivery, _))) if is_later(delivery) => stays(ApartReason::LaterRun),
-            (Provenance::OtherDirectory, Some((_, own)))
-                if success.is_some_and(|it| it.directory != own.directory) =>
-            {
-                stays(ApartReason::OtherDirectory)
-            }
-            (_, Some((delivery, own))) if delivery.source.is_outdated_by(own) => {
-                is_changed.then_some(Conflict::Moves(delivery.source.task))
-            }
-            (_, Some((delivery, own))) if delivery.source.gives_way_to(own) => None,
-            _ if is_changed => stays(ApartReason::ChangedMeanwhile),
-            (Provenance::OtherDirectory, None) => stays(ApartReason::OtherDirectory),
-            (FOREIGN_SUCCESS, _) => success.map(|it| Conflict::Moves(it.task)),
-            (Provenance::Foreign { .. }, _) => success.and(stays(ApartReason::UnknownOrigin)),
-            (Provenance::Here | Provenance::OtherDirectory, _) => None,
-        }
+            .rfind(|delivery| contents.map(short_contents) == Some(delivery.digest));
+        Some(delivery.map_or(
+            ExistingFile::Unknown {
+                is_since_submit: is_changed,
+            },
+            |delivery| {
+                ExistingFile::Delivered {
+                    source: delivery.source,
+                    is_since_submit: is_changed
+                        && origin
+                            .submitted
+                            .is_some_and(|since| !is_after(since, delivery.at_ms)),
+                }
+            },
+        ))
     }
 
     /// Returns what the records that have grown since a time say of a path. Without them, files are

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::TaskId;
 
-use super::run_record::{RunEntry, RunRecord, TaskEntry, run_numbers};
+use super::run_record::{RunEntry, RunRecord, RunStart, TaskEntry, run_numbers};
 use crate::FileError;
 
 /// The task that a result comes from.
@@ -49,6 +49,8 @@ pub struct Delivery {
     pub source: ResultSource,
     /// The first 64 bits of the digest of its contents.
     pub digest: u64,
+    /// The time of its delivery, in milliseconds since 1970.
+    pub at_ms: u64,
     /// All files of an unsuccessful task, each with its digest.
     pub together: Arc<[(PathBuf, u64)]>,
 }
@@ -76,31 +78,32 @@ impl Deliveries {
             let Some(mut record) = RunRecord::open(state, number)?.filter(&is_wanted) else {
                 continue;
             };
-            while let Some(entry) = record.next_entry()? {
+            let start = record.start.clone();
+            record.read_entries(&mut |entry| {
                 if let RunEntry::Task(task) = entry {
-                    found.add(&record, &task);
+                    found.add(number, &start, &task);
                 }
-            }
+            })?;
         }
         Ok(found)
     }
 
-    fn add(&mut self, record: &RunRecord, task: &TaskEntry) {
+    fn add(&mut self, run: u64, start: &RunStart, task: &TaskEntry) {
         let source = ResultSource {
-            run: record.number,
+            run,
             number: task.number,
             task: task.task,
             has_succeeded: task.failure.is_none(),
-            directory: record.start.directory_digest(),
+            directory: start.directory_digest(),
         };
         let files = task
             .delivered
             .iter()
-            .map(|(path, digest)| (record.start.locate(path), *digest));
+            .map(|(path, digest)| (start.locate(path), *digest));
         let files = Vec::from_iter(files);
         let together: Arc<[_]> = if source.has_succeeded {
-            let successes = self.successes.entry(record.start.directory.clone());
-            successes.or_default().insert(task.identity, record.number);
+            let successes = self.successes.entry(start.directory.clone());
+            successes.or_default().insert(task.identity, run);
             Arc::default()
         } else {
             files.as_slice().into()
@@ -111,6 +114,7 @@ impl Deliveries {
                 source,
                 digest,
                 together,
+                at_ms: task.delivered_ms,
             });
         }
     }

@@ -1,40 +1,31 @@
-//! What the recorded runs of one directory have done last with each task.
+//! What the recorded runs of one directory have done with each task, and which files they wrote.
 
-use crate::receive::result_places::{FileTime, is_after};
-use muster_proto::TaskId;
-use std::collections::{HashMap, HashSet};
-use std::os::unix::fs::FileExt;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::{fs::File, io};
+use std::sync::Arc;
 
-use super::run_record::{RunEntry, RunRecord, RunStart, TaskEntry, run_numbers};
+use muster_proto::TaskId;
+
+use super::fingerprint::{Directories, FileSet, InputsByPath, Touch, TouchedFile};
+use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry, run_numbers};
 use crate::FileError;
 use crate::describe::ensemble::short_digest;
-use crate::describe::sandbox_path::local_path;
+use crate::receive::result_places::FileTime;
 
-/// The last state of each task, by its identity.
+/// The history of the tasks of one directory.
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
-    tasks: HashMap<u64, RecordedTask>,
+    /// The runs, oldest first.
+    pub runs: Vec<EarlierRun>,
+    /// The tasks, by their identities.
+    pub tasks: BTreeMap<u64, TaskHistory>,
+    /// The directories that were inputs.
+    pub directories: Directories,
+    /// The numbers that tasks have had in their runs.
+    pub numbers: HashSet<u64>,
     /// Whether the last task with a command line has succeeded, by the digest of that line.
     commands: HashMap<u64, bool>,
-    /// The last delivery to a path, by the digest of the path.
-    contents: HashMap<u64, LastDelivery>,
-    /// The numbers under which tasks have ended.
-    numbers: HashSet<u64>,
-    /// For each successful retry, by its run and task, the task that had failed first.
-    retried: HashMap<(usize, TaskId), TaskId>,
-    /// The runs, oldest first.
-    runs: Vec<EarlierRun>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct LastDelivery {
-    digest: u64,
-    /// The index of its run.
-    run: usize,
-    task: TaskId,
-    at_ms: u64,
+    writes: HashMap<String, Vec<Write>>,
 }
 
 /// A recorded run.
@@ -48,17 +39,63 @@ pub struct EarlierRun {
     pub start: RunStart,
     /// Whether its command is still running.
     pub is_running: bool,
-    /// The time of its last delivery in milliseconds since 1970.
-    delivered_ms: u64,
+    /// The end of its last task, in milliseconds since 1970.
+    pub ended_ms: u64,
+    /// The files that its tasks share, by the time at which a retry has read them.
+    pub shared: HashMap<Option<FileTime>, FileSet>,
 }
 
-/// The last entry for a task.
-#[derive(Debug)]
-pub struct RecordedTask {
+/// What has happened to the tasks of one identity. Runs are indices into [`EarlierRuns::runs`].
+#[derive(Debug, Default)]
+pub struct TaskHistory {
+    /// The last end that still counts, with the submit that has led to it.
+    pub end: Option<(TaskEntry, Submitted)>,
+    /// A later submit whose result has not arrived.
+    pub open: Option<Submitted>,
+    /// The last submit, whatever has become of it.
+    pub last: Option<Submitted>,
+    /// A later run that was going to run the task.
+    pub wanted_by: Option<usize>,
+    /// The runs that have submitted it.
+    pub runs: Vec<usize>,
+    /// The first submit since the last end. Files that were not there then come from the task.
+    first_open: Option<Submitted>,
+}
+
+/// One submit of a task.
+#[derive(Clone, Debug)]
+pub struct Submitted {
     /// The index of its run.
-    run: usize,
-    /// Its end, without the command; `None` while it is open.
-    pub end: Option<TaskEntry>,
+    pub run: usize,
+    /// The task as it was submitted, without its command.
+    pub planned: Arc<PlannedTask>,
+}
+
+/// One change of a file by a recorded run.
+#[derive(Clone, Copy, Debug)]
+pub struct Write {
+    /// The index of the run.
+    pub run: usize,
+    /// The identity of the task, unless all tasks of the run share the file.
+    pub identity: Option<u64>,
+    /// The number of the task at the master, and that of the first task that it has repeated.
+    pub tasks: [TaskId; 2],
+    /// The fingerprint afterwards.
+    pub fingerprint: u64,
+    /// How the file relates to the task's inputs.
+    pub touch: Touch,
+}
+
+/// The state of reading one record.
+#[derive(Default)]
+struct Reading {
+    planned: HashMap<(u64, Option<FileTime>), Arc<PlannedTask>>,
+    /// The identities of the tasks, in the order of their submits.
+    order: Vec<u64>,
+    /// The first task that has ended under each number.
+    first_ends: HashMap<u64, TaskId>,
+    /// The shared files of an earlier run of the same command that was killed.
+    before_kill: Option<InputsByPath>,
 }
 
 impl EarlierRuns {
@@ -69,8 +106,9 @@ impl EarlierRuns {
     pub fn read(state: &Path, directory: &str) -> Result<EarlierRuns, FileError> {
         let mut earlier = EarlierRuns::default();
         for number in run_numbers(state) {
-            let record = RunRecord::open(state, number)?;
-            if let Some(record) = record.filter(|it| it.start.directory == directory) {
+            if let Some(record) =
+                RunRecord::open(state, number)?.filter(|record| record.start.directory == directory)
+            {
                 earlier.add_run(record)?;
             }
         }
@@ -78,86 +116,191 @@ impl EarlierRuns {
     }
 
     fn add_run(&mut self, mut record: RunRecord) -> Result<(), FileError> {
-        let (run, mut delivered_ms) = (self.runs.len(), 0);
-        if record.start.replaces_earlier && !record.start.job_log.is_empty() {
-            let is_replaced =
-                |it: &&mut RecordedTask| self.runs[it.run].start.job_log == record.start.job_log;
-            for task in self.tasks.values_mut().filter(is_replaced) {
-                *task = RecordedTask { run, end: None };
-            }
-        }
-        let mut failed = HashMap::new();
-        while let Some(entry) = record.next_entry()? {
-            match entry {
-                RunEntry::Open(identities) => {
-                    let open = identities
-                        .into_iter()
-                        .map(|it| (it, RecordedTask { run, end: None }));
-                    self.tasks.extend(open);
-                }
-                RunEntry::Planned(task) => drop(
-                    self.tasks
-                        .insert(task.identity, RecordedTask { run, end: None }),
-                ),
-                RunEntry::Task(task) => {
-                    delivered_ms = task.delivered_ms.max(delivered_ms);
-                    if task.failure.is_some() {
-                        failed.entry(task.number).or_insert(task.task);
-                    } else if let Some(first) = failed.remove(&task.number) {
-                        self.retried.insert((run, task.task), first);
-                    }
-                    self.add_task(run, task);
-                }
-                RunEntry::Exit(_) => {}
+        let (run, start) = (self.runs.len(), record.start.clone());
+        if start.replaces_earlier && !start.job_log.is_empty() {
+            for task in self.tasks.values_mut() {
+                task.end.take_if(|(_, submitted)| {
+                    self.runs[submitted.run].start.job_log == start.job_log
+                });
             }
         }
         self.runs.push(EarlierRun {
             number: record.number,
             path: record.path().to_owned(),
             is_running: record.is_running,
-            delivered_ms,
-            start: record.start,
+            ended_ms: 0,
+            shared: HashMap::new(),
+            start,
         });
+        let mut reading = Reading::default();
+        record.read_entries(&mut |entry| self.add_entry(run, entry, &mut reading))?;
+        // A killed command could not record which tasks its own workers had started.
+        let is_open = |identity: &&u64| self.tasks[*identity].open.is_some();
+        let started = reading
+            .order
+            .iter()
+            .filter(is_open)
+            .take(record.start.own_slots as usize);
+        for identity in BTreeSet::from_iter(started.copied()) {
+            self.tasks.entry(identity).or_default().end = None;
+        }
         Ok(())
     }
 
-    fn add_task(&mut self, run: usize, mut task: TaskEntry) {
-        let delivered = task.delivered.iter();
-        self.contents.extend(delivered.map(|(path, digest)| {
-            (
-                short_digest(path),
-                LastDelivery {
-                    digest: *digest,
-                    run,
-                    task: task.task,
-                    at_ms: task.delivered_ms,
-                },
-            )
-        }));
-        let command = short_digest(&std::mem::take(&mut task.command));
-        if !task.is_cancelled {
-            self.commands.insert(command, task.failure.is_none());
-            self.numbers.insert(task.number);
+    fn add_entry(&mut self, run: usize, entry: RunEntry, reading: &mut Reading) {
+        match entry {
+            RunEntry::Open(identities) => identities
+                .into_iter()
+                .for_each(|identity| self.want(run, identity)),
+            RunEntry::Planned(mut planned) => {
+                self.want(run, planned.identity);
+                self.numbers.insert(planned.number);
+                planned.command = String::new();
+                let (task, planned) = (
+                    self.tasks.entry(planned.identity).or_default(),
+                    Arc::new(planned),
+                );
+                reading.order.push(planned.identity);
+                reading
+                    .planned
+                    .insert((planned.number, planned.read_at), Arc::clone(&planned));
+                if let Some(killed) = task
+                    .first_open
+                    .as_ref()
+                    .filter(|_| reading.before_kill.is_none())
+                {
+                    reading.before_kill = self.runs[killed.run]
+                        .shared
+                        .get(&None)
+                        .map(InputsByPath::of);
+                }
+                task.open = Some(Submitted { run, planned });
+                task.first_open = task.first_open.take().or_else(|| task.open.clone());
+                task.last.clone_from(&task.open);
+                task.runs.push(run);
+            }
+            RunEntry::Withdrawn(identity) => {
+                let task = self.tasks.entry(identity).or_default();
+                task.open = None;
+                task.first_open.take_if(|first| first.run == run);
+            }
+            RunEntry::Directory(fingerprint, listing) => {
+                drop(self.directories.insert(fingerprint, listing))
+            }
+            RunEntry::Shared(read_at, files) => drop(self.runs[run].shared.insert(read_at, files)),
+            RunEntry::Touched(mut files) => {
+                self.mark_leftovers(&mut files, reading.before_kill.as_ref());
+                self.add_writes(run, None, [TaskId(0); 2], &files);
+            }
+            RunEntry::Task(end) => self.add_end(run, end, reading),
+            RunEntry::Exit(_) => {}
         }
-        let (identity, end) = (task.identity, Some(task).filter(|it| !it.is_cancelled));
-        self.tasks.insert(identity, RecordedTask { run, end });
     }
 
-    /// Returns the last entry for the task of this identity, with its run.
-    pub fn task(&self, identity: u64) -> Option<(&RecordedTask, &EarlierRun)> {
-        self.tasks
-            .get(&identity)
-            .map(|task| (task, &self.runs[task.run]))
+    fn want(&mut self, run: usize, identity: u64) {
+        let task = self.tasks.entry(identity).or_default();
+        task.wanted_by = Some(run);
+        // Earlier releases have not recorded whether the repeat has started.
+        task.end.take_if(|_| !self.runs[run].start.has_fingerprints);
     }
 
-    /// Returns the number of identities.
-    pub fn task_count(&self) -> usize {
-        self.tasks.len()
+    fn add_end(&mut self, run: usize, mut end: TaskEntry, reading: &mut Reading) {
+        let planned = reading
+            .planned
+            .get(&(end.number, end.read_at))
+            .cloned()
+            .unwrap_or_default();
+        if let Some(task) = self
+            .tasks
+            .get_mut(&planned.identity)
+            .filter(|_| planned.identity != end.identity)
+        {
+            // The result has gone to another directory.
+            task.open = None;
+        }
+        let task = self.tasks.entry(end.identity).or_default();
+        let killed = task
+            .first_open
+            .take()
+            .filter(|first| first.run != run && self.runs[run].start.is_in_place);
+        let before = killed.and_then(|killed| {
+            let mut files = killed.planned.files.clone()?;
+            let shared = self.runs[killed.run]
+                .shared
+                .get(&None)
+                .filter(|_| self.runs[run].start.is_single);
+            files
+                .inputs
+                .extend(shared.iter().flat_map(|shared| shared.inputs.clone()));
+            Some(InputsByPath::of(&files))
+        });
+        if let Some((placed, _)) = task
+            .end
+            .take()
+            .filter(|(first, submitted)| first.kept.is_some() && submitted.run == run)
+        {
+            end.touched.extend(placed.touched);
+        }
+        self.mark_leftovers(&mut end.touched, before.as_ref());
+        let first = *reading.first_ends.entry(end.number).or_insert(end.task);
+        self.add_writes(run, Some(end.identity), [end.task, first], &end.touched);
+        self.runs[run].ended_ms = self.runs[run].ended_ms.max(end.ended_ms);
+        let command = short_digest(&std::mem::take(&mut end.command));
+        if !end.is_cancelled {
+            self.commands.insert(command, end.failure.is_none());
+            self.numbers.insert(end.number);
+        }
+        let task = self.tasks.entry(end.identity).or_default();
+        task.runs
+            .extend((task.runs.last() != Some(&run)).then_some(run));
+        task.open
+            .take_if(|open| open.run < run || open.planned.read_at <= end.read_at);
+        task.wanted_by = end.is_cancelled.then_some(run);
+        task.end = (!end.is_cancelled).then_some((end, Submitted { run, planned }));
     }
 
-    /// Iterates over the numbers under which tasks have ended.
-    pub fn numbers(&self) -> impl Iterator<Item = u64> {
-        self.numbers.iter().copied()
+    /// Takes those files for results that did not exist `before` an attempt that was killed.
+    fn mark_leftovers(&self, files: &mut [TouchedFile], before: Option<&InputsByPath>) {
+        for file in files {
+            if before.is_some_and(|before| before.find(&self.directories, &file.path).is_none()) {
+                file.touch = Touch::Written;
+            }
+        }
+    }
+
+    fn add_writes(
+        &mut self,
+        run: usize,
+        identity: Option<u64>,
+        tasks: [TaskId; 2],
+        files: &[TouchedFile],
+    ) {
+        for TouchedFile {
+            path,
+            fingerprint,
+            touch,
+        } in files.iter().cloned()
+        {
+            let writes = self.writes.entry(path).or_default();
+            // A log file changes with every task. Its first and last changes in a run are enough.
+            if writes.len() > WRITES_PER_RUN_MAX
+                && writes[writes.len() - WRITES_PER_RUN_MAX].run == run
+            {
+                writes.pop();
+            }
+            writes.push(Write {
+                run,
+                identity,
+                tasks,
+                fingerprint,
+                touch,
+            });
+        }
+    }
+
+    /// Returns the changes of the file at a path, the oldest run first.
+    pub fn writes_to(&self, path: &str) -> &[Write] {
+        self.writes.get(path).map_or(&[], Vec::as_slice)
     }
 
     /// Returns whether the last ended task with this command line has succeeded, whatever its identity.
@@ -165,82 +308,14 @@ impl EarlierRuns {
         self.commands.get(&short_digest(&command)).copied()
     }
 
-    /// Returns whether an output of a task is gone or damaged, or a later run has replaced it.
-    pub fn has_lost_output(&self, task: &TaskEntry) -> bool {
-        let own_run = self.tasks.get(&task.identity).map(|it| it.run);
-        task.delivered
-            .iter()
-            .enumerate()
-            .any(|(at, (path, digest))| {
-                let last = self.contents.get(&short_digest(path));
-                last.is_some_and(|last| last.digest != *digest && Some(last.run) > own_run)
-                    || is_damaged(
-                        &local_path(path),
-                        task.delivered_bytes.get(at).copied().unwrap_or(0),
-                        *digest,
-                    )
-                    .unwrap_or(true)
-            })
-    }
-
-    /// Returns whether a predecessor has passed a file to a task, and the file here is that one. It
-    /// was `changed` last at this time.
-    pub fn was_passed(&self, task: &TaskEntry, path: &str, changed: FileTime) -> bool {
-        let found = self
-            .contents
-            .get(&short_digest(&path))
-            .zip(self.task(task.identity));
-        found.is_some_and(|(delivery, (own, run))| {
-            // A retry reads the result of its predecessor's earlier retry.
-            let follows_retry =
-                self.retried.contains_key(&(own.run, task.task)) && delivery.task < task.task;
-            let failed = self.retried.get(&(delivery.run, delivery.task));
-            let writers = [Some(&delivery.task), failed.filter(|_| follows_retry)];
-            let mut predecessors = run.start.predecessors.iter();
-            !self.runs[delivery.run].start.is_in_place
-                && predecessors.any(|(first, last)| {
-                    writers
-                        .iter()
-                        .flatten()
-                        .any(|it| (first..=last).contains(it))
-                })
-                && !is_after(changed, delivery.at_ms)
-        })
-    }
-
-    /// Returns whether the last delivery of a task's run was before a time.
-    pub fn has_ended_before(&self, task: &TaskEntry, time: FileTime) -> bool {
-        self.task(task.identity)
-            .is_some_and(|(_, run)| is_after(time, run.delivered_ms))
-    }
-
-    /// Returns the last run with this job log.
-    pub fn last_with(&self, job_log: &str) -> Option<&RunStart> {
-        self.runs
-            .iter()
-            .map(|run| &run.start)
-            .rfind(|start| start.job_log == job_log)
+    /// Returns the time at which the inputs of a task were read.
+    pub fn time_of(&self, submitted: &Submitted) -> FileTime {
+        submitted
+            .planned
+            .read_at
+            .unwrap_or(self.runs[submitted.run].start.file_time)
     }
 }
 
-/// Returns whether a delivered file looks as after a power cut: it is shorter, or its end has become
-/// zeros. Only then is it read as a whole, because the outputs of a run may be terabytes.
-fn is_damaged(path: &Path, bytes: u64, digest: u64) -> io::Result<bool> {
-    let found = path.symlink_metadata()?;
-    if !found.is_file() || found.len() != bytes || bytes == 0 {
-        return Ok(found.is_file() && found.len() < bytes);
-    }
-    let Ok(file) = File::open(path) else {
-        return Ok(false);
-    };
-    let mut end = vec![0; bytes.min(END_BYTES) as usize];
-    file.read_exact_at(&mut end, bytes.saturating_sub(END_BYTES))?;
-    if end.iter().any(|byte| *byte != 0) {
-        return Ok(false);
-    }
-    let hash = blake3::Hasher::new().update_reader(file)?.finalize();
-    Ok(super::run_record::short_contents(muster_proto::Digest(*hash.as_bytes())) != digest)
-}
-
-/// More than the zeros with which a tar archive ends.
-const END_BYTES: u64 = 16 << 10;
+/// The changes of one file by one run that are kept.
+const WRITES_PER_RUN_MAX: usize = 8;

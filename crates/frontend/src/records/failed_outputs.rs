@@ -21,7 +21,7 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
         return None;
     }
     let mut used = BTreeMap::new();
-    for input in TaskVersions::default().input_paths(ensemble) {
+    for input in TaskVersions::new(start).input_paths(ensemble) {
         let input = start.locate(&input);
         used.extend(
             failed
@@ -45,12 +45,13 @@ fn read(state: &Path, directory: &str) -> Result<BTreeMap<PathBuf, (String, u64)
         let Some(mut record) = RunRecord::open(state, number)?.filter(is_wanted) else {
             continue;
         };
-        while let Some(entry) = record.next_entry()? {
+        let start = record.start.clone();
+        record.read_entries(&mut |entry| {
             if let RunEntry::Task(task) = entry
                 && task.failure.is_some()
             {
                 for (name, _) in task.delivered.into_iter().take(task.delivered_bytes.len()) {
-                    let path = record.start.locate(&name);
+                    let path = start.locate(&name);
                     if path.metadata().is_ok_and(|it| {
                         it.is_file() && !is_after((it.ctime(), it.ctime_nsec()), task.delivered_ms)
                     }) {
@@ -58,7 +59,7 @@ fn read(state: &Path, directory: &str) -> Result<BTreeMap<PathBuf, (String, u64)
                     }
                 }
             }
-        }
+        })?;
     }
     Ok(failed)
 }

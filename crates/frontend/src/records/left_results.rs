@@ -2,7 +2,7 @@
 //!
 //! They are in the files of its workers, which stay until a later command removes them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
@@ -16,6 +16,7 @@ use muster_proto::{AttemptNo, Digest, Epoch, TaskId};
 use muster_store::content::hash_open_file;
 use muster_store::{ContentStore, DirLock};
 
+use crate::describe::arguments::PlaceholderText;
 use crate::describe::ensemble::Ensemble;
 use crate::describe::sandbox_path::local_path;
 use crate::local::scratch::Scratch;
@@ -31,16 +32,8 @@ pub struct LeftResults {
     _locks: Vec<DirLock>,
 }
 
-/// Results that belong to tasks of an ensemble.
-#[derive(Debug)]
-pub struct RecoveredResults {
-    /// The place of the first task in the ensemble; the others follow.
-    pub at: u64,
-    /// Their outcomes, under numbers that no master gives.
-    pub outcomes: Vec<Outcome>,
-    /// The files of the results.
-    pub files: Vec<(Digest, PathBuf)>,
-}
+/// Results by the numbers of their tasks, and the files of these results.
+type MatchedResults = (Vec<(u64, RunResult)>, Vec<(Digest, PathBuf)>);
 
 /// Notes in the directory of a run which job log it writes. Without it, results that are lost with the run are not found.
 pub fn note_job_log(scratch: &Scratch, job_log: &Path) {
@@ -83,13 +76,21 @@ impl LeftResults {
         }
     }
 
-    /// Takes the results of tasks that are still to be submitted, and marks these as submitted. Tasks that have failed run again,
-    /// because the end of the run may have caused it. So do those whose files are gone.
-    pub fn match_tasks(self, ensemble: &mut Ensemble, output_dir: &str) -> RecoveredResults {
-        let output_dir = &ensemble.parse_placeholders(output_dir);
+    /// Returns the results of the tasks with these `numbers`. Tasks that have failed run again, because
+    /// the end of the run may have caused it. So do those whose files are gone.
+    pub fn match_tasks(
+        &self,
+        ensemble: &Ensemble,
+        output_dir: &PlaceholderText,
+        numbers: &BTreeSet<u64>,
+    ) -> MatchedResults {
         let mut places: HashMap<String, Vec<u64>> = HashMap::new();
         if !self.results.is_empty() {
-            for at in (0..ensemble.task_count().min(SEARCHED_TASKS_MAX)).rev() {
+            for at in numbers
+                .iter()
+                .rev()
+                .filter_map(|number| ensemble.place_of(*number))
+            {
                 let command = ensemble.command_of(at);
                 // Files of two directories may have one name in their sandboxes.
                 if command == ensemble.given_command_of(at)
@@ -99,7 +100,7 @@ impl LeftResults {
                 }
             }
         }
-        let (mut taken, mut outcomes, mut files) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut results, mut files) = (Vec::new(), Vec::new());
         for (argv, ran) in &self.results {
             let places = places.get_mut(argv.as_str()).filter(|_| ran.result.is_ok());
             let Some((at, places)) = places.and_then(|it| Some((*it.last()?, it))) else {
@@ -110,21 +111,12 @@ impl LeftResults {
             let direct = ran.outputs.iter().filter(|it| it.direct_number.is_some());
             let direct = direct.map(|output| self.find_direct(output, &output_dir));
             if let Some(found) = stored.chain(direct).collect::<Option<Vec<_>>>() {
-                taken.extend(places.pop());
+                places.pop();
                 files.extend(found);
-                outcomes.push(recovered_outcome(outcomes.len() as u64, ran));
+                results.push((ensemble.number_of(at), RunResult::clone(ran)));
             }
         }
-        let at = if taken.is_empty() {
-            ensemble.task_count()
-        } else {
-            ensemble.mark_submitted(&taken)
-        };
-        RecoveredResults {
-            at,
-            outcomes,
-            files,
-        }
+        (results, files)
     }
 
     /// Finds a direct output. The run may have moved it to `output_dir` just before it was killed.
@@ -151,13 +143,13 @@ impl LeftResults {
     }
 }
 
-fn recovered_outcome(n: u64, ran: &RunResult) -> Outcome {
+/// Returns the outcome for the `n`th recovered result, under a number that no master gives.
+pub fn recovered_outcome(n: u64, mut ran: RunResult) -> Outcome {
     let attempt_no = AttemptNo {
         epoch: Epoch(1),
         n: 1,
     };
     // The new master gets all files.
-    let mut ran = RunResult::clone(ran);
     ran.outputs
         .iter_mut()
         .for_each(|it| it.direct_number = None);
@@ -180,5 +172,3 @@ pub const DIRECT_DIR: &str = "direct";
 const JOB_LOG_FILE: &str = "job-log";
 /// Greater than the number of any task.
 const FIRST_TASK: u64 = 1 << 62;
-/// Tasks among which results are looked up: twice as many as a run has open at once.
-const SEARCHED_TASKS_MAX: u64 = 1 << 17;

@@ -3,7 +3,6 @@
 use muster_proto::task_set::tasks_of;
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use muster_proto::diagnostic::CommandError;
@@ -11,9 +10,10 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::{MasterId, TaskId};
 
 use super::dirs;
+use super::fingerprint::{self, Directories, FileSet, InputsByPath};
 use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry};
-use super::submitted_tasks::{RunPart, SubmittedTasks};
-use crate::receive::result_places::{FileTime, is_after};
+use super::submitted_tasks::{RunPart, SubmitDescription, SubmittedTasks};
+use crate::receive::result_places::FileTime;
 use crate::{Client, FileError};
 
 /// The records of the runs at one master. Each is read when a task of it is first wanted.
@@ -36,10 +36,17 @@ pub struct RecordedRun {
     pub is_running: bool,
     /// The exit code of its command.
     pub exit: Option<i32>,
-    /// Its tasks, by their numbers in the run, if it is at a running master.
+    /// Its tasks, by their numbers in the run.
     pub planned: HashMap<u64, PlannedTask>,
     /// Their ends, by the same number and that at the master.
     pub ended: BTreeMap<(u64, TaskId), TaskEntry>,
+    /// The files that its tasks share, by the time at which a retry has read them.
+    pub shared: HashMap<Option<FileTime>, (FileSet, InputsByPath)>,
+    /// The directories among its inputs.
+    pub directories: Directories,
+    /// The tasks whose inputs a retry has read again.
+    repeats: HashMap<(u64, FileTime), PlannedTask>,
+    record: RunRecord,
 }
 
 /// A task of a recorded run.
@@ -49,8 +56,8 @@ pub struct TaskInRun<'a> {
     pub run: &'a RecordedRun,
     /// Its number there.
     pub number: u64,
-    /// The time at which its inputs were read.
-    pub read_at: FileTime,
+    /// The time at which a retry has read its inputs again, if one has.
+    pub read_at: Option<FileTime>,
     /// What it is, unless the run has too many tasks.
     pub planned: Option<&'a PlannedTask>,
     /// Its end, if that was delivered here.
@@ -75,20 +82,6 @@ impl RecordedTasks {
         &self.state
     }
 
-    /// Returns the directory in which a task was submitted here.
-    ///
-    /// # Errors
-    /// Its record cannot be read.
-    pub fn origin_of(
-        &mut self,
-        client: &Client,
-        task: TaskId,
-    ) -> Result<Option<String>, FileError> {
-        Ok(self
-            .find(client, task)?
-            .map(|it| it.run.start.directory.clone()))
-    }
-
     /// Returns the directories in which `tasks` were submitted here.
     ///
     /// # Errors
@@ -100,7 +93,10 @@ impl RecordedTasks {
     ) -> Result<BTreeSet<String>, FileError> {
         let mut origins = BTreeSet::new();
         for task in self.submitted.samples_of_runs(tasks) {
-            origins.extend(self.origin_of(client, task)?);
+            origins.extend(
+                self.find(client, task)?
+                    .map(|found| found.run.start.directory.clone()),
+            );
         }
         Ok(origins)
     }
@@ -153,21 +149,69 @@ impl RecordedTasks {
         client: &Client,
         task: TaskId,
     ) -> Result<Option<TaskInRun<'_>>, FileError> {
-        let Some((RunPart { run, read_at }, number)) = self.submitted.place_in_run(client, task)
-        else {
-            return Ok(None);
-        };
+        let place = self.submitted.place_in_run(client, task);
+        place.map_or(Ok(None), |place| self.find_at(place, task))
+    }
+
+    /// Finds a task by its run and its number there.
+    ///
+    /// # Errors
+    /// Its record cannot be read.
+    pub fn find_at(
+        &mut self,
+        (RunPart { run, read_at }, number): (RunPart, u64),
+        task: TaskId,
+    ) -> Result<Option<TaskInRun<'_>>, FileError> {
         let run = match self.runs.entry(run) {
             MapEntry::Occupied(known) => known.into_mut(),
             MapEntry::Vacant(new) => new.insert(RecordedRun::read(&self.state, run)?),
         };
-        Ok(run.as_ref().map(|run| TaskInRun {
+        let Some(run) = run else {
+            return Ok(None);
+        };
+        let is_listed = read_at.map_or(run.planned.contains_key(&number), |at| {
+            run.repeats.contains_key(&(number, at))
+        });
+        if !is_listed
+            && (number <= super::run_record::LISTED_TASKS_MAX || !run.start.job_log.is_empty())
+        {
+            // Its command was still submitting when the record was read.
+            run.read_new_entries()?;
+        }
+        let repeat = read_at.and_then(|at| run.repeats.get(&(number, at)));
+        Ok(Some(TaskInRun {
             run,
             number,
-            read_at: read_at.unwrap_or(run.start.file_time),
-            planned: run.planned.get(&number),
+            read_at,
+            planned: repeat.or_else(|| run.planned.get(&number)),
             end: run.ended.get(&(number, task)),
         }))
+    }
+
+    /// Returns the first task of a found task's submit, and the description of that.
+    pub fn description(
+        &self,
+        client: &Client,
+        task: TaskId,
+    ) -> Option<(TaskId, &SubmitDescription)> {
+        let (first, indexed) = self.submitted.description(client, task)?;
+        let recorded = || {
+            self.runs
+                .get(&self.submitted.place_in_run(client, task)?.0.run)?
+                .as_ref()?
+                .start
+                .description
+                .as_ref()
+        };
+        Some((first, recorded().unwrap_or(indexed)))
+    }
+
+    /// Frees the memory for a task whose result will not come again.
+    pub fn forget(&mut self, (part, number): (RunPart, u64)) {
+        if let Some(Some(run)) = self.runs.get_mut(&part.run) {
+            run.planned.remove(&number);
+            run.ended.clear();
+        }
     }
 }
 
@@ -177,12 +221,10 @@ impl TaskInRun<'_> {
         self.end
             .filter(|end| end.failure.is_none() && !self.run.start.is_in_place)
             .is_some_and(|end| {
-                let mut files = end
-                    .delivered
-                    .iter()
-                    .flat_map(|(path, _)| self.run.start.locate(path).metadata());
-                files.any(|it| {
-                    it.is_file() && is_after((it.ctime(), it.ctime_nsec()), end.delivered_ms)
+                end.touched.iter().any(|file| {
+                    let now = fingerprint::of_path(&self.run.start.locate(&file.path));
+                    file.fingerprint != fingerprint::UNCOMPARED
+                        && ![file.fingerprint, fingerprint::MISSING].contains(&now)
                 })
             })
     }
@@ -194,26 +236,47 @@ impl RecordedRun {
     /// # Errors
     /// It cannot be read.
     pub fn read(state: &Path, number: u64) -> Result<Option<RecordedRun>, FileError> {
-        let Some(mut record) = RunRecord::open(state, number)? else {
+        let Some(record) = RunRecord::open(state, number)? else {
             return Ok(None);
         };
-        let (mut planned, mut ended, mut exit) = (HashMap::new(), BTreeMap::new(), None);
-        while let Some(entry) = record.next_entry()? {
-            match entry {
-                RunEntry::Planned(task) => drop(planned.insert(task.number, task)),
-                RunEntry::Task(task) => drop(ended.insert((task.number, task.task), task)),
-                RunEntry::Exit(code) => exit = Some(code),
-                RunEntry::Open(_) => {}
-            }
-        }
-        Ok(Some(RecordedRun {
+        let mut run = RecordedRun {
             number,
+            start: record.start.clone(),
             is_running: record.is_running,
-            exit,
-            start: record.start,
-            planned,
-            ended,
-        }))
+            exit: None,
+            planned: HashMap::new(),
+            ended: BTreeMap::new(),
+            shared: HashMap::new(),
+            directories: Directories::new(),
+            repeats: HashMap::new(),
+            record,
+        };
+        run.read_new_entries()?;
+        Ok(Some(run))
+    }
+
+    fn read_new_entries(&mut self) -> Result<(), FileError> {
+        self.record.read_entries(&mut |entry| match entry {
+            RunEntry::Planned(task) => drop(match task.read_at {
+                Some(at) => self.repeats.insert((task.number, at), task),
+                None => self.planned.insert(task.number, task),
+            }),
+            RunEntry::Task(task) => drop(self.ended.insert((task.number, task.task), task)),
+            RunEntry::Shared(read_at, files) => {
+                let by_path = InputsByPath::of(&files);
+                self.shared.insert(read_at, (files, by_path));
+            }
+            RunEntry::Directory(fingerprint, listing) => {
+                drop(self.directories.insert(fingerprint, listing))
+            }
+            RunEntry::Exit(code) => self.exit = Some(code),
+            RunEntry::Open(_) | RunEntry::Touched(_) | RunEntry::Withdrawn(_) => {}
+        })
+    }
+
+    /// Returns whether it had a federation of its own.
+    pub fn is_embedded(&self) -> bool {
+        self.start.master.is_empty() && (self.start.has_fingerprints || self.planned.is_empty())
     }
 
     /// Returns the end of the last repeat of the task with this number.

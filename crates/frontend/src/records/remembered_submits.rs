@@ -1,43 +1,24 @@
 //! The arguments of each `muster submit`, so that `muster retry` can read the files of its tasks again.
 //!
-//! The master keeps them, signed, as the note of the submit. They are in a file of this computer
-//! only if the master's release keeps no submits, or if they are too long for a note.
+//! The master keeps them, signed, as the note of the submit. The record of the run has them too, for
+//! a master whose release keeps no submits, and for arguments that are too long for a note.
 
 use super::recorded_tasks::RecordedTasks;
 use crate::FileError;
 use muster_proto::task::DependencyKind;
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::env;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
 
 use muster_proto::limits::SUBMIT_NOTE_BYTES_MAX;
-use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::numbering::TaskIdentity;
 use muster_proto::submit::{RowRun, SubmitKey};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
 use crate::describe::ensemble::TaskDependency;
-use crate::records::dirs;
 use crate::records::signer::Signer;
-use crate::submit::task_rows::TaskRows;
 use crate::{Client, ClientError};
-
-/// The submits to one master from here.
-#[derive(Debug)]
-pub struct RememberedSubmits(Option<PathBuf>);
-
-/// A line of the file.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Line {
-    Submit(RememberedSubmit),
-    /// Tasks that were submitted again.
-    Retried(Vec<u64>),
-}
 
 /// A submit. Its texts are encoded by [`os_text`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,10 +28,10 @@ pub struct RememberedSubmit {
     /// The arguments of `muster submit`.
     pub arguments: Vec<String>,
     /// Consecutive tasks that are consecutive rows of the ensemble: first task, first row, count.
-    runs: Vec<(u64, u64, u64)>,
+    pub(super) runs: Vec<(u64, u64, u64)>,
     /// Its last task; none if a release without incarnations has submitted it.
     #[serde(default)]
-    last: Option<TaskIdentity>,
+    pub(super) last: Option<TaskIdentity>,
     /// What its arguments meant then; none if an earlier release has submitted it.
     #[serde(default)]
     pub context: Option<SubmitContext>,
@@ -135,7 +116,7 @@ impl RememberedSubmit {
         Ok(submits)
     }
 
-    /// Returns the recorded commands `muster run` that have submitted some of `tasks`.
+    /// Returns the recorded commands that have submitted some of `tasks`, and that have left no note.
     ///
     /// # Errors
     /// A record cannot be read.
@@ -146,10 +127,9 @@ impl RememberedSubmit {
     ) -> Result<Vec<RememberedSubmit>, FileError> {
         let mut starts = BTreeMap::new();
         for task in records.submitted.samples_of_runs(tasks) {
-            if let Some(found) = records
-                .find(client, task)?
-                .filter(|it| !it.run.start.job_log.is_empty())
-            {
+            if let Some(found) = records.find(client, task)?.filter(|found| {
+                !found.run.start.job_log.is_empty() || found.run.start.context.is_some()
+            }) {
                 starts
                     .entry(found.run.number)
                     .or_insert_with(|| found.run.start.clone());
@@ -162,10 +142,10 @@ impl RememberedSubmit {
                 arguments: start.words.into_iter().skip(1).collect(),
                 runs: runs.map(|it| (it.first.0, it.row, it.count)).collect(),
                 last: None,
-                context: None,
-                key: None,
-                table: None,
-                is_run: true,
+                context: start.context,
+                key: start.key,
+                table: start.table,
+                is_run: !start.job_log.is_empty(),
             }
         });
         Ok(submits.collect())
@@ -190,111 +170,5 @@ impl RememberedSubmit {
             digest: 0,
         }
         .row_of(task)
-    }
-}
-
-impl RememberedSubmits {
-    /// Opens those of the master `name`.
-    pub fn of_master(name: &str) -> RememberedSubmits {
-        let name = format!("{}.submits", name.replace('/', "_"));
-        let file = |state: PathBuf| state.join("submitted").join(name);
-        RememberedSubmits(dirs::state().ok().map(file))
-    }
-
-    /// Remembers a submit of the tasks `rows` with its arguments. `row_of` returns the row of the ensemble at a place of those
-    /// that were selected.
-    ///
-    /// # Errors
-    /// The disk.
-    pub fn add(
-        &self,
-        arguments: Vec<String>,
-        context: SubmitContext,
-        rows: &TaskRows,
-        last: Option<TaskIdentity>,
-        row_of: impl Fn(u64) -> u64,
-    ) -> io::Result<()> {
-        let directory = env::current_dir()?;
-        let mut runs: Vec<(u64, u64, u64)> = Vec::new();
-        for (first, at, count) in rows.runs() {
-            for n in 0..count {
-                let (task, row) = (first + n, row_of(at + n));
-                match runs.last_mut() {
-                    Some((first, from, count))
-                        if *first + *count == task && *from + *count == row =>
-                    {
-                        *count += 1;
-                    }
-                    Some(_) | None => runs.push((task, row, 1)),
-                }
-            }
-        }
-        let submit = RememberedSubmit {
-            directory: os_text::encode(directory.as_os_str().as_encoded_bytes()).into_owned(),
-            arguments,
-            runs,
-            last,
-            context: Some(context),
-            key: None,
-            table: None,
-            is_run: false,
-        };
-        // A master that counts from 1 is a new one.
-        let is_first = rows
-            .ranges()
-            .first()
-            .is_some_and(|(first, _)| *first == TaskId(1));
-        if let Some(path) = self.0.as_ref().filter(|_| is_first) {
-            fs::remove_file(path).ok();
-        }
-        self.write(&Line::Submit(submit))
-    }
-
-    /// Notes that tasks were submitted again.
-    ///
-    /// # Errors
-    /// The disk.
-    pub fn add_retried(&self, tasks: &[TaskId]) -> io::Result<()> {
-        if tasks.is_empty() {
-            return Ok(());
-        }
-        self.write(&Line::Retried(tasks.iter().map(|task| task.0).collect()))
-    }
-
-    fn write(&self, line: &Line) -> io::Result<()> {
-        let Some(path) = &self.0 else {
-            return Ok(());
-        };
-        dirs::create_private(path.parent().unwrap_or(Path::new(".")))?;
-        let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-        let line = serde_json::to_string(line).map_err(io::Error::other)?;
-        writeln!(file, "{line}")
-    }
-
-    /// Returns the submits that the master has, and the tasks that they submitted again.
-    pub fn read(&self, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTreeSet<TaskId>) {
-        let (mut submits, mut retried) = (Vec::new(), BTreeSet::new());
-        let file = self.0.as_ref().and_then(|path| File::open(path).ok());
-        let lines = file
-            .into_iter()
-            .flat_map(|file| BufReader::new(file).lines());
-        // A line of retried tasks follows the submit that runs them again.
-        let mut is_kept = true;
-        for line in lines.map_while(Result::ok) {
-            match serde_json::from_str(&line) {
-                Ok(Line::Submit(submit)) => {
-                    let mut firsts = submit.runs.iter().map(|(first, ..)| TaskId(*first));
-                    is_kept = firsts.all(|first| numbering.is_issued(first))
-                        && submit.last.is_none_or(|last| numbering.contains(last));
-                    submits.extend(is_kept.then_some(submit));
-                }
-                Ok(Line::Retried(tasks)) => {
-                    retried.extend(tasks.into_iter().filter(|_| is_kept).map(TaskId));
-                }
-                // Cut by a crash, or of a later release.
-                Err(_) => {}
-            }
-        }
-        (submits, retried)
     }
 }

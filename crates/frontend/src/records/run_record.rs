@@ -1,7 +1,6 @@
-//! The record of one run: a file of JSON lines that only grows, and that its command holds locked.
+//! The record of one run. Its command holds it locked, and a later `wait` or `retry` adds to it.
 //!
-//! The first line is the [`RunStart`], and each other one an [`RunEntry`]. A line that a crash has
-//! cut, or that a later release has added, is skipped.
+//! The first line is the [`RunStart`], and each other line is a [`RunEntry`].
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -10,15 +9,21 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use muster_proto::submit::SubmitKey;
 use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::{Digest, TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
 use crate::FileError;
+use crate::describe::command_files::normalize;
 use crate::describe::sandbox_path::local_path;
 use crate::receive::result_places::FileTime;
-use crate::records::dirs;
+use crate::receive::result_places::file_system_time;
+use crate::records::fingerprint::{FileSet, Listing, TouchedFile};
+use crate::records::remembered_submits::SubmitContext;
 use crate::records::stream_store::StreamPlace;
+use crate::records::submitted_tasks::SubmitDescription;
+use crate::records::{dirs, legacy, lines};
 
 /// What a run is. Texts are as [`muster_proto::os_text`] says.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -32,11 +37,12 @@ pub struct RunStart {
     pub directory: String,
     /// The command line, without the path of this program.
     pub words: Vec<String>,
-    /// The job log; empty for a submit.
+    /// The path of the job log, which also identifies a command without one; empty for a submit.
     pub job_log: String,
     /// The number of tasks that it runs.
     pub tasks: u64,
-    /// Whether it runs all its tasks anew, and these are too many for an [`RunEntry::Open`].
+    /// Whether an earlier release has run all tasks of its command anew, without listing them.
+    #[serde(skip_serializing)]
     pub replaces_earlier: bool,
     /// Whether its tasks run in its directory.
     pub is_in_place: bool,
@@ -45,9 +51,81 @@ pub struct RunStart {
     /// The tasks whose successes some of its own wait for.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<crate::TaskRange>,
+    /// Whether it stores the fingerprints of inputs. Earlier releases do not.
+    pub has_fingerprints: bool,
+    /// Whether its command has no arguments, so that its only task owns all files.
+    pub is_single: bool,
+    /// The digest of its command without the arguments.
+    pub command: u64,
+    /// The name of its master; empty for an embedded federation.
+    pub master: String,
+    /// The number of tasks that an embedded federation may have started at once.
+    pub own_slots: u32,
+    /// The key of its submit at the master.
+    pub key: Option<SubmitKey>,
+    /// The number of its tasks that may run at once.
+    pub running_max: Option<u32>,
+    /// The paths that the command itself writes, such as its redirected standard output.
+    pub own_files: Vec<String>,
+    /// What a wait needs to know of its tasks.
+    pub description: Option<SubmitDescription>,
+    /// What its arguments meant, if the master cannot keep that for a retry.
+    pub context: Option<SubmitContext>,
+    /// The digest of its rows, if they come from a file.
+    pub table: Option<u64>,
+}
+
+/// Returns the text that stands for a path or an argument in a record.
+pub fn text_of(text: impl AsRef<std::ffi::OsStr>) -> String {
+    os_text::encode(text.as_ref().as_encoded_bytes()).into_owned()
 }
 
 impl RunStart {
+    /// Describes the run that this process begins.
+    pub fn now(job_log: Option<&Path>) -> RunStart {
+        let job_log = job_log.and_then(|path| std::path::absolute(path).ok());
+        let mut start = RunStart {
+            file_time: file_system_time(Path::new(".")),
+            started_ms: muster_transport::clock::wall_ms(),
+            directory: text_of(std::env::current_dir().unwrap_or_default()),
+            words: std::env::args_os().skip(1).map(text_of).collect(),
+            job_log: text_of(job_log.clone().unwrap_or_default()),
+            has_fingerprints: true,
+            ..RunStart::default()
+        };
+        let streams = ["/proc/self/fd/1", "/proc/self/fd/2"]
+            .into_iter()
+            .flat_map(fs::read_link);
+        let own = streams
+            .filter(|path| path.is_file())
+            .chain(job_log)
+            .chain(dirs::state());
+        start.own_files = own.map(|path| start.recorded_path(&path)).collect();
+        start
+    }
+
+    /// Converts a time in milliseconds since 1970 to the clock of the file system, which may be that
+    /// of a file server.
+    pub fn by_file_clock(&self, ms: u64) -> u64 {
+        let ahead =
+            self.file_time.0 * 1_000 + self.file_time.1 / 1_000_000 - self.started_ms as i64;
+        // A smaller lag is only the coarse clock of files, or a busy host.
+        ms.saturating_add_signed(if (-1_000..0).contains(&ahead) {
+            0
+        } else {
+            ahead
+        })
+    }
+
+    /// Returns the form that a path in its command has in its record.
+    pub fn recorded_text(&self, path: &str) -> String {
+        let path = normalize(path);
+        let inside = path
+            .strip_prefix(&self.directory)
+            .and_then(|rest| rest.strip_prefix('/'));
+        inside.map_or_else(|| path.clone(), str::to_owned)
+    }
+
     /// Returns a digest of its directory.
     pub fn directory_digest(&self) -> u64 {
         short_contents(Digest(*blake3::hash(self.directory.as_bytes()).as_bytes()))
@@ -67,26 +145,33 @@ impl RunStart {
         let path = path
             .strip_prefix(local_path(&self.directory))
             .unwrap_or(&path);
-        os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
+        text_of(path)
     }
 }
 
 /// Something that a run has done.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(clippy::large_enum_variant, reason = "most entries are ends of tasks")]
 pub enum RunEntry {
     /// It is going to run the tasks with these identities.
     Open(Vec<u64>),
-    /// It is going to submit this task to a running master.
+    /// It is going to submit this task.
     Planned(PlannedTask),
+    /// The files of all its tasks; with a time, those that a retry has read then.
+    Shared(Option<FileTime>, FileSet),
+    /// The files of the input directory with this fingerprint.
+    Directory(u64, Listing),
+    /// Files that all its tasks name, and that were written while they ran.
+    Touched(Vec<TouchedFile>),
+    /// The task with this identity was cancelled before it started.
+    Withdrawn(u64),
     /// A task has ended.
     Task(TaskEntry),
     /// The run has ended with this exit code.
     Exit(i32),
 }
 
-/// A task whose result another command may receive.
+/// A task as it was submitted, with all that another command needs to receive its result.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlannedTask {
@@ -105,6 +190,23 @@ pub struct PlannedTask {
     /// Those that stay at its site.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub site_outputs: Vec<String>,
+    /// Its own files. Earlier releases have not recorded them.
+    pub files: Option<FileSet>,
+    /// The time at which a retry has read its inputs again, if one has.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_at: Option<FileTime>,
+    /// The digest of its options and variables, unless a retry may have changed them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub options: Option<u64>,
+}
+
+/// Outputs that could not be placed, and that no master keeps.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct KeptOutputs {
+    /// The encoded result of their task, without its other outputs and its streams.
+    pub result: Vec<u8>,
+    /// The path of each file, by its digest.
+    pub files: Vec<(Digest, String)>,
 }
 
 /// A task that has ended.
@@ -138,13 +240,31 @@ pub struct TaskEntry {
     /// The ends of its streams, unless these are empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub streams: Option<StreamPlace>,
-    /// The time at which its inputs were read, if another command has received it and knows no version.
+    /// The end of its run by the worker's clock, in milliseconds since 1970.
+    pub ended_ms: u64,
+    /// See [`PlannedTask::read_at`].
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_at: Option<FileTime>,
+    /// All files that it has returned, or that were written in place while it ran.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub touched: Vec<TouchedFile>,
+    /// The outputs that the next resume has to place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept: Option<Box<KeptOutputs>>,
+    /// Whether bash has run its command, which is recorded with `sh`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_bash: bool,
+    /// Whether release 0.4 has written this entry.
+    #[serde(skip)]
+    pub is_converted: bool,
+    /// Release 0.4: the time at which its inputs were read, if their digest is unknown.
+    #[serde(skip_serializing)]
     pub inputs_at: Option<FileTime>,
-    /// The digest of its inputs; `None` if they changed during the run.
+    /// Release 0.4: the digest of its inputs.
+    #[serde(skip_serializing)]
     pub version: Option<u64>,
-    /// The files that the commands of all tasks name, and that have changed during the run.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// Release 0.4: the shared files that have changed during the run.
+    #[serde(skip_serializing)]
     pub logs: Vec<String>,
     /// The paths of its first outputs, each with a digest of its contents. That of a directory is 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -155,6 +275,12 @@ pub struct TaskEntry {
     /// Its first outputs in sites' storage.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stored: Vec<(DataPlace, FileRef)>,
+}
+
+/// Returns a recorded command line with the shell that runs it.
+pub fn with_shell(command: &str, is_in_bash: bool) -> String {
+    let script = command.strip_prefix("sh ").filter(|_| is_in_bash);
+    script.map_or_else(|| command.to_owned(), |script| format!("bash {script}"))
 }
 
 /// Returns the part of a file's digest that records keep.
@@ -184,7 +310,8 @@ pub struct RunRecord {
     /// Whether its command is still running.
     pub is_running: bool,
     path: PathBuf,
-    rest: BufReader<File>,
+    /// The bytes that were read.
+    offset: u64,
 }
 
 impl RecordWriter {
@@ -199,7 +326,7 @@ impl RecordWriter {
         let mut number = earlier.last().map_or(1, |last| last + 1);
         let mut options = OpenOptions::new();
         options.append(true).create_new(true).mode(0o600);
-        let mut writer = loop {
+        let writer = loop {
             let path = dir.join(number.to_string());
             match options.open(&path) {
                 Ok(file) => break RecordWriter { number, file, path },
@@ -209,7 +336,7 @@ impl RecordWriter {
         };
         // On a file system without locks, the run only seems to have ended.
         writer.file.lock().ok();
-        writer.write(std::slice::from_ref(start))?;
+        lines::append(&writer.file, &writer.path, std::slice::from_ref(start))?;
         remove_expired(&dir, &earlier, &writer.file);
         Ok(writer)
     }
@@ -221,20 +348,15 @@ impl RecordWriter {
     /// The record cannot be written.
     pub fn reopen(state: &Path, number: u64) -> Result<RecordWriter, FileError> {
         let path = state.join(RECORDS).join(number.to_string());
-        let open = || {
-            let mut file = OpenOptions::new().append(true).open(&path)?;
-            file.try_lock().ok();
-            // It ends a line that a crash has cut.
-            file.write_all(b"\n").map(|()| file)
-        };
-        let file = open().map_err(|source| FileError::new(&path, source))?;
+        let file = lines::open_for_append(&path)?;
+        file.try_lock().ok();
         Ok(RecordWriter { number, file, path })
     }
 
     /// Removes the record.
-    pub fn discard(self) {
+    pub fn discard(&self) {
         // One that stays only lists tasks without an end.
-        drop(fs::remove_file(self.path));
+        drop(fs::remove_file(&self.path));
     }
 
     /// Appends entries.
@@ -242,17 +364,7 @@ impl RecordWriter {
     /// # Errors
     /// The record cannot be written.
     pub fn add(&mut self, entries: &[RunEntry]) -> Result<(), FileError> {
-        self.write(entries)
-    }
-
-    fn write(&mut self, lines: &[impl Serialize]) -> Result<(), FileError> {
-        let mut bytes = Vec::new();
-        let encoded = lines.iter().try_for_each(|line| {
-            serde_json::to_writer(&mut bytes, line)?;
-            bytes.write_all(b"\n")
-        });
-        let written = encoded.and_then(|()| self.file.write_all(&bytes));
-        written.map_err(|source| FileError::new(&self.path, source))
+        lines::append(&self.file, &self.path, entries)
     }
 }
 
@@ -276,7 +388,7 @@ impl RunRecord {
             start,
             is_running,
             path,
-            rest,
+            offset: line.len() as u64,
         }))
     }
 
@@ -287,7 +399,7 @@ impl RunRecord {
 
     /// Whether it has got an entry after a time in milliseconds since 1970, as far as is known.
     pub fn has_grown_since(&self, ms: u64) -> bool {
-        let modified = self.rest.get_ref().metadata().and_then(|it| it.modified());
+        let modified = self.path.metadata().and_then(|it| it.modified());
         let since = UNIX_EPOCH + Duration::from_millis(ms).saturating_sub(CLOCK_SKEW_MAX);
         modified.ok().is_none_or(|modified| modified > since)
     }
@@ -295,28 +407,27 @@ impl RunRecord {
     /// Whether its last entry is the exit code 0. This reads no other entry.
     pub fn has_ended_well(&self) -> bool {
         const SUCCESS: &[u8] = b"\n{\"exit\":0}\n";
-        let (file, mut end) = (self.rest.get_ref(), [0; SUCCESS.len()]);
+        let (Ok(file), mut end) = (File::open(&self.path), [0; SUCCESS.len()]) else {
+            return false;
+        };
         let at = file
             .metadata()
             .map(|it| it.len().saturating_sub(end.len() as u64));
         at.and_then(|at| file.read_exact_at(&mut end, at)).is_ok() && end == SUCCESS
     }
 
-    /// Returns the next entry.
+    /// Visits the entries that were added since the last call.
     ///
     /// # Errors
     /// The record cannot be read.
-    pub fn next_entry(&mut self) -> Result<Option<RunEntry>, FileError> {
-        loop {
-            let mut line = Vec::new();
-            let read = self.rest.read_until(b'\n', &mut line);
-            if read.map_err(|source| FileError::new(&self.path, source))? == 0 {
-                return Ok(None);
+    pub fn read_entries(&mut self, visit: &mut dyn FnMut(RunEntry)) -> Result<(), FileError> {
+        self.offset = lines::read(&self.path, self.offset, &mut |mut entry| {
+            if let RunEntry::Task(end) = &mut entry {
+                legacy::convert_end(&self.start, end);
             }
-            if let Ok(entry) = serde_json::from_slice(&line) {
-                return Ok(Some(entry));
-            }
-        }
+            visit(entry);
+        })?;
+        Ok(())
     }
 }
 
@@ -347,8 +458,10 @@ fn remove_expired(dir: &Path, numbers: &[u64], newest: &File) {
     }
 }
 
+/// The tasks of a submit that its record lists. That of a `muster run` lists all.
+pub const LISTED_TASKS_MAX: u64 = 100_000;
 /// The directory of the records, below the state directory.
-const RECORDS: &str = "records";
+pub(super) const RECORDS: &str = "records";
 /// The difference between the clocks of this host and of a file server that is borne.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 /// The time that a record stays after its last entry.
@@ -356,6 +469,7 @@ const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
@@ -375,8 +489,9 @@ mod tests {
 
         let mut read = RunRecord::open(state.path(), 1).unwrap().unwrap();
         assert!(read.is_running);
-        assert!(matches!(read.next_entry(), Ok(Some(RunEntry::Exit(3)))));
-        assert!(matches!(read.next_entry(), Ok(None)));
+        let mut entries = Vec::new();
+        read.read_entries(&mut |entry| entries.push(entry)).unwrap();
+        assert!(matches!(entries[..], [RunEntry::Exit(3)]));
         assert_eq!(written.permissions().mode() & 0o077, 0);
 
         create();

@@ -72,6 +72,11 @@ impl Signer {
         })
     }
 
+    /// Returns whether this computer has made an output directory.
+    pub fn has_signed(&self, dir: &OutputDir) -> bool {
+        self.sign(&[b"dir", dir.base.as_bytes(), dir.path.as_bytes()]) == dir.signature
+    }
+
     fn sign(&self, parts: &[&[u8]]) -> Signature {
         let mut hasher = blake3::Hasher::new_keyed(&self.0);
         for part in parts {
@@ -95,8 +100,7 @@ impl std::fmt::Debug for Signer {
 /// below the current directory, or nowhere if it was absolute or led upwards.
 pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
     let path = local_path(&dir.path);
-    let parts: [&[u8]; 3] = [b"dir", dir.base.as_bytes(), dir.path.as_bytes()];
-    if signer.is_some_and(|signer| signer.sign(&parts) == dir.signature) {
+    if signer.is_some_and(|signer| signer.has_signed(dir)) {
         return Some(local_path(&dir.base).join(path));
     }
     let is_below = |part| matches!(part, Component::Normal(_) | Component::CurDir);

@@ -1,15 +1,14 @@
-//! The tasks that this computer has submitted to one master: their identities, their output
-//! directories and their output patterns.
+//! The index of the records for one master: which run each of its task numbers belongs to.
 //!
-//! Each master id has a directory with a file of JSON lines. Tasks with different output
-//! directories have these in a file beside it, which is read only when their results come.
+//! It also has what concerns the master and no single run: its names, the order of the commands,
+//! and what `wait` has reported. The file is `records/masters/ID`.
 
 mod history;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
-use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{self, Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_executor::glob::is_pattern;
@@ -18,7 +17,7 @@ use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::sort::IndexSort as _;
 use muster_proto::submit::RowRun;
 use muster_proto::task_set::{TaskSet, tasks_of};
-use muster_proto::{Incarnation, MasterId, TaskId, os_text};
+use muster_proto::{Incarnation, MasterId, TaskId};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -26,18 +25,28 @@ use crate::describe::command_files::SentFiles;
 use crate::describe::ensemble::EnsembleSpec;
 use crate::describe::sandbox_path::local_path;
 use crate::receive::result_places::{FileTime, file_system_time};
-use crate::records::dirs;
+use crate::records::last_submit::LastSubmit;
+use crate::records::run_record::{RECORDS, text_of};
+use crate::records::{dirs, legacy, lines};
 use crate::{Client, FileError, TaskRange};
 
 pub use history::{SubmitHistory, UnreportedLosses};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Line {
-    Part(Box<Part>),
+pub(super) enum IndexEntry {
+    /// The master has had these names at this time.
+    Names(FileTime, Vec<String>),
+    Command(LastSubmit),
+    /// The exit code of a `wait all`, and whether it has seen all tasks end.
+    Waited(u8, bool),
+    /// These tasks were submitted again, at a master that keeps no submits.
+    Retried(Vec<TaskIdentity>),
+    Part(Part),
     /// The user knows how the tasks of these ranges have ended, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
-    /// Outputs of these tasks could not be placed, and were kept in this directory.
+    /// Outputs of these tasks could not be placed. The master keeps them, unless an earlier
+    /// release has moved them to this directory.
     Unplaced(Vec<TaskIdentity>, String),
     /// These tasks are rows of a recorded run.
     InRun(Incarnation, RunPart, Vec<RowRun>),
@@ -60,17 +69,19 @@ impl RunPart {
 }
 
 /// Consecutive tasks of one submit.
-#[derive(Debug, Serialize, Deserialize)]
-struct Part {
-    incarnation: Incarnation,
-    range: TaskRange,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Part {
+    pub incarnation: Incarnation,
+    pub range: TaskRange,
     /// The first task of the submit.
-    submit: TaskId,
+    pub submit: TaskId,
     /// The time at which the submit began.
     #[serde(default)]
-    at: Option<FileTime>,
-    output_dirs: OutputDirs,
-    description: SubmitDescription,
+    pub at: Option<FileTime>,
+    /// The absolute output directory, if the master does not keep it.
+    pub output_dir: Option<String>,
+    /// Only the category, if the record of their run has the rest.
+    pub description: Arc<SubmitDescription>,
 }
 
 /// What a wait needs to know of a submit, beside its output directories.
@@ -125,23 +136,13 @@ impl OutputPatterns {
     }
 }
 
-/// The absolute output directories of a part, encoded by [`os_text`].
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum OutputDirs {
-    NotGiven,
-    Common(String),
-    /// The name of a file with one for each task.
-    Listed(String),
-}
-
 /// Records the tasks of one submit while the master accepts them.
 #[derive(Debug)]
 pub struct SubmitRecorder {
-    dir: PathBuf,
+    path: PathBuf,
     file: File,
     began: Option<FileTime>,
-    description: SubmitDescription,
+    description: Arc<SubmitDescription>,
     first: Option<TaskId>,
 }
 
@@ -155,23 +156,29 @@ impl SubmitRecorder {
         name: &str,
         master: MasterId,
     ) -> Result<SubmitRecorder, CommandError> {
-        history::note_name(name, master)?;
-        history::note_name(&client.address().to_string(), master)?;
-        let dir = dir_of(master)?;
-        let file = open_for_append(&dir).map_err(|source| FileError::new(&dir, source))?;
+        let path = path_of(master)?;
+        let (file, began) = (lines::open_for_append(&path)?, file_system_time(&path));
+        lines::append(
+            &file,
+            &path,
+            &[IndexEntry::Names(
+                began,
+                vec![name.to_owned(), client.address().to_string()],
+            )],
+        )?;
         Ok(SubmitRecorder {
-            began: Some(file_system_time(&dir)),
-            dir,
+            began: Some(began),
+            path,
             file,
-            description: SubmitDescription::default(),
+            description: Arc::default(),
             first: None,
         })
     }
 
     /// Sets the description of the next tasks. Another one than before begins a new submit.
     pub fn describe(&mut self, description: SubmitDescription) {
-        if self.description != description {
-            (self.description, self.first) = (description, None);
+        if *self.description != description {
+            (self.description, self.first) = (Arc::new(description), None);
         }
     }
 
@@ -193,59 +200,54 @@ impl SubmitRecorder {
         output_dir: impl Fn(TaskId) -> Option<PathBuf>,
     ) -> Result<(), FileError> {
         let submit = *self.first.get_or_insert(range.0);
+        let mut parts: Vec<Part> = Vec::new();
         for issued in client.identify_range(range) {
-            let (incarnation, range) = (issued.incarnation, issued.range());
-            let dirs = tasks_of(range).map_while(&output_dir);
-            let name = format!("{:016x}-{}.dirs", incarnation.0, range.0.0);
-            let written = self.store_dirs(dirs, name).and_then(|output_dirs| {
-                let description = self.description.clone();
-                let part = Part {
-                    incarnation,
-                    range,
-                    submit,
-                    at: self.began,
-                    output_dirs,
-                    description,
-                };
-                append(&self.file, &Line::Part(Box::new(part)))
-            });
-            written.map_err(|source| FileError::new(&self.dir, source))?;
+            for task in tasks_of(issued.range()) {
+                let output_dir = output_dir(task)
+                    .and_then(|dir| path::absolute(Path::new(".").join(dir)).ok())
+                    .map(text_of);
+                match parts.last_mut() {
+                    Some(part) if task > issued.range().0 && part.output_dir == output_dir => {
+                        part.range.1 = task
+                    }
+                    Some(_) | None => parts.push(Part {
+                        incarnation: issued.incarnation,
+                        range: (task, task),
+                        submit,
+                        at: self.began,
+                        output_dir,
+                        description: Arc::clone(&self.description),
+                    }),
+                }
+            }
         }
-        Ok(())
-    }
-
-    fn store_dirs(
-        &self,
-        dirs: impl Iterator<Item = PathBuf>,
-        name: String,
-    ) -> io::Result<OutputDirs> {
-        let encode = |dir: PathBuf| {
-            let absolute = path::absolute(Path::new(".").join(dir))?;
-            Ok(os_text::encode(absolute.as_os_str().as_encoded_bytes()).into_owned())
-        };
-        let mut dirs: Vec<String> = dirs.map(encode).collect::<io::Result<_>>()?;
-        if dirs.windows(2).all(|pair| pair[0] == pair[1]) {
-            return Ok(dirs.pop().map_or(OutputDirs::NotGiven, OutputDirs::Common));
-        }
-        fs::write(self.dir.join(&name), serde_json::to_vec(&dirs)?)?;
-        Ok(OutputDirs::Listed(name))
+        lines::append(
+            &self.file,
+            &self.path,
+            &Vec::from_iter(parts.into_iter().map(IndexEntry::Part)),
+        )
     }
 }
 
 /// The recorded tasks of one master.
 #[derive(Debug, Default)]
 pub struct SubmittedTasks {
-    dir: PathBuf,
+    pub(super) master: MasterId,
+    /// The commands that have submitted them, the oldest first.
+    pub(super) commands: Vec<LastSubmit>,
+    pub(super) last_wait: Option<(u8, bool)>,
+    path: PathBuf,
     /// The bytes of the file that were read.
     offset: u64,
+    /// The time at which each name of the master was last used.
+    names: BTreeMap<String, FileTime>,
     /// By incarnation and first task.
     parts: BTreeMap<(Incarnation, TaskId), Part>,
     reported: BTreeMap<Incarnation, TaskSet>,
     /// The run of consecutive tasks, by incarnation and first task.
     in_runs: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
     unplaced: Vec<(Vec<TaskIdentity>, String)>,
-    /// The files of output directories that were read last, by their names.
-    listed: BTreeMap<String, Vec<String>>,
+    retried: Vec<TaskIdentity>,
 }
 
 impl SubmittedTasks {
@@ -255,34 +257,70 @@ impl SubmittedTasks {
     /// Their file exists and cannot be read.
     pub fn read(master: MasterId) -> Result<SubmittedTasks, CommandError> {
         let mut tasks = SubmittedTasks {
-            dir: dir_of(master)?,
+            master,
+            path: path_of(master)?,
             ..SubmittedTasks::default()
         };
+        legacy::index_entries(master)?
+            .into_iter()
+            .for_each(|entry| tasks.add(entry));
         tasks.read_new_lines()?;
         Ok(tasks)
     }
 
-    /// Notes that outputs of these tasks could not be placed, and are kept in `kept_in`.
-    pub fn note_unplaced(&self, tasks: Vec<TaskIdentity>, kept_in: &Path) {
-        // The user has been told. Without the line, the next wait does not repeat it.
-        let line = Line::Unplaced(tasks, kept_in.display().to_string());
-        open_for_append(&self.dir)
-            .and_then(|file| append(&file, &line))
-            .ok();
+    /// Reads the tasks of the masters that have had a name, the latest master first.
+    pub(super) fn of_name(name: &str) -> Result<Vec<SubmittedTasks>, CommandError> {
+        let (earlier, mut all) = (legacy::masters_of(name), Vec::new());
+        let files = fs::read_dir(index_dir()?).into_iter().flatten().flatten();
+        let ids = files.filter_map(|file| u64::from_str_radix(file.file_name().to_str()?, 16).ok());
+        for master in BTreeSet::from_iter(ids.map(MasterId).chain(earlier.iter().copied())) {
+            let index = SubmittedTasks::read(master)?;
+            let age = (
+                index.names.get(name).copied(),
+                earlier.iter().rposition(|known| *known == master),
+            );
+            all.extend((age != (None, None)).then_some((age, index)));
+        }
+        all.index_sort_by_key(|(age, _)| *age);
+        Ok(all
+            .into_iter()
+            .rev()
+            .take(MASTERS_OF_NAME_MAX)
+            .map(|(_, index)| index)
+            .collect())
     }
 
-    /// Returns those of `tasks` whose outputs could not be placed, with the directories that keep them.
+    /// Notes that outputs of these tasks could not be placed.
+    pub fn note_unplaced(&self, tasks: Vec<TaskIdentity>) {
+        // Without the entry, `wait` and a resume still place them. Only `retry` does not.
+        append_to_index(self.master, &[IndexEntry::Unplaced(tasks, String::new())]).ok();
+    }
+
+    /// Returns those of `tasks` whose outputs could not be placed at some time. An earlier release
+    /// has moved these to a directory, which is otherwise empty.
     pub fn unplaced(&self, client: &Client, tasks: &TaskSet) -> Vec<(TaskSet, &str)> {
-        let is_meant =
-            |it: &&TaskIdentity| tasks.contains(it.task) && client.identify(it.task) == Some(**it);
         let found = self.unplaced.iter().map(|(unplaced, dir)| {
-            let meant = unplaced
-                .iter()
-                .filter(is_meant)
-                .map(|it| (it.task, it.task));
-            (TaskSet::from_iter(meant), dir.as_str())
+            let meant = still_at(client, unplaced).filter(|task| tasks.contains(*task));
+            (
+                TaskSet::from_iter(meant.map(|task| (task, task))),
+                dir.as_str(),
+            )
         });
         found.filter(|(tasks, _)| !tasks.is_empty()).collect()
+    }
+
+    /// Notes tasks that were submitted again at a master which does not remember that.
+    ///
+    /// # Errors
+    /// The state directory cannot be written.
+    pub fn note_retried(&self, client: &Client, tasks: &[TaskId]) -> Result<(), CommandError> {
+        let tasks = tasks.iter().filter_map(|task| client.identify(*task));
+        append_to_index(self.master, &[IndexEntry::Retried(tasks.collect())])
+    }
+
+    /// Returns those tasks.
+    pub fn retried(&self, client: &Client) -> Vec<TaskId> {
+        still_at(client, &self.retried).collect()
     }
 
     /// Notes that the user has the outcomes of `tasks`, so that a restore does not lose them.
@@ -326,37 +364,12 @@ impl SubmittedTasks {
         }
     }
 
-    /// Returns the output directory that was given for a task.
-    ///
-    /// # Errors
-    /// The file with the directories cannot be read.
-    pub fn output_dir(
-        &mut self,
-        client: &Client,
-        task: TaskId,
-    ) -> Result<Option<PathBuf>, FileError> {
-        let Some(part) = self.part_of(client, task) else {
-            return Ok(None);
-        };
-        let (name, place) = match &part.output_dirs {
-            OutputDirs::NotGiven => return Ok(None),
-            OutputDirs::Common(dir) => return Ok(Some(local_path(dir))),
-            OutputDirs::Listed(name) => (name.clone(), task.0 - part.range.0.0),
-        };
-        if !self.listed.contains_key(&name) {
-            let path = self.dir.join(&name);
-            let read = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-            if self.listed.len() >= LISTS_KEPT_MAX {
-                self.listed.clear();
-            }
-            self.listed.insert(
-                name.clone(),
-                read.map_err(|source| FileError::new(&path, source))?,
-            );
-        }
-        Ok(self.listed[&name]
-            .get(place as usize)
-            .map(|dir| local_path(dir)))
+    /// Returns the output directory of a task whose master does not keep it.
+    pub fn output_dir(&self, client: &Client, task: TaskId) -> Option<PathBuf> {
+        self.part_of(client, task)?
+            .output_dir
+            .as_deref()
+            .map(local_path)
     }
 
     /// Returns a task's recorded run, and the number of the task there.
@@ -383,6 +396,32 @@ impl SubmittedTasks {
         let mut rows = Vec::from_iter(found.map(|(_, (_, rows))| *rows));
         rows.index_sort_by_key(|it| it.first);
         rows
+    }
+
+    /// Returns the last task of each row of these runs, by the run and the number there.
+    pub fn last_tasks(
+        &self,
+        client: &Client,
+        runs: &BTreeSet<u64>,
+    ) -> BTreeMap<(u64, u64), (TaskId, RunPart)> {
+        let mut found = BTreeMap::new();
+        for ((incarnation, _), (part, rows)) in self
+            .in_runs
+            .iter()
+            .filter(|(_, (part, _))| runs.contains(&part.run))
+        {
+            let kept = client
+                .identify_range(rows.range())
+                .into_iter()
+                .filter(|issued| issued.incarnation == *incarnation);
+            for task in kept.flat_map(|issued| tasks_of(issued.range())) {
+                let last = found
+                    .entry((part.run, rows.row + task.0 - rows.first.0 + 1))
+                    .or_insert((task, *part));
+                *last = (task, *part).max(*last);
+            }
+        }
+        found
     }
 
     /// Returns the first task of a task's submit, and the description of that.
@@ -426,56 +465,61 @@ impl SubmittedTasks {
 
     /// Whether a recorder holds results.
     fn is_submitting(&self) -> bool {
-        let file = File::options().append(true).open(self.dir.join(FILE_NAME));
+        let file = File::options().append(true).open(&self.path);
         file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
     }
 
     fn append_reported(&self, incarnation: Incarnation, ranges: Vec<TaskRange>) {
         if !ranges.is_empty() && !self.parts.is_empty() {
             // Without the line, a loss of these tasks is reported once more.
-            let line = Line::Reported(incarnation, ranges);
-            open_for_append(&self.dir)
-                .and_then(|file| append(&file, &line))
-                .ok();
+            append_to_index(self.master, &[IndexEntry::Reported(incarnation, ranges)]).ok();
         }
     }
 
     fn read_new_lines(&mut self) -> Result<(), FileError> {
-        let path = self.dir.join(FILE_NAME);
-        match File::open(&path).and_then(|file| self.read_lines(file)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(FileError::new(&path, error))
-            }
-            Ok(()) | Err(_) => Ok(()),
-        }
-    }
-
-    fn read_lines(&mut self, mut file: File) -> io::Result<()> {
-        file.seek(SeekFrom::Start(self.offset))?;
-        let (mut reader, mut line) = (BufReader::new(file), Vec::new());
-        while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
-            self.offset += line.len() as u64;
-            match serde_json::from_slice(&line) {
-                Ok(Line::Part(part)) => {
-                    self.parts.insert((part.incarnation, part.range.0), *part);
-                }
-                Ok(Line::Reported(incarnation, ranges)) => {
-                    self.reported.entry(incarnation).or_default().extend(ranges);
-                }
-                Ok(Line::InRun(incarnation, run, rows)) => {
-                    let rows = rows
-                        .into_iter()
-                        .map(|it| ((incarnation, it.first), (run, it)));
-                    self.in_runs.extend(rows);
-                }
-                Ok(Line::Unplaced(tasks, dir)) => self.unplaced.push((tasks, dir)),
-                // It is empty, was cut by a crash, or is of a later release.
-                Err(_) => {}
-            }
-            line.clear();
-        }
+        self.offset = lines::read(&self.path.clone(), self.offset, &mut |entry| {
+            self.add(entry)
+        })?;
         Ok(())
     }
+
+    fn add(&mut self, entry: IndexEntry) {
+        match entry {
+            IndexEntry::Names(at, names) => {
+                self.names.extend(names.into_iter().map(|name| (name, at)))
+            }
+            IndexEntry::Command(command) => {
+                let mut recent = self.commands.iter_mut().rev().take(CONCURRENT_COMMANDS_MAX);
+                match recent.find(|known| (known.at, known.key) == (command.at, command.key)) {
+                    Some(known) => *known = command,
+                    None => self.commands.push(command),
+                }
+            }
+            IndexEntry::Waited(exit, is_complete) => self.last_wait = Some((exit, is_complete)),
+            IndexEntry::Retried(tasks) => self.retried.extend(tasks),
+            IndexEntry::Part(part) => {
+                drop(self.parts.insert((part.incarnation, part.range.0), part))
+            }
+            IndexEntry::Reported(incarnation, ranges) => {
+                self.reported.entry(incarnation).or_default().extend(ranges)
+            }
+            IndexEntry::InRun(incarnation, run, rows) => {
+                self.in_runs.extend(
+                    rows.into_iter()
+                        .map(|rows| ((incarnation, rows.first), (run, rows))),
+                );
+            }
+            IndexEntry::Unplaced(tasks, dir) => self.unplaced.push((tasks, dir)),
+        }
+    }
+}
+
+/// Returns those tasks that the client's master still has under their numbers.
+fn still_at(client: &Client, tasks: &[TaskIdentity]) -> impl Iterator<Item = TaskId> {
+    tasks
+        .iter()
+        .filter(|known| client.identify(known.task) == Some(**known))
+        .map(|known| known.task)
 }
 
 impl Part {
@@ -517,37 +561,35 @@ pub fn add_to_run(
             rows.push(row);
         }
     }
-    let dir = dir_of(client.master_id())?;
-    for (incarnation, rows) in by_incarnation {
-        let written = open_for_append(&dir)
-            .and_then(|file| append(&file, &Line::InRun(incarnation, run, rows)));
-        written.map_err(|source| FileError::new(&dir, source))?;
-    }
-    Ok(())
+    let entries = by_incarnation
+        .into_iter()
+        .map(|(incarnation, rows)| IndexEntry::InRun(incarnation, run, rows));
+    append_to_index(client.master_id(), &Vec::from_iter(entries))
 }
 
-fn dir_of(master: MasterId) -> Result<PathBuf, CommandError> {
-    Ok(dirs::state()?
-        .join("submitted")
-        .join(format!("{:016x}", master.0)))
+pub(super) fn append_to_index(
+    master: MasterId,
+    entries: &[IndexEntry],
+) -> Result<(), CommandError> {
+    let path = path_of(master)?;
+    Ok(lines::append(
+        &lines::open_for_append(&path)?,
+        &path,
+        entries,
+    )?)
 }
 
-fn open_for_append(dir: &Path) -> io::Result<File> {
-    dirs::create_private(dir)?;
-    File::options()
-        .create(true)
-        .read(true)
-        .append(true)
-        .open(dir.join(FILE_NAME))
+fn index_dir() -> Result<PathBuf, CommandError> {
+    Ok(dirs::state()?.join(RECORDS).join("masters"))
 }
 
-/// Appends a line with one write. The newline before it ends a line that a crash has cut.
-fn append(mut file: &File, line: &Line) -> io::Result<()> {
-    file.write_all(format!("\n{}\n", serde_json::to_string(line)?).as_bytes())
+fn path_of(master: MasterId) -> Result<PathBuf, CommandError> {
+    Ok(index_dir()?.join(format!("{:016x}", master.0)))
 }
 
-const FILE_NAME: &str = "tasks.jsonl";
 /// The time between two looks for the record of a submit that is under way.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Files of output directories in memory; each has at most the tasks of one frame.
-const LISTS_KEPT_MAX: usize = 64;
+/// The masters of one name whose tasks are checked: the present one, and 16 former ones.
+const MASTERS_OF_NAME_MAX: usize = 17;
+/// The commands that may begin while another one is still submitting.
+const CONCURRENT_COMMANDS_MAX: usize = 1_000;

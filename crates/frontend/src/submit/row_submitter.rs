@@ -1,7 +1,7 @@
 //! Submits the prepared rows of an ensemble, in their order.
 //!
 //! Consecutive rows with equal resources and time limits share a template. A frame may have several
-//! templates, but then it has neither row numbers nor digests: the master counts on from the last
+//! templates, but then it has no row numbers: the master counts on from the last
 //! row of the submit. Other rows take a frame for each template.
 
 use std::borrow::Cow;
@@ -14,7 +14,7 @@ use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::TaskGroup;
 
 use super::submit_ensemble::{SubmitOptions, SubmittedPart};
-use crate::describe::ensemble::{Ensemble, RowRequest, TaskDigests};
+use crate::describe::ensemble::{Ensemble, RowRequest};
 use crate::{Client, ClientError, NewTasks, TaskRange};
 
 /// Tasks that are not submitted yet, each with its row, counted from 0. At most one frame's number.
@@ -76,8 +76,7 @@ impl<'a> RowSubmitter<'a> {
     /// Returns how many of the first tasks can go in one frame of several templates.
     fn count_grouped(&self, tasks: &UnsubmittedRows) -> usize {
         let options = &self.options;
-        let has_own_fields =
-            options.has_digests || options.begins.is_some() || !options.amends.is_empty();
+        let has_own_fields = options.begins.is_some() || !options.amends.is_empty();
         if has_own_fields || !self.ensemble.has_row_requests() || !self.client.keeps_keys() {
             return 0;
         }
@@ -126,15 +125,8 @@ impl<'a> RowSubmitter<'a> {
         bodies: Vec<TaskBody>,
     ) -> Result<Vec<TaskRange>, ClientError> {
         let (template, options) = (self.template_with(request), &mut self.options);
-        let digests = options.has_digests.then(|| TaskDigests::of(&template));
-        let known = rows.iter().zip(&bodies);
-        let known = known.filter(|_| template.submit.is_some());
-        let known = known.map(|(at, body)| {
-            (
-                self.ensemble.number_of(*at) - 1,
-                digests.as_ref().map_or(0, |it| it.digest(body)),
-            )
-        });
+        let known = rows.iter().filter(|_| template.submit.is_some());
+        let known = known.map(|at| (self.ensemble.number_of(*at) - 1, 0));
         let tasks = NewTasks {
             amends: rows
                 .iter()

@@ -10,13 +10,14 @@ use muster_proto::task_set::tasks_of;
 use muster_proto::{Digest, Span, TaskId};
 use muster_transport::clock::Clock;
 use muster_transport::tasks::{BlockingTask, spawn_blocking};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 
 use super::input_groups::InputGroups;
 use super::row_submitter::{RowSubmitter, UnsubmittedRows};
 use super::send_inputs::send_inputs;
 use super::small_master::InputBudget;
-use crate::describe::ensemble::{Ensemble, EnsembleError, InputFiles, Prepared, ReadableTasks};
+use crate::describe::ensemble::{Ensemble, InputFiles, Prepared, ReadableTasks};
+use crate::run::PlanRecorder;
 use crate::{Client, ClientError, TaskRange};
 use muster_proto::diagnostic::CommandError;
 
@@ -42,40 +43,26 @@ impl SubmittedPart {
 }
 
 /// What the master keeps of an ensemble's tasks, if they have the key of a submit.
-#[derive(Debug, Default)]
-pub struct SubmitOptions {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SubmitOptions {
     /// The note with which the submit begins anew. Without one, the tasks are added to it.
     pub begins: Option<Vec<u8>>,
-    /// Whether each task has its digest.
-    pub has_digests: bool,
+    /// Records each task before it is submitted.
+    pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
     /// The failed task of each row, if the rows only bring new files for these.
     pub amends: Vec<TaskId>,
     /// Whether the caller takes the results meanwhile. Inputs then wait for room at the master.
     pub takes_results: bool,
 }
 
-/// Submits all of `ensemble` that a master does not have, or stops early once `stop` is true, and sends each submitted part to `submitted`. A
-/// submit in progress is completed, the transfer of files is not.
+/// Submits all of `ensemble` that a master does not have, and sends each part to `submitted`.
+///
+/// A part waits until its first row is below `window_end`, and has no more rows than the first window.
+/// Once `stop` is true, a submit in progress is completed, but the transfer of files is not.
 ///
 /// # Errors
 /// A file that all tasks need cannot be read, or the master cannot be reached or refuses.
-pub async fn submit_ensemble(
-    client: &Client,
-    ensemble: &Arc<Ensemble>,
-    options: SubmitOptions,
-    stop: watch::Receiver<bool>,
-    submitted: mpsc::Sender<SubmittedPart>,
-) -> Result<(), CommandError> {
-    let all = watch::Sender::new(u64::MAX);
-    submit_windowed(client, ensemble, options, stop, submitted, all.subscribe()).await
-}
-
-/// Like [`submit_ensemble`], but a part waits until its first row is below `window_end`. No part
-/// has more rows than the first window.
-///
-/// # Errors
-/// See [`submit_ensemble`].
-pub async fn submit_windowed(
+pub(crate) async fn submit_ensemble(
     client: &Client,
     ensemble: &Arc<Ensemble>,
     options: SubmitOptions,
@@ -93,13 +80,15 @@ pub async fn submit_windowed(
         paths: template.files.iter().cloned().collect(),
         ..InputBudget::default()
     });
+    let recorder = options.recorder.clone();
+    let prepare = |files, rows| prepare(ensemble, recorder.clone(), files, rows);
     let mut submitter = RowSubmitter::new(client, ensemble, &template.value, options);
     let mut rows = 0..ensemble
         .unsubmitted_count()
         .min(FIRST_PART_ROWS.min(part_rows_max));
     let clock = Clock::start();
     let mut template_sent = clock.now();
-    let mut preparing = prepare(ensemble, input_files, rows.clone());
+    let mut preparing = prepare(input_files, rows.clone());
     while !rows.is_empty() {
         let has_room = async { window_end.wait_for(|end| rows.start < *end).await.is_ok() };
         if run_unless_stopped(&mut stop, has_room).await != Some(true) {
@@ -116,7 +105,7 @@ pub async fn submit_windowed(
                 .unsubmitted_count()
                 .min(rows.end.saturating_add(rows_max));
         // The next part is prepared while this one is sent.
-        preparing = prepare(ensemble, files, next.clone());
+        preparing = prepare(files, next.clone());
         let Some(sent) = run_unless_stopped(&mut stop, sender.send(&prepared)).await else {
             return Ok(());
         };
@@ -126,7 +115,7 @@ pub async fn submit_windowed(
                 sender.add(&next_part);
             }
             let files = copy_changed(files, changed).await?;
-            preparing = prepare(ensemble, files, rows.clone());
+            preparing = prepare(files, rows.clone());
             continue;
         }
         if clock.now().since(template_sent) > TEMPLATE_CHECK_INTERVAL {
@@ -303,19 +292,30 @@ async fn run_unless_stopped<T>(
     }
 }
 
-type PreparedPart = (Result<Prepared<ReadableTasks>, EnsembleError>, InputFiles);
+type PreparedPart = (Result<Prepared<ReadableTasks>, CommandError>, InputFiles);
 
 fn prepare(
     ensemble: &Arc<Ensemble>,
+    recorder: Option<Arc<Mutex<PlanRecorder>>>,
     mut input_files: InputFiles,
     rows: Range<u64>,
 ) -> BlockingTask<PreparedPart> {
     let ensemble = Arc::clone(ensemble);
-    spawn_blocking(move || (ensemble.readable_tasks(&mut input_files, rows), input_files))
+    let recorder = recorder.filter(|_| !rows.is_empty());
+    let read = move |input_files: &mut InputFiles| {
+        let Some(mut recorder) = recorder.map(Mutex::blocking_lock_owned) else {
+            return Ok(ensemble.readable_tasks(input_files, rows)?);
+        };
+        let fingerprints = recorder.read(&ensemble, rows.clone());
+        let tasks = ensemble.readable_tasks(input_files, rows)?;
+        recorder.write(&ensemble, fingerprints)?;
+        Ok(tasks)
+    };
+    spawn_blocking(move || (read(&mut input_files), input_files))
 }
 
 /// Waits for a blocking task, and passes on its panic.
-async fn join_blocking<T: 'static>(task: BlockingTask<T>) -> T {
+pub(crate) async fn join_blocking<T: 'static>(task: BlockingTask<T>) -> T {
     match task.await {
         Ok(value) => value,
         Err(error) => std::panic::resume_unwind(error.into_panic()),

@@ -81,13 +81,6 @@ impl TaskRows {
         ranges
     }
 
-    /// Returns the runs of consecutive tasks that are consecutive rows: first task, first row, count.
-    pub fn runs(&self) -> Vec<(u64, u64, u64)> {
-        let runs = self.runs.iter();
-        runs.map(|run| (run.first_task.0, run.first_row, run.count))
-            .collect()
-    }
-
     /// Returns the number of submitted tasks.
     pub fn submitted(&self) -> u64 {
         self.submitted

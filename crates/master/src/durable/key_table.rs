@@ -32,14 +32,35 @@ pub struct KeyEntry {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyTable {
     entries: BTreeMap<TaskId, KeyEntry>,
-    by_name: BTreeMap<([u8; 16], Option<String>), TaskId>,
+    /// The tasks of a person's key: at most one for each directory.
+    by_name: BTreeMap<([u8; 16], Option<String>), Vec<TaskId>>,
+    /// The digest of the directory that each task has come from, if its client has told that.
+    pub directories: BTreeMap<TaskId, u64>,
 }
 
 impl KeyTable {
-    /// Returns the task that a person's key names.
-    pub fn find(&self, person: Option<&str>, key: &WorkKey) -> Option<(TaskId, &KeyEntry)> {
-        let task = *self.by_name.get(&(key.name, person.map(str::to_owned)))?;
-        Some((task, &self.entries[&task]))
+    /// Returns the tasks that a person's key names.
+    pub fn find(&self, person: Option<&str>, key: &WorkKey) -> &[TaskId] {
+        self.by_name
+            .get(&(key.name, person.map(str::to_owned)))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the task of a key that another task from `directory` replaces. A task whose directory
+    /// is unknown counts for every directory.
+    pub fn find_rival(
+        &self,
+        person: Option<&str>,
+        key: &WorkKey,
+        directory: Option<u64>,
+    ) -> Option<TaskId> {
+        let is_rival = |task: &TaskId| {
+            self.directories
+                .get(task)
+                .zip(directory)
+                .is_none_or(|(own, other)| *own == other)
+        };
+        self.find(person, key).iter().copied().find(is_rival)
     }
 
     /// Returns the key of a task.
@@ -53,26 +74,36 @@ impl KeyTable {
     }
 }
 
+/// Returns the digest of the directory from which the tasks of a template were submitted.
+pub(crate) fn directory_of(template: &Template) -> Option<u64> {
+    let hash = blake3::hash(template.output_dir.as_ref()?.base.as_bytes());
+    hash.as_bytes()
+        .first_chunk()
+        .copied()
+        .map(u64::from_le_bytes)
+}
+
 impl DurableState {
-    /// Gives a task its key, and takes that from an earlier task.
+    /// Gives a task its key.
     pub(crate) fn bind_key(&mut self, task: TaskId, entry: KeyEntry) {
-        if let Some((earlier, _)) = self.keys.find(entry.person.as_deref(), &entry.key) {
-            self.release_key(earlier);
-        }
         if let Some(outcome) = &entry.held {
             for_each_file(outcome, |digest| self.add_reference(digest));
         }
         let name = (entry.key.name, entry.person.clone());
-        self.keys.by_name.insert(name, task);
+        self.keys.by_name.entry(name).or_default().push(task);
         self.keys.entries.insert(task, entry);
     }
 
     /// Removes the key of a task, with the outcome that it holds.
     pub(crate) fn release_key(&mut self, task: TaskId) -> Option<KeyEntry> {
         let mut entry = self.keys.entries.remove(&task)?;
+        let name = (entry.key.name, entry.person.clone());
+        let mut others = self.keys.by_name.remove(&name).unwrap_or_default();
+        others.retain(|other| *other != task);
         self.keys
             .by_name
-            .remove(&(entry.key.name, entry.person.clone()));
+            .extend((!others.is_empty()).then_some((name, others)));
+        self.keys.directories.remove(&task);
         if let Some(outcome) = entry.held.take() {
             for_each_file(&outcome, |digest| self.remove_reference(digest));
         }

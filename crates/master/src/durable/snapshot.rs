@@ -63,6 +63,8 @@ pub enum StatePart {
     Recomputed(TaskId, Recomputed),
     /// Tasks with keys.
     Keys(Vec<(TaskId, KeyEntry)>),
+    /// The digests of the directories from which such tasks have come.
+    KeyDirectories(Vec<(TaskId, u64)>),
 }
 
 /// The counters of a durable state.
@@ -183,6 +185,7 @@ impl DurableState {
             StatePart::Keys(keys) => keys
                 .iter()
                 .for_each(|(task, it)| self.bind_key(*task, it.clone())),
+            StatePart::KeyDirectories(tasks) => self.keys.directories.extend(tasks.iter().copied()),
             StatePart::Submit(saved) => self.submits.restore(saved),
             StatePart::DependentInCopy(tasks) => self.dependent_in_copy.extend(tasks.clone()),
             StatePart::Ends(ends) => {
@@ -256,6 +259,16 @@ impl DurableState {
             it.held.as_ref().map_or(0, Outcome::weight) + OUTPUT_BYTES
         };
         parts.extend(cut(keys, weight).into_iter().map(StatePart::Keys));
+        let directories = self
+            .keys
+            .directories
+            .iter()
+            .map(|(task, directory)| (*task, *directory));
+        parts.extend(
+            cut(directories, |_| ITEM_BYTES)
+                .into_iter()
+                .map(StatePart::KeyDirectories),
+        );
         parts.extend(
             self.recomputed
                 .0

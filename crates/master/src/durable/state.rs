@@ -352,6 +352,18 @@ impl DurableState {
                 inputs: None,
                 held: None,
             };
+            let directory = self
+                .described(task)
+                .and_then(|(template, _)| super::key_table::directory_of(template));
+            if let Some(earlier) = self
+                .keys
+                .find_rival(entry.person.as_deref(), key, directory)
+            {
+                self.release_key(earlier);
+            }
+            self.keys
+                .directories
+                .extend(directory.map(|directory| (task, directory)));
             self.bind_key(task, entry);
         }
         if *session == RECOMPUTE_SESSION {

@@ -127,14 +127,21 @@ impl Master {
         let (mut tasks, mut continued) = (Vec::new(), Vec::new());
         for (key, mut body) in group.keys.into_iter().zip(group.tasks) {
             let (state, stopping) = (self.state(), self.attempts.leases.stopping());
-            if let Some((earlier, _)) = state.keys.find(sender.person.as_deref(), &key) {
-                if !stopping.contains(earlier)
-                    && state.continues_key(earlier, &key, &new.template, &body)
-                {
-                    tasks.push(earlier);
-                    continued.push(earlier);
-                    continue;
-                }
+            let person = sender.person.as_deref();
+            let is_same = |earlier: &&TaskId| {
+                !stopping.contains(**earlier)
+                    && state.continues_key(**earlier, &key, &new.template, &body)
+            };
+            if let Some(earlier) = state.keys.find(person, &key).iter().find(is_same) {
+                tasks.push(*earlier);
+                continued.push(*earlier);
+                continue;
+            }
+            if let Some(earlier) = state.keys.find_rival(
+                person,
+                &key,
+                crate::durable::key_table::directory_of(&new.template),
+            ) {
                 self.replace_keyed(now, earlier, &mut body, out);
             }
             let first_new = self.state().numbering.next_task();

@@ -157,6 +157,7 @@ impl TaskWithOutcome {
     /// Returns its record.
     pub fn record(&self, ended_ms: Option<u64>) -> TaskRecord {
         let mut record = TaskRecord::ended(&self.outcome, &self.argv, ended_ms);
+        record.is_in_bash = self.outcome.is_in_bash(self.template.prefers_bash);
         record.category.clone_from(&self.template.category);
         record.submitter.clone_from(&self.template.submitter);
         record.batch_job.clone_from(&self.template.batch_job);
@@ -328,6 +329,7 @@ pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) ->
     let shared = view.state.templates.get(&open.template);
     let category = shared.map(|shared| shared.template.category.clone());
     let record = TaskRecord {
+        is_in_bash: shared.is_some_and(|shared| shared.template.prefers_bash),
         category: category.unwrap_or_default(),
         batch_job: view.state.batch_job(task).map(str::to_owned),
         has_checkpoints: shared

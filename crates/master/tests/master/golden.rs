@@ -265,7 +265,8 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
             },
         ),
         StatePart::Recomputed(..) => keys(),
-        StatePart::Keys(_) => return None,
+        StatePart::Keys(_) => StatePart::KeyDirectories(vec![(TaskId(300), 77)]),
+        StatePart::KeyDirectories(_) => return None,
     })
 }
 

@@ -95,8 +95,13 @@ impl Player {
                 Event::AttemptRepeated { task, cause, .. } => {
                     (task == wanted).then(|| format!("repeated: {cause}"))
                 }
-                Event::TaskEnded(record) => (record.task == wanted)
-                    .then(|| format!("{}: {}", record.state.as_str(), record.command.join(" "))),
+                Event::TaskEnded(record) => (record.task == wanted).then(|| {
+                    format!(
+                        "{}: {}",
+                        record.state.as_str(),
+                        record.shown_command().join(" ")
+                    )
+                }),
                 Event::TasksSubmitted { .. }
                 | Event::SlotsChanged { .. }
                 | Event::PoolChanged { .. }

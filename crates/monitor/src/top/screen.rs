@@ -228,7 +228,7 @@ impl View {
                 "{} {phase} {} {time}: {}",
                 record.task,
                 place_of(record),
-                record.command.join(" ")
+                record.shown_command().join(" ")
             ));
         }
         let streams =

@@ -78,7 +78,7 @@ impl RecordedRunArgs {
         let run = match self.run {
             Some(name) => name.read(&state)?,
             None => match RunName::Last.read(&state) {
-                Ok(run) if run.planned.is_empty() => run,
+                Ok(run) if run.is_embedded() => run,
                 Ok(_) | Err(_) => return Ok(None),
             },
         };

@@ -1,7 +1,8 @@
 //! Parses selections of tasks, such as `1-10` or `last`.
 
 use muster_frontend::TaskRange;
-use muster_frontend::records::last_submit::{LastSubmit, LastWait};
+use muster_frontend::records::last_submit::{LastSubmit, LastWait, SubmitProgress};
+use muster_frontend::records::run_record::text_of;
 use muster_frontend::records::submitted_tasks::SubmitHistory;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
@@ -9,6 +10,7 @@ use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::task_set::TaskSet;
 pub use muster_proto::task_set::describe_tasks;
+use muster_report::escape::escape_control;
 
 use super::MasterAddressArgs;
 
@@ -19,12 +21,14 @@ pub enum TaskSelector {
     All,
     /// The tasks of this user's last submit to the master.
     Last,
+    /// The tasks of the newest run or submit of this directory at the master.
+    Here,
     /// Ranges of task ids.
     Ranges(Vec<TaskRange>),
 }
 
 impl TaskSelector {
-    /// Parses `5`, `t5`, `1-10`, `1-10:2`, several of these with commas, `all` or `last`.
+    /// Parses `5`, `t5`, `1-10`, `1-10:2`, several of these with commas, `all`, `last` or `here`.
     ///
     /// # Errors
     /// The text is none of these, or selects more ranges than a frame holds.
@@ -35,6 +39,7 @@ impl TaskSelector {
         match text {
             "all" => return Ok(TaskSelector::All),
             "last" => return Ok(TaskSelector::Last),
+            "here" => return Ok(TaskSelector::Here),
             _ => {}
         }
         let mut ranges = Vec::new();
@@ -77,17 +82,63 @@ impl TaskSelector {
     /// As [`TaskSelector::parse`]; or there was no last submit, or the master has no task of it.
     pub fn parse_at(text: &str, master: &MasterAddressArgs) -> Result<TaskSelector, CommandError> {
         let selector = TaskSelector::parse(text)?;
-        if selector == TaskSelector::Last {
-            let name = master.name()?;
-            if let Some(key) = LastSubmit::unfinished_key(&name)?
-                && !master
-                    .with_client(async |client| LastSubmit::complete(client, &name, key).await)?
-            {
-                return Err(BadSelector::EmptyLast.into());
-            }
-            read_last(&name)?;
+        let name = master.name()?;
+        let Some(mut chosen) = selector.command(&name)? else {
+            return Ok(selector);
+        };
+        if chosen.progress == SubmitProgress::Begun {
+            master.with_client(async |client| {
+                client.numbering().await?;
+                chosen.complete(client).await?;
+                if chosen.ranges.is_empty() {
+                    return Err(BadSelector::EmptyLast.into());
+                }
+                chosen.write(client)
+            })?;
+        }
+        let is_elsewhere = !chosen.directory.is_empty() && chosen.directory != current_directory();
+        if selector == TaskSelector::Last
+            && (is_elsewhere
+                || LastSubmit::all(&name)?
+                    .first()
+                    .is_some_and(|newest| newest.is_run))
+        {
+            let [command, directory] = [&chosen.command, &chosen.directory]
+                .map(|text| escape_control(&muster_proto::os_text::display(text)));
+            let what = if command.is_empty() {
+                String::new()
+            } else {
+                format!(" of `{command}` in {directory}")
+            };
+            eprintln!(
+                " `last` is {}{what}; `here` selects the newest run or submit of this directory",
+                describe_tasks(&chosen.ranges)
+            );
         }
         Ok(selector)
+    }
+
+    /// Returns the command that `last` or `here` selects at the master `name`.
+    ///
+    /// # Errors
+    /// There was none, or a record cannot be read.
+    pub fn command(&self, name: &str) -> Result<Option<LastSubmit>, CommandError> {
+        let (word, origin, directory) = match self {
+            TaskSelector::All | TaskSelector::Ranges(_) => return Ok(None),
+            TaskSelector::Last => ("last", "host", None),
+            TaskSelector::Here => ("here", "directory", Some(current_directory())),
+        };
+        let is_meant = |command: &LastSubmit| {
+            directory
+                .as_ref()
+                .map_or(!command.is_run, |directory| command.directory == *directory)
+        };
+        let found = LastSubmit::all(name)?.into_iter().find(is_meant);
+        Ok(Some(found.ok_or_else(|| BadSelector::NoLast {
+            name: name.to_owned(),
+            word,
+            origin,
+        })?))
     }
 
     /// Returns the selected ranges at the master `name`.
@@ -98,20 +149,15 @@ impl TaskSelector {
         match self {
             TaskSelector::All => Ok(vec![(TaskId(1), TaskId(u64::MAX))]),
             TaskSelector::Ranges(ranges) => Ok(ranges.clone()),
-            TaskSelector::Last => Ok(read_last(name)?.ranges),
+            TaskSelector::Last | TaskSelector::Here => {
+                Ok(self.command(name)?.unwrap_or_default().ranges)
+            }
         }
     }
 }
 
-/// Returns the last submit to the master `name`.
-///
-/// # Errors
-/// There was none, or its file cannot be read.
-pub fn read_last(name: &str) -> Result<LastSubmit, CommandError> {
-    let none = || BadSelector::NoLast {
-        name: name.to_owned(),
-    };
-    Ok(LastSubmit::read(name)?.ok_or_else(none)?)
+fn current_directory() -> String {
+    text_of(std::env::current_dir().unwrap_or_default())
 }
 
 /// Checks that a master has the very tasks of the last submit.
@@ -145,8 +191,8 @@ pub fn existing_tasks(
         return Ok(existing);
     }
     check_not_lost(&selected, name, numbering)?;
-    if selector == TaskSelector::Last {
-        check_last(&read_last(name)?, numbering)?;
+    if let Some(command) = selector.command(name)? {
+        check_last(&command, numbering)?;
     }
     let mut ends = selected.ranges().flat_map(|(first, last)| [first, last]);
     if let Some(task) = ends.find(|task| numbering.is_skipped(*task)) {
@@ -267,7 +313,7 @@ pub fn check_not_reissued(
 #[derive(Debug, thiserror::Error)]
 pub enum BadSelector {
     /// The text is not a selector.
-    #[error("{text:?} selects no tasks: write 5, 1-10, 1-10:2, 1,3, all or last")]
+    #[error("{text:?} selects no tasks: write 5, 1-10, 1-10:2, 1,3, all, here or last")]
     Syntax {
         /// The text.
         text: String,
@@ -323,10 +369,14 @@ pub enum BadSelector {
     )]
     EmptyLast,
     /// There is no last submit.
-    #[error("no tasks were submitted to {name} from this host, so `last` selects none")]
+    #[error("no tasks were submitted to {name} from this {origin}, so `{word}` selects none")]
     NoLast {
         /// The project or address.
         name: String,
+        /// The selector.
+        word: &'static str,
+        /// `host` or `directory`.
+        origin: &'static str,
     },
 }
 

@@ -2,40 +2,32 @@
 
 mod streams;
 
-use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use clap::Args;
 use muster_frontend::Client;
-use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, EnsembleTask};
+use muster_frontend::describe::ensemble::EnsembleSpec;
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_frontend::describe::task_options::values::{GpuAmount, parse_gpus};
 use muster_frontend::describe::task_options::{PassedVariables, TaskOptions, select_variables};
 use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
-use muster_frontend::receive::destinations::Destinations;
-use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::receive::download::{KeptResults, download};
 use muster_frontend::receive::notes::{RunNotes, Syntax};
 use muster_frontend::receive::result_places::ResultPlaces;
-use muster_frontend::submit::submit_ensemble::{
-    SUBMITTED_PARTS_MAX, SubmitOptions, submit_ensemble,
-};
-use muster_frontend::{ClientError, OutcomeWatch};
-use muster_proto::diagnostic::CommandError;
+use muster_frontend::records::run_record::RunStart;
+use muster_frontend::run::{Arrival, Run, RunPlan, RunPolicy};
+use muster_frontend::{ClientError, MasterUse};
+use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Policy, Template};
 use muster_proto::{Resources, Span};
-use muster_report::escape::escape_control;
 use muster_report::outcome::describe_outcome;
-use tokio::sync::{mpsc, watch};
 
 use crate::args::values::{os_text_parser, parse_cores, parse_memory, parse_span};
 use crate::args::{CatalogAddressArgs, MasterAddressArgs, NoMarker, RECONNECT_TIMEOUT};
 use crate::host_capacity::HostCapacity;
 use crate::output::{
-    UnmatchedPatterns, describe_unplaced, print_error, print_warnings, stdout_error,
+    PrintStyle, RunPrinter, StreamFormat, print_error, print_warnings, stdout_error,
 };
 use crate::runtime::{Interrupt, runtime};
 
@@ -168,8 +160,8 @@ impl ExecArgs {
         spec: &EnsembleSpec,
         scratch: &Scratch,
     ) -> Result<u8, CommandError> {
-        let ensemble = Arc::new(Ensemble::new(spec)?);
-        print_warnings(ensemble.take_warnings());
+        let tasks = RunPlan::new(spec, RunStart::now(None))?;
+        print_warnings(tasks.ensemble.take_warnings());
         let mut interrupt = Interrupt::listen()?;
         if self.is_remote() {
             let master = MasterAddressArgs {
@@ -180,11 +172,11 @@ impl ExecArgs {
                 includes_runs: false,
             };
             let client = master.connect(RECONNECT_TIMEOUT).await?;
-            let code = run_task(&client, spec, &ensemble, scratch, &mut interrupt).await;
+            let code = run_task(&client, MasterUse::Shared, tasks, scratch, &mut interrupt).await;
             client.close().await;
             return code;
         }
-        let plan = HostCapacity::of_this_host().plan(ensemble.resources(), 0, Some(1))?;
+        let plan = HostCapacity::of_this_host().plan(tasks.ensemble.resources(), 0, Some(1))?;
         let federation = EmbeddedFederation::start(FederationPlan {
             has_event_log: false,
             dir: scratch.path().join("federation"),
@@ -193,8 +185,8 @@ impl ExecArgs {
         .await?;
         let code = run_task(
             federation.client(),
-            spec,
-            &ensemble,
+            MasterUse::Exclusive,
+            tasks,
             scratch,
             &mut interrupt,
         )
@@ -204,101 +196,58 @@ impl ExecArgs {
     }
 }
 
-/// Runs the only task of an ensemble, and returns the exit code of its program.
+/// Runs the only task of a plan, and returns the exit code of its program.
 async fn run_task(
     client: &Client,
-    spec: &EnsembleSpec,
-    ensemble: &Arc<Ensemble>,
+    master_use: MasterUse,
+    plan: RunPlan,
     scratch: &Scratch,
     interrupt: &mut Interrupt,
 ) -> Result<u8, CommandError> {
-    let (sender, mut fed) = mpsc::channel(SUBMITTED_PARTS_MAX);
-    let stop = watch::Sender::new(false);
-    submit_ensemble(
+    let policy = RunPolicy {
+        master_use,
+        is_recorded: false,
+        ..RunPolicy::default()
+    };
+    let mut run = Run::begin(
         client,
-        ensemble,
-        SubmitOptions::default(),
-        stop.subscribe(),
-        sender,
+        policy,
+        ResultPlaces::begin(".".as_ref()),
+        scratch.path().join("streams"),
     )
     .await?;
-    let part = fed.recv().await.unwrap_or_default();
-    if let Some((_, error)) = part.unreadable.first() {
-        eprintln!("muster: {}", escape_control(error));
-        return Ok(OWN_FAILURE);
-    }
-    let mut watching = OutcomeWatch::of(client, part.ranges.clone());
-    let mut stopping = std::pin::pin!(client.stop(part.ranges.clone()));
-    let (mut is_interrupted, mut is_stopped) = (false, false);
-    let outcome = loop {
+    let mut printer = RunPrinter::new(PrintStyle::Exec, StreamFormat::Plain, client.durability());
+    printer.expect(&plan);
+    printer.notes = RunNotes::new(Syntax::CommandLine, plan.ensemble.related_files());
+    run.submit(plan, &mut printer).await?;
+    run.complete_submit(&mut printer).await?;
+    let (mut is_interrupted, mut ended) = (false, None);
+    while !run.is_complete() {
         tokio::select! {
-            arrivals = watching.next() => {
-                let mut arrivals = arrivals?;
-                let task = arrivals.taken.pop_first().unwrap_or_default().0;
-                break arrivals.outcomes.pop().ok_or(ClientError::ResultTaken { task })?;
+            arrival = run.next() => {
+                if let Ok(Arrival::Ended(arrived)) = &arrival {
+                    ended = arrived.outcomes.first().cloned();
+                }
+                run.handle(arrival?, &mut printer).await?;
             }
             () = interrupt.received() => {
-                if is_interrupted {
+                if std::mem::replace(&mut is_interrupted, true) {
                     return Ok(INTERRUPTED);
                 }
-                is_interrupted = true;
-            }
-            stopped = &mut stopping, if is_interrupted && !is_stopped => {
-                stopped?;
-                is_stopped = true;
+                client.begin_stop(run.open_tasks()).await?;
             }
         }
-    };
-    let places = Arc::new(ResultPlaces::begin(".".as_ref()));
-    let outcomes = std::slice::from_ref(&outcome);
-    let streams_dir = scratch.path().join("streams");
-    let written = download(client, &streams_dir, &places, outcomes, |_| {
-        Destinations::Below(PathBuf::from("."))
-    })
-    .await?;
-    let mut kept = KeptResults::default();
-    kept.keep(client, &places).await?;
-    eprint!("{}", describe_unplaced(&kept));
-    print_streams(spec, ensemble, &outcome, &written)?;
-    kept.check_stored(client)?;
-    crate::output::store_printed(client.durability())?;
-    client.mark_delivered(&[outcome.task]).await?;
-    if outcome.is_done() && !kept.is_empty() {
-        return Ok(1);
     }
-    Ok(if is_interrupted && outcome.is_cancelled() {
-        INTERRUPTED
-    } else {
-        exit_code(&outcome)
-    })
-}
-
-/// Prints what the task has printed, and the warnings about its files.
-fn print_streams(
-    spec: &EnsembleSpec,
-    ensemble: &Ensemble,
-    outcome: &Outcome,
-    written: &[TaskStreams],
-) -> Result<(), CommandError> {
-    let mut patterns = UnmatchedPatterns::of_spec(spec);
-    for streams in written {
-        streams
-            .stdout
-            .write_to(&mut io::stdout())
-            .map_err(stdout_error)?;
-        streams
-            .stderr
-            .write_to(&mut io::stderr())
-            .map_err(stdout_error)?;
-        patterns.add(outcome, streams);
-        if let (OutcomeKind::Ran { ran, .. }, None) = (&outcome.kind, ensemble.in_place()) {
-            let mut notes = RunNotes::new(Syntax::CommandLine, ensemble.related_files());
-            notes.add(ran, &streams.stderr, &EnsembleTask { ensemble, at: 0 });
-            print_warnings(notes.warnings());
+    printer.summarize(&run.report(), false);
+    Ok(match (ended, run.taken.pop_first()) {
+        (_, Some((task, _))) => return Err(ClientError::ResultTaken { task }.into()),
+        (None, None) => OWN_FAILURE,
+        (Some(outcome), None) if outcome.is_done() => {
+            u8::from(printer.exit_code() != ExitCode::Success)
         }
-    }
-    patterns.warn();
-    Ok(())
+        (Some(outcome), None) if is_interrupted && outcome.is_cancelled() => INTERRUPTED,
+        (Some(outcome), None) => exit_code(&outcome),
+    })
 }
 
 /// Returns the exit code of a task's program. Where it has none, says why.

@@ -65,7 +65,7 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
                     Span::millis(end.wall_ms)
                 );
                 return print(&to_text(&[
-                    end.command.clone(),
+                    muster_frontend::records::run_record::with_shell(&end.command, end.is_in_bash),
                     describe_delivery(run, &end),
                     outcome,
                 ]));
@@ -98,7 +98,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         // A master of an earlier release does not tell the command line.
         let record = client.list_tasks(*first, *first).await?.unwrap_or_default();
         let record = record.first();
-        let command = record.map(|record| shell_quote(&record.command));
+        let command = record.map(|record| shell_quote(&record.shown_command()));
         let mut lines: Vec<String> = command.into_iter().chain(history).collect();
         if let Some(record) = record.filter(|record| record.ended_ms.is_some()) {
             let again = record.retried_as;
@@ -163,7 +163,7 @@ async fn explain_records(client: &Client, ranges: &[TaskRange]) -> Result<String
                 format!("{task} {}", describe_end(record))
             }
         };
-        text += &to_text(&[format!("{state}: {}", shell_quote(&record.command))]);
+        text += &to_text(&[format!("{state}: {}", shell_quote(&record.shown_command()))]);
     }
     Ok(text)
 }

@@ -15,30 +15,32 @@ use std::fs::File;
 use clap::Args;
 use muster_frontend::describe::task_options::values::{parse_memory, parse_time};
 use muster_frontend::records::last_submit::LastSubmit;
+use muster_frontend::records::legacy;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::records::remembered_submits::{RememberedSubmit, RememberedSubmits};
+use muster_frontend::records::remembered_submits::RememberedSubmit;
+use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::submitted_tasks::{
-    RunPart, SubmitDescription, SubmitRecorder, add_to_run,
+    RunPart, SubmitDescription, SubmitRecorder, SubmittedTasks, add_to_run,
 };
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::sort::IndexSort as _;
 use muster_proto::task_set::TaskSet;
-use muster_proto::wire::{OptionChanges, QueueSize};
+use muster_proto::wire::{KnownState, OptionChanges, QueueSize};
 use muster_proto::{Span, TaskId};
 use muster_report::escape::escape_control;
 use tokio::runtime::Runtime;
 
 use crate::args::values::parse_cores;
-use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, describe_tasks, format_ranges};
+use crate::args::{
+    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, SubmitArgs, describe_tasks, format_ranges,
+};
 use crate::error::SystemError;
-use crate::output::{print, shell_quote};
-use crate::recorder::file_time_now;
+use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, shell_quote};
+use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
-use crate::submission::SubmitArgs;
 use crate::task_list::TaskFilter;
-use muster_frontend::receive::result_places::FileTime;
 use read_again::Reading;
 use selection::{RetrySelection, find_superseded, prevented_by};
 
@@ -50,7 +52,7 @@ use selection::{RetrySelection, find_superseded, prevented_by};
 /// succeeded in a later run. Prints the new ids.
 #[derive(Args, Debug)]
 pub struct RetryArgs {
-    /// failed (without those that run again already), cancelled, or tasks such as 17, 1-10, last or @fold
+    /// failed (without those that run again already), cancelled, or tasks such as 17, 1-10, here or @fold
     #[arg(default_value = "failed", value_name = "TASKS")]
     tasks: Vec<String>,
     #[command(flatten)]
@@ -98,8 +100,8 @@ struct Retry<'a> {
     changed: TaskSet,
     /// The predecessors that do not run again, and whose results later runs have delivered anew.
     superseded: TaskSet,
-    /// The time before it has read any file.
-    began: FileTime,
+    /// Its start, before it has read any file.
+    start: RunStart,
     parse_run: fn(&RememberedSubmit) -> Result<SubmitArgs, CommandError>,
 }
 
@@ -116,8 +118,10 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
         return Err(NoChanges.into());
     }
     let numbering = runtime.block_on(client.numbering())?;
-    let (mut submits, submitted_again) = RememberedSubmits::of_master(&name).read(&numbering);
+    let (mut submits, mut submitted_again) = legacy::submits(&name, &numbering);
+    let (unplaced, placed) = runtime.block_on(place_kept_results(&client, &filter))?;
     let mut records = RecordedTasks::open(numbering.master)?;
+    submitted_again.extend(records.submitted.retried(&client));
     let selection = RetrySelection::find(
         &client,
         &text,
@@ -127,14 +131,15 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
         &mut records,
     );
     let mut selection = runtime.block_on(selection)?;
+    selection.tasks.retain(|task, _| !unplaced.contains(*task));
     let count = selection.tasks.len() as u64;
-    if count == 0 {
+    if count == 0 && unplaced.is_empty() {
         eprintln!(" no tasks to retry");
     }
     runtime.block_on(client.check_room(QueueSize::of(count, 0)))?;
     let selected: TaskSet = selection.tasks.keys().map(|task| (*task, *task)).collect();
-    submits.extend(RememberedSubmit::of_runs(&client, &mut records, &selected)?);
     submits.extend(runtime.block_on(RememberedSubmit::at_master(&client, &selected))?);
+    submits.extend(RememberedSubmit::of_runs(&client, &mut records, &selected)?);
     let predecessors: TaskSet = selection
         .tasks
         .keys()
@@ -153,7 +158,7 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
         submits,
         changes: args.changes(),
         changed: args.changed_tasks(&selection),
-        began: file_time_now(),
+        start: RunStart::now(None),
         parse_run: |run| Ok(read_again::parse_arguments::<Run>(run)?.into()),
     };
     let retried = retry.run(&selection.tasks)?;
@@ -163,10 +168,55 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
     let is_complete = retry.report(selection.tasks, &retried)? && !selection.has_gaps;
     runtime.block_on(client.close());
     Ok(if is_complete {
-        ExitCode::Success
+        placed
     } else {
         ExitCode::Failed
     })
+}
+
+/// Places the results of selected tasks that have succeeded, and whose outputs an earlier command
+/// could not write. Returns these tasks, which need not run again, and the exit code for them.
+async fn place_kept_results(
+    client: &Client,
+    filter: &TaskFilter,
+) -> Result<(TaskSet, ExitCode), CommandError> {
+    let scope = match filter.state() {
+        Some(TaskState::Failed) => filter.unfiltered().ranges(client).await?,
+        Some(_) | None => filter.ranges(client).await?,
+    };
+    let index = SubmittedTasks::read(client.master_id())?;
+    let unplaced = index.unplaced(client, &scope.into_iter().collect());
+    let states = client
+        .task_states(
+            &unplaced
+                .iter()
+                .flat_map(|(tasks, _)| tasks.ranges())
+                .collect(),
+        )
+        .await?;
+    let kept = states
+        .iter()
+        .filter(|found| found.is_undelivered && found.state == KnownState::Done);
+    let tasks = Vec::from_iter(kept.map(|found| found.range));
+    if tasks.is_empty() {
+        return Ok((TaskSet::default(), ExitCode::Success));
+    }
+    eprintln!(
+        " {}: placing the results that the master has kept",
+        describe_tasks(&tasks)
+    );
+    let args = ReceiveArgs {
+        output_dir: None,
+        timeout: None,
+        json: false,
+    };
+    let mut waiter = Waiter::begin(client, &args, Some(People::Caller)).await?;
+    // Their streams were printed, and standard output is for the new numbers.
+    waiter.printer = RunPrinter::new(PrintStyle::Wait, StreamFormat::Hidden, client.durability());
+    let exit = waiter
+        .receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks.clone())) })
+        .await?;
+    Ok((tasks.into_iter().collect(), exit))
 }
 
 fn predecessors_of(submits: &[RememberedSubmit], task: TaskId) -> impl Iterator<Item = TaskRange> {
@@ -358,7 +408,7 @@ impl Retry<'_> {
     /// Returns the part of a run whose inputs this retry has read.
     fn read_now(&self, run: RunPart) -> RunPart {
         RunPart {
-            read_at: Some(self.began),
+            read_at: Some(self.start.file_time),
             ..run
         }
     }
@@ -374,7 +424,7 @@ impl Retry<'_> {
         let (mut parts, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
         for (new, task) in new {
             let submit = earlier.description(client, *task).map(|(first, _)| first);
-            parts.push((*new, *task, (submit, earlier.output_dir(client, *task)?)));
+            parts.push((*new, *task, (submit, earlier.output_dir(client, *task))));
             if let Some((run, number)) = earlier.place_in_run(client, *task) {
                 let run = if amended.contains_key(task) {
                     self.read_now(run)
@@ -435,7 +485,7 @@ impl Retry<'_> {
             );
         }
         for (task, record) in tasks.iter().filter(|(_, record)| !record.is_partial) {
-            let command = escape_control(&shell_quote(&record.command));
+            let command = escape_control(&shell_quote(&record.shown_command()));
             let inputs = match &record.inputs[..] {
                 [] => String::new(),
                 inputs => format!(
@@ -447,7 +497,11 @@ impl Retry<'_> {
         }
         if !new.is_empty() {
             let (before, new) = (to_ranges(before), to_ranges(new));
-            LastSubmit::write(self.client, self.name, self.client.master_id(), &new)?;
+            LastSubmit {
+                ranges: new.clone(),
+                ..LastSubmit::of(&self.start, self.name)
+            }
+            .write(self.client)?;
             eprintln!(
                 " retrying {} as {}",
                 describe_tasks(&before),

@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::Args;
 use muster_frontend::records::dirs;
 use muster_frontend::records::recorded_tasks::RecordedRun;
-use muster_frontend::records::run_record::{TaskEntry, run_numbers};
+use muster_frontend::records::run_record::{TaskEntry, run_numbers, with_shell};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
 use muster_report::escape::escape_control;
@@ -98,6 +98,7 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
         shown["ended"] = summary.ends.values().map(|it| task_json(run, it)).collect();
         return print(&format!("{shown}\n"));
     }
+    let prefers_bash = start.description.iter().any(|submit| submit.prefers_bash);
     let planned = run
         .planned
         .values()
@@ -121,7 +122,10 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
             &escape_control(outcome),
             &seconds,
             &memory,
-            &shown(command),
+            &shown(&with_shell(
+                command,
+                end.map_or(prefers_bash, |end| end.is_in_bash),
+            )),
         ]);
     }
     print(&format!(
@@ -144,8 +148,8 @@ fn task_json(run: &RecordedRun, task: &TaskEntry) -> Value {
         .map(|(path, _)| os_text::display(path));
     json!({
         "task": task.number,
-        "task_at_master": (!run.planned.is_empty()).then_some(task.task),
-        "command": task.command,
+        "task_at_master": (!run.is_embedded()).then_some(task.task),
+        "command": with_shell(&task.command, task.is_in_bash),
         "failure": task.failure,
         "worker": task.worker,
         "wall_ms": task.wall_ms,

@@ -39,7 +39,9 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
             [(first, last)] if first == last => first,
             _ => return Err(not_one(&args.task).into()),
         },
-        TaskSelector::All | TaskSelector::Last => return Err(not_one(&args.task).into()),
+        TaskSelector::All | TaskSelector::Last | TaskSelector::Here => {
+            return Err(not_one(&args.task).into());
+        }
     };
     let master = args.master.with_runs();
     // A command that has ended has no master any more, but its failed tasks may be kept.

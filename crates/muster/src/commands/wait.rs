@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use muster_frontend::{Client, ClientError, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -14,14 +13,14 @@ use tokio::time::timeout;
 
 use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued};
 use crate::output::run_on_done;
-use crate::receive::{People, WaitSelection, note_results_of_others, receive};
+use crate::receive::{People, WaitSelection, Waiter, note_results_of_others};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
 /// Wait for tasks and bring their outputs back
 #[derive(Args, Debug)]
 pub struct WaitArgs {
-    /// Tasks: 5, 1-10, 1-10:2, 1,3, all, last, a state such as failed, or a category such as @fold
+    /// Tasks: 5, 1-10, 1-10:2, 1,3, all, here, last, a state such as failed, or a category such as @fold
     #[arg(default_value = "all", value_name = "TASKS")]
     selector: Vec<String>,
     #[command(flatten)]
@@ -52,9 +51,9 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
     let exit = runtime.block_on(async {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
         let people = args.people(&client)?;
-        let places = ResultPlaces::begin(args.receive.output_dir());
+        let waiter = Waiter::begin(&client, &args.receive, Some(people)).await?;
         let selection = WaitSelection::find(&client, &text, &filter, &name, people);
-        let exit = receive(&args.receive, &client, selection, places).await;
+        let exit = waiter.receive(selection).await;
         if matches!(exit, Ok(ExitCode::Interrupted | ExitCode::TimedOut)) {
             // The master may be gone.
             timeout(CLOSE_TIMEOUT, client.close()).await.ok();

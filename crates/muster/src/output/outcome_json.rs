@@ -22,6 +22,7 @@ pub fn outcome_json(
     let mut line = json!({
         "schema": "muster.outcome/1",
         "task": outcome.task.0,
+        "task_at_master": outcome.task.0,
         "ok": outcome.is_done(),
         "attempts": outcome.attempts,
         "site": outcome.site,

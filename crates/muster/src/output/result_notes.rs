@@ -4,22 +4,38 @@ use std::fmt::Write as _;
 use std::mem::discriminant;
 use std::path::Path;
 
-use muster_frontend::receive::download::KeptResults;
 use muster_frontend::receive::result_places::{ApartReason, RenamedResult, ResultNotes};
+use muster_frontend::run::UnplacedResults;
 use muster_proto::TaskId;
+use muster_proto::task_set::format_ranges;
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
 /// Describes results that could not be placed. This is said in any case.
-pub fn describe_unplaced(kept: &KeptResults) -> String {
+pub fn describe_unplaced(kept: &UnplacedResults, can_resume: bool) -> String {
     let mut text = String::new();
-    if let Some((path, error)) = &kept.first {
-        let count = counted(kept.count, "result");
+    if let Some(first) = &kept.first {
+        let place = match &kept.dir {
+            Some(dir) => format!(
+                "{}kept in {}",
+                if can_resume {
+                    "--resume tries again with the files "
+                } else {
+                    ""
+                },
+                shown(dir)
+            ),
+            None => format!(
+                "the master keeps the results, and `muster wait {}` tries again",
+                format_ranges(&Vec::from_iter(kept.tasks.ranges()))
+            ),
+        };
         let _ = writeln!(
             text,
-            " {count} could not be placed ({}: {error}); kept in {}",
-            shown(path),
-            shown(&kept.dir)
+            " {} could not be placed ({}: {}); {place}",
+            counted(kept.count, "result"),
+            shown(&first.path),
+            first.error
         );
     }
     for lost in &kept.lost {
@@ -57,6 +73,14 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
         }
         text.push('\n');
     }
+    if let (count @ 1.., paths) = &notes.replaced {
+        let names = list(paths.iter().map(|path| shown(path)), *count);
+        let _ = writeln!(
+            text,
+            " results of a program or another computer have replaced {}: {names}",
+            counted(count, "file")
+        );
+    }
     for (worker, limit, value) in notes.lower_limits.iter().take(NAMES_SHOWN_MAX) {
         let (worker, limit) = (escape_control(worker), escape_control(limit));
         let _ = writeln!(
@@ -89,6 +113,9 @@ fn describe_renamed(result: &RenamedResult) -> String {
             "{wanted} may be the better result, because task {task} comes from a program or \
              another computer"
         ),
+        ApartReason::Interrupted => {
+            format!("{wanted} is a complete result, and task {task} was interrupted")
+        }
         ApartReason::ChangedMeanwhile => {
             format!("{wanted} was changed here after task {task} was submitted")
         }
@@ -97,7 +124,7 @@ fn describe_renamed(result: &RenamedResult) -> String {
 }
 
 /// Lists the first names.
-fn list(names: impl Iterator<Item = String>, count: usize) -> String {
+pub(super) fn list(names: impl Iterator<Item = String>, count: usize) -> String {
     let shown: Vec<String> = names.take(NAMES_SHOWN_MAX).collect();
     let rest = if count > shown.len() { ", ..." } else { "" };
     format!("{}{rest}", shown.join(", "))

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
-use muster_frontend::describe::ensemble::EnsembleSpec;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::records::submitted_tasks::OutputPatterns;
@@ -51,11 +50,6 @@ impl UnmatchedPatterns {
             in_place: outputs.in_place.as_deref().map(local_path),
             outdated_worker: None,
         }
-    }
-
-    /// Watches all outputs of an ensemble.
-    pub fn of_spec(spec: &EnsembleSpec) -> UnmatchedPatterns {
-        UnmatchedPatterns::new(&OutputPatterns::of_spec(spec))
     }
 
     /// Adds an outcome and what `download` returned for it. Placeholders match any text.

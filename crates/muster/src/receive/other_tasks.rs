@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use muster_frontend::Client;
+use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
+use muster_report::escape::escape_control;
 use tokio::time::sleep;
 
 use super::worse;
@@ -47,7 +49,7 @@ pub async fn await_ends(
             .present_in((first, TaskId(first.0 + POLLED_MAX)))
             .collect();
     }
-    let mut exit = ExitCode::Success;
+    let mut exit = report_moved(client, tasks)?;
     for ((is_own, state), tasks) in ended {
         let (code, end) = match state {
             KnownState::Done if is_own => continue,
@@ -77,6 +79,24 @@ pub async fn await_ends(
                 .await?;
         }
         exit = worse(exit, code);
+    }
+    Ok(exit)
+}
+
+/// Reports the outputs that an earlier release could not place, and has moved elsewhere.
+fn report_moved(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
+    let (index, mut exit) = (SubmittedTasks::read(client.master_id())?, ExitCode::Success);
+    for (tasks, dir) in index
+        .unplaced(client, tasks)
+        .iter()
+        .filter(|(_, dir)| !dir.is_empty())
+    {
+        let tasks = describe_tasks(&Vec::from_iter(tasks.ranges()));
+        eprintln!(
+            " {tasks}: outputs could not be placed, and were kept in {}",
+            escape_control(dir)
+        );
+        exit = ExitCode::Failed;
     }
     Ok(exit)
 }

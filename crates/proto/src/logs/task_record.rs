@@ -73,6 +73,9 @@ pub struct TaskRecord {
     /// Its program and arguments, as many as there is room for.
     #[serde(default)]
     pub command: Vec<String>,
+    /// Whether bash runs its command, which names `sh`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_bash: bool,
     /// The last that a failed task wrote to standard error.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub stderr: String,
@@ -148,6 +151,18 @@ impl TaskRecord {
             .is_ok_and(|argv| TaskRecord::waiting(self.task, &argv).command == self.command)
     }
 
+    /// Returns its command with the shell that really runs it.
+    pub fn shown_command(&self) -> Vec<String> {
+        let mut words = self.command.clone();
+        let shell = words
+            .iter_mut()
+            .find(|word| matches!(word.as_str(), "sh" | "/bin/sh"));
+        if let Some(shell) = shell.filter(|_| self.is_in_bash) {
+            "bash".clone_into(shell);
+        }
+        words
+    }
+
     /// The record of a task that waits.
     pub fn waiting(task: TaskId, argv: &Argv) -> TaskRecord {
         TaskRecord {
@@ -175,6 +190,7 @@ impl TaskRecord {
             category: String::new(),
             inputs: Vec::new(),
             is_partial: false,
+            is_in_bash: false,
             has_checkpoints: false,
             submitter: None,
             open_phase: None,

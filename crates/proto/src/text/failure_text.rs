@@ -7,11 +7,24 @@ use std::io;
 
 use crate::limits::{FILES_PER_TASK_MAX, OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, STREAM_BYTES_MAX};
 use crate::os_text;
-use crate::outcome::{ArchiveFault, Failure, Resource, RunResult};
+use crate::outcome::{ArchiveFault, Failure, Outcome, OutcomeKind, Resource, RunResult};
 use crate::path::RelPath;
 use crate::task::EXIT_CODE_RESTART;
 use crate::text::escape::escape_control;
 use crate::wire::{JobEnd, JobEndCause};
+
+/// Describes the outcome of a task, as the predicate of a sentence about the task.
+pub fn describe_outcome(outcome: &Outcome) -> String {
+    match &outcome.kind {
+        OutcomeKind::Ran { ran, .. } => match &ran.result {
+            Ok(()) => "succeeded".to_owned(),
+            Err(failure @ Failure::Cancelled) => describe_failure(failure),
+            Err(failure) => describe_failed_run(failure, ran),
+        },
+        OutcomeKind::GivenUp(failure) => describe_failure(failure),
+        OutcomeKind::Cancelled => "was cancelled".to_owned(),
+    }
+}
 
 /// Describes why a task failed, and what to do about it on the command line.
 pub fn describe_failure(failure: &Failure) -> String {

@@ -184,7 +184,7 @@ pub fn failures(history: &History) -> Table {
             count(group.count),
             first.task.0.to_string(),
             format!("{}/{}", first.site, first.host),
-            cut(&first.command.join(" ")),
+            cut(&first.shown_command().join(" ")),
             cut(first.last_error_line()),
         ]);
     }

@@ -146,6 +146,7 @@ impl JournaledRun {
             | StatePart::CachedOutputs(_)
             | StatePart::Readers(_)
             | StatePart::Keys(_)
+            | StatePart::KeyDirectories(_)
             | StatePart::Recomputed(..)
             | StatePart::Submit(_) => {}
         }

@@ -2,14 +2,15 @@
 
 use muster_proto::limits::{
     ENVIRONMENT_MAX, FILES_PER_TASK_MAX, PREDECESSORS_MAX, PREFERRED_MAX, TASK_BYTES_MAX,
+    TEXT_BYTES_MAX,
 };
 use muster_proto::task::{Dependency, TaskBody, Template};
 
 /// A task has more of something than a master takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a task has {value} {what}; the limit is {limit}. {advice}")]
 pub struct ExceededLimit {
-    what: &'static str,
+    what: String,
     value: usize,
     limit: usize,
     advice: &'static str,
@@ -20,15 +21,19 @@ pub struct ExceededLimit {
 /// # Errors
 /// The first limit that it exceeds.
 pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), ExceededLimit> {
-    let check = |what, value, limit, advice| {
-        let exceeded = ExceededLimit {
-            what,
-            value,
-            limit,
+    if let Some((name, value)) = template
+        .environment
+        .iter()
+        .find(|(_, value)| value.len() > TEXT_BYTES_MAX)
+    {
+        let advice = "Unset it, or pass its value in a file";
+        check(
+            &format!("bytes in the variable {name:?}"),
+            value.len(),
+            TEXT_BYTES_MAX,
             advice,
-        };
-        if value > limit { Err(exceeded) } else { Ok(()) }
-    };
+        )?;
+    }
     let inputs = template.files().count().max(body.submitted_files().count());
     let advice = "Put them into a directory, and name that";
     check(
@@ -78,4 +83,22 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
         TASK_BYTES_MAX - (64 << 10),
         advice,
     )
+}
+
+fn check(
+    what: &str,
+    value: usize,
+    limit: usize,
+    advice: &'static str,
+) -> Result<(), ExceededLimit> {
+    if value <= limit {
+        return Ok(());
+    }
+    let what = what.to_owned();
+    Err(ExceededLimit {
+        what,
+        value,
+        limit,
+        advice,
+    })
 }

@@ -6,33 +6,36 @@ use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
 
 use super::Ensemble;
-use crate::describe::command_files::normalize;
 use crate::describe::sandbox_path::local_path;
 
 impl Ensemble {
-    /// Returns whether the command of all tasks redirects to a file, and replaces it.
-    pub(super) fn overwrites(&self, path: &str) -> bool {
-        let mut words = self.command_pattern.shared_words().into_iter();
-        words.any(|it| it.is_overwritten && normalize(&it.text) == normalize(path))
+    /// Returns whether it declares any output.
+    pub(crate) fn has_outputs(&self) -> bool {
+        !self.outputs.is_empty()
     }
 
-    /// Returns whether the task at `at` declares a file as its output, or redirects to it.
-    pub fn writes(&self, at: u64, path: &str) -> bool {
-        let line = self.given_command_of(at).join(" ");
+    /// Returns whether an output has exactly this name.
+    pub(crate) fn has_output_named(&self, path: &str) -> bool {
+        self.declared_outputs().has_name(path)
+    }
+
+    /// Returns whether the task at `at` redirects to a file with this operator, such as `>>`.
+    pub(crate) fn redirects(&self, at: u64, operator: &str, path: &str) -> bool {
+        let line = self.given_command_of(at).join(" ").replace(['\'', '"'], "");
         let mut targets = line
-            .split('>')
+            .split(operator)
             .skip(1)
-            .map(|it| it.trim_start_matches([' ', '\'', '"']));
-        self.declared_outputs().covers(path)
-            || targets.any(|it| {
-                it.strip_prefix(path).is_some_and(|rest| {
-                    !rest.starts_with(|c: char| c.is_alphanumeric() || "._-".contains(c))
-                })
-            })
+            .map(|rest| rest.trim_start().trim_start_matches("./"));
+        let is_in_name = |next: char| next.is_alphanumeric() || "._-/".contains(next);
+        targets.any(|target| {
+            target
+                .strip_prefix(path)
+                .is_some_and(|rest| !rest.starts_with(is_in_name))
+        })
     }
 
     /// Returns whether a file is a program, or the script that the command gives to an interpreter.
-    pub(super) fn executes(&self, path: &str) -> bool {
+    pub(crate) fn executes(&self, path: &str) -> bool {
         let is_interpreter = |word: &str| {
             let name = word.rsplit('/').next().unwrap_or(word);
             INTERPRETERS
@@ -52,7 +55,7 @@ impl Ensemble {
     }
 
     /// Returns the exported variables that the command reads, and the functions of bash that it calls.
-    pub(super) fn exported_values(&self) -> BTreeMap<String, OsString> {
+    pub(crate) fn exported_values(&self) -> BTreeMap<String, OsString> {
         let variables = self.command_pattern.unassigned_variables().into_iter();
         let variables = variables.filter(|name| {
             self.settings

@@ -33,6 +33,16 @@ impl Ensemble {
         }
     }
 
+    /// Returns a digest of the options and variables that all its tasks have.
+    pub(crate) fn options_digest(&self) -> u64 {
+        TaskDigests::of(&self.settings).digest(&TaskBody::default())
+    }
+
+    /// Returns a digest of its command without the arguments.
+    pub(crate) fn command_digest(&self) -> u64 {
+        super::short_digest(&self.command)
+    }
+
     pub(super) fn output_dir_of(&self, row: &Row, sandbox_row: &Row) -> Option<Arc<OutputDir>> {
         let (dir, base, signer) = self.own_output_dirs.as_ref()?;
         Some(signer.output_dir(base, dir.fill_local(row, sandbox_row)))

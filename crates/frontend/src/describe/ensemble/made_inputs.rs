@@ -107,7 +107,7 @@ impl Ensemble {
     }
 
     /// What a task waits for.
-    pub(super) fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
+    pub(crate) fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
         let all = self
             .dependencies
             .iter()

@@ -56,10 +56,6 @@ pub(super) fn check_placeholders(
 }
 
 pub(super) fn input_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<InputOption> {
-    if spec.settings.in_place.is_some() {
-        // The files are where they are.
-        return Vec::new();
-    }
     let parse = |kind| move |text: &String| InputOption::parse(kind, text, sources);
     let paths = spec.options.input.iter().map(parse(InputOptionKind::Path));
     let archives = spec

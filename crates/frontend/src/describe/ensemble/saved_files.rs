@@ -55,9 +55,12 @@ impl Ensemble {
                 continue;
             }
             let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
+            // An older complete result has kept the name of such a file.
+            let is_renamed =
+                |path: &Path| path.extension() == Some(saved.source.task.to_string().as_ref());
             if files
                 .clone()
-                .all(|(path, digest)| is_intact(input_files, path, *digest))
+                .all(|(path, digest)| is_intact(input_files, path, *digest) && !is_renamed(path))
             {
                 for (name, path) in names_beside(saved, &name, &path) {
                     sandbox_files.add_path(input_files, &name, path)?;

@@ -55,7 +55,7 @@ impl Ensemble {
     }
 
     /// Returns the digests by the texts that name them.
-    pub(super) fn site_digests(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
+    pub(crate) fn site_digests(&self) -> MutexGuard<'_, BTreeMap<String, Digest>> {
         self.site_inputs
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -1,266 +1,248 @@
-//! The version of each task: a digest of the files of this host that it reads.
+//! Finds the files of this host that tasks use, and takes their fingerprints.
 //!
-//! Those are the files that go along, and those that its command names where they are: in place, or
-//! by an absolute path. One of the latter that changes during the run is taken for an output.
-//!
-//! A small file counts by its contents. A large one counts by its length and time, because a task
-//! in place would otherwise be the only reason to read it here.
+//! These are the files that are sent, and those that the command or `--input` names where they are:
+//! in place, or by an absolute path.
 
-use crate::records::earlier_runs::EarlierRuns;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fs::{self, Metadata};
-use std::os::unix::fs::MetadataExt as _;
+use std::env;
 
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task::OutputLocation;
 
 use super::task_identities::short_digest;
 use super::{Ensemble, PlannedInput};
 use crate::describe::arguments::{CommandWord, PlaceholderText, Row};
 use crate::describe::command_files::{
-    CommandFiles, Declarations, LocalEntries, NamedFile, SentFiles,
+    CommandFiles, Declarations, LocalEntries, SentFiles, parts_of,
 };
-use crate::describe::directory_entries::entries_below;
 use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::receive::notes::Syntax;
-use crate::receive::result_places::FileTime;
-use crate::records::run_record::TaskEntry;
+use crate::records::fingerprint::{self, Directories, FileSet, InputState, Listing};
+use crate::records::run_record::RunStart;
 
-/// Computes the versions of an ensemble's tasks. It looks at each file once.
+/// Takes the fingerprints of an ensemble's inputs. It reads each file once.
 #[derive(Debug)]
 pub struct TaskVersions {
+    /// The directories that were read.
+    pub directories: Directories,
+    start: RunStart,
     /// Finds the files that a command in place names.
     files: CommandFiles,
-    shared: Option<SharedFiles>,
-    /// The states of other files, as far as they are cached.
-    known: HashMap<String, FileState>,
+    /// Fingerprints by path, as far as they are cached.
+    known: HashMap<String, u64>,
 }
 
-/// The files of all tasks.
-#[derive(Debug)]
-struct SharedFiles {
-    /// The one that has changed last comes first.
-    files: Vec<UsedFile>,
-    /// The digest of each, by its name, and the sum of these.
-    digests: HashMap<String, u64>,
-    sum: u64,
-}
+/// The path of each input by its name, and whether it is sent.
+pub(crate) type Sources = BTreeMap<String, (String, bool)>;
 
-#[derive(Clone, Debug)]
-struct UsedFile {
-    name: String,
-    goes_along: bool,
-    state: FileState,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct FileState {
-    digest: u64,
-    changed: FileTime,
-}
-
-/// The path of each file by its name, and whether it goes along.
-type Sources = BTreeMap<String, (String, bool)>;
-
-impl Default for TaskVersions {
-    fn default() -> TaskVersions {
+impl TaskVersions {
+    /// Prepares for the run that begins with `start`.
+    pub fn new(start: &RunStart) -> TaskVersions {
         TaskVersions {
+            directories: Directories::new(),
+            start: start.clone(),
             files: CommandFiles::new(LocalEntries::of_current_dir(), Syntax::CommandLine),
-            shared: None,
             known: HashMap::new(),
         }
     }
-}
 
-impl TaskVersions {
-    /// Returns whether the task at `at` has the version with which it has ended as `entry`.
-    pub fn is_current(
-        &mut self,
-        ensemble: &Ensemble,
-        at: u64,
-        entry: &TaskEntry,
-        earlier: &EarlierRuns,
-    ) -> bool {
-        let own = self.own(ensemble, &row_at(ensemble, at));
-        if let Some(since) = entry.inputs_at {
-            let recent = self
-                .shared(ensemble)
-                .files
-                .iter()
-                .take_while(|it| it.state.changed > since);
-            let passed = recent
-                .chain(&own)
-                .filter(|it| earlier.was_passed(entry, &it.name, it.state.changed));
-            let mut entry = entry.clone();
-            entry
-                .delivered
-                .extend(passed.map(|it| (it.name.clone(), 0)));
-            // What has changed after the last delivery of its run was not written by the run.
-            let recent = self
-                .shared(ensemble)
-                .files
-                .iter()
-                .take_while(|it| it.state.changed > since);
-            let is_edited = recent.chain(&own).any(|it| {
-                !it.goes_along
-                    && earlier.has_ended_before(&entry, it.state.changed)
-                    && !ensemble.writes(at, &it.name)
-            });
-            self.complete(ensemble, at, &mut entry, since);
-            return !is_edited && entry.version.is_some();
-        }
-        entry.version == Some(self.shared(ensemble).version(&own, entry))
-    }
-
-    /// Adds its version to the `entry` of the task at `at`, whose run began at `since`.
-    pub fn complete(
-        &mut self,
-        ensemble: &Ensemble,
-        at: u64,
-        entry: &mut TaskEntry,
-        since: FileTime,
-    ) {
-        let row = row_at(ensemble, at);
-        let own = self.own(ensemble, &row);
-        let is_recent = |file: &&UsedFile| file.state.changed > since;
-        let written = own.iter().filter(is_recent).filter(|file| !file.goes_along);
-        let mut written =
-            BTreeMap::from_iter(written.map(|file| (file.name.clone(), file.state.digest)));
-        for name in ensemble
-            .in_place()
-            .iter()
-            .flat_map(|_| ensemble.output_names(&row))
-        {
-            if let Ok(found) = local_path(&name).metadata() {
-                let digest =
-                    |name: &String| found.is_file().then(|| file_state(name, &found).digest);
-                written
-                    .entry(name)
-                    .or_insert_with_key(|name| digest(name).unwrap_or_default());
+    /// Returns the files of the task at `at`, or else those that all tasks share. Inputs at sites
+    /// still need [`Ensemble::add_site_digests`].
+    pub fn read(&mut self, ensemble: &Ensemble, at: Option<u64>) -> FileSet {
+        let row = ensemble.row_at(at);
+        let mut set = FileSet::default();
+        let mut add = |name: String, path: &str, is_in_place, is_declared| {
+            let path = self.start.recorded_text(path);
+            set.inputs.insert(
+                name,
+                InputState {
+                    path,
+                    fingerprint: 0,
+                    is_in_place,
+                    is_declared,
+                },
+            );
+        };
+        for word in ensemble.words_used_in_place(row.as_ref()) {
+            if !local_path(&word).exists() {
+                set.named.push(self.start.recorded_text(&word));
+            } else if !self.is_surrounding(&word) {
+                add(word.clone(), &word, true, false);
             }
         }
-        if ensemble.sources.is_empty() {
-            // A single task shares no log with others.
-            let recent = self.shared(ensemble).files.iter().take_while(is_recent);
-            let staying =
-                recent.filter(|it| ensemble.in_place().is_some() && ensemble.overwrites(&it.name));
-            written.extend(staying.map(|it| (it.name.clone(), it.state.digest)));
+        for (name, (path, is_sent)) in self.sources(ensemble, at) {
+            add(name, &path, !is_sent, false);
         }
-        entry.delivered.extend(written);
-        let is_input =
-            |file: &&UsedFile| !entry.delivered.iter().any(|(path, _)| *path == file.name);
-        let shared = self.shared(ensemble);
-        let recent = shared.files.iter().take_while(is_recent).filter(is_input);
-        // A file that tasks share and change is a log, unless it is their program.
-        let (edited, logs): (Vec<&UsedFile>, Vec<_>) =
-            recent.partition(|it| it.goes_along || ensemble.executes(&it.name));
-        let is_steady =
-            edited.is_empty() && !own.iter().filter(is_recent).any(|file| is_input(&file));
-        entry.logs = logs.into_iter().map(|file| file.name.clone()).collect();
-        entry.version = is_steady.then(|| shared.version(&own, entry));
-    }
-
-    /// Returns whether a file of all tasks, or an argument of the first ones, has changed after `since`.
-    pub fn has_changed(&mut self, ensemble: &Ensemble, since: FileTime) -> bool {
-        let rows = (0..super::CHECKED_ROWS_MAX).map_while(|at| ensemble.sources.row(at));
-        let mut arguments = rows
-            .flat_map(|row| row.values)
-            .flat_map(|it| local_path(&it).metadata());
-        self.shared(ensemble)
-            .files
-            .first()
-            .is_some_and(|it| it.state.changed > since)
-            || arguments.any(|it| it.is_file() && (it.ctime(), it.ctime_nsec()) > since)
+        let empty = Row::empty();
+        let filled = row.as_ref().unwrap_or(&empty);
+        for option in ensemble
+            .inputs_in_place
+            .iter()
+            .filter(|option| option.has_placeholders() == at.is_some())
+        {
+            for PlannedInput { source, .. } in option.plan(filled, filled) {
+                add(source.clone(), &source, true, true);
+            }
+        }
+        for output in ensemble.in_place().iter().flat_map(|_| &ensemble.outputs) {
+            if output.name.has_placeholders() == at.is_some() {
+                set.named.push(
+                    self.start
+                        .recorded_text(&output.name.fill_with(filled, super::escape_pattern)),
+                );
+            }
+        }
+        for input in set.inputs.values_mut() {
+            input.fingerprint = self.fingerprint(input);
+        }
+        for (name, value) in at
+            .is_none()
+            .then(|| ensemble.exported_values())
+            .into_iter()
+            .flatten()
+        {
+            let (path, fingerprint) = (name.clone(), short_digest(&value.as_encoded_bytes()));
+            set.inputs.insert(
+                name,
+                InputState {
+                    path,
+                    fingerprint,
+                    ..InputState::default()
+                },
+            );
+        }
+        set
     }
 
     /// Returns the paths that all tasks or the first ones read. It opens none of them.
     pub(crate) fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
-        let rows = (0..super::CHECKED_ROWS_MAX).map_while(|at| ensemble.sources.row(at));
-        let own = rows.flat_map(|row| self.own_sources(ensemble, &row));
-        own.chain(shared_sources(&self.files, ensemble))
-            .map(|(_, (path, _))| path)
-            .collect()
+        let tasks = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
+        let sources = tasks
+            .chain([None])
+            .flat_map(|at| self.sources(ensemble, at));
+        sources.map(|(_, (path, _))| path).collect()
     }
 
-    fn own_sources(&self, ensemble: &Ensemble, row: &Row) -> Sources {
-        let pattern = &ensemble.command_pattern;
-        let mut sources = match ensemble.in_place() {
-            None => sent(ensemble.own_plan(row)),
-            Some(_) => {
-                let named = find_named(ensemble, |declared| {
-                    self.files.own(pattern, row, row, declared)
-                });
-                staying(named.chain(row.values.iter().cloned()))
+    /// Returns the inputs that are sent, and the single files that the command names in place.
+    pub(crate) fn sources(&self, ensemble: &Ensemble, at: Option<u64>) -> Sources {
+        let (pattern, row) = (&ensemble.command_pattern, ensemble.row_at(at));
+        let declared = Declarations {
+            outputs: &|| ensemble.declared_outputs(),
+            inputs: &SentFiles::default,
+        };
+        let sent = |inputs: Vec<PlannedInput>| {
+            inputs
+                .into_iter()
+                .map(|input| (input.name, (input.source, true)))
+        };
+        let staying = |path: String| (path.clone(), (path, false));
+        let is_file = |path: &String| local_path(path).is_file();
+        let mut sources: Sources = match (ensemble.in_place(), &row) {
+            (None, None) => sent(ensemble.shared_plan()).collect(),
+            (None, Some(row)) => sent(ensemble.own_plan(row)).collect(),
+            (Some(_), None) => self
+                .files
+                .shared(pattern, &declared)
+                .into_iter()
+                .map(|file| staying(file.path))
+                .collect(),
+            (Some(_), Some(row)) => {
+                let named = self
+                    .files
+                    .own(pattern, row, row, &declared)
+                    .into_iter()
+                    .map(|file| file.path);
+                named
+                    .chain(row.values.iter().cloned())
+                    .filter(is_file)
+                    .map(staying)
+                    .collect()
             }
         };
-        let words = pattern.own_words(row).into_iter();
-        sources.extend(absolute(words.filter(|it| !row.values.contains(&it.text))));
+        sources.extend(
+            ensemble
+                .absolute_words(row.as_ref())
+                .filter(is_file)
+                .map(staying),
+        );
         sources
     }
 
-    fn own(&mut self, ensemble: &Ensemble, row: &Row) -> Vec<UsedFile> {
-        let sources = self.own_sources(ensemble, row);
+    /// Returns whether a directory contains the run itself, as `.`, `/tmp` and the home directory do.
+    fn is_surrounding(&self, word: &str) -> bool {
+        let path = local_path(word);
+        let inside = [
+            local_path(&self.start.directory),
+            env::temp_dir(),
+            "/tmp".into(),
+            env::home_dir().unwrap_or_default(),
+        ];
+        path.is_dir()
+            && path
+                .canonicalize()
+                .is_ok_and(|path| inside.iter().any(|inner| inner.starts_with(&path)))
+    }
+
+    fn fingerprint(&mut self, input: &InputState) -> u64 {
+        if let Some(known) = self.known.get(&input.path) {
+            return *known;
+        }
+        let path = self.start.locate(&input.path);
+        let fingerprint = match path.metadata() {
+            // A URL, or a file that is not here yet.
+            Err(_) => short_digest(&input.path),
+            Ok(found) if found.is_dir() => self.read_directory(input),
+            Ok(found) => fingerprint::of_file(&path, &found, None),
+        };
         if self.known.len() >= KNOWN_MAX {
             self.known.clear();
         }
-        let to_file = |(name, (path, goes_along))| {
-            let state = *self
-                .known
-                .entry(path)
-                .or_insert_with_key(|path| read_state(ensemble, path));
-            UsedFile {
-                name,
-                goes_along,
-                state,
-            }
-        };
-        sources.into_iter().map(to_file).collect()
+        self.known.insert(input.path.clone(), fingerprint);
+        fingerprint
     }
 
-    fn shared(&mut self, ensemble: &Ensemble) -> &SharedFiles {
-        self.shared.get_or_insert_with(|| {
-            let sources = shared_sources(&self.files, ensemble);
-            let to_file = |(name, (path, goes_along)): (String, (String, bool))| {
-                let state = read_state(ensemble, &path);
-                UsedFile {
-                    name,
-                    goes_along,
-                    state,
-                }
-            };
-            let mut files = Vec::from_iter(sources.into_iter().map(to_file));
-            files.extend(
-                ensemble
-                    .exported_values()
-                    .into_iter()
-                    .map(|(name, value)| UsedFile {
-                        name,
-                        goes_along: true,
-                        state: FileState {
-                            digest: short_digest(&value.as_encoded_bytes()),
-                            ..FileState::default()
-                        },
-                    }),
-            );
-            files.index_sort_by_key(|file| Reverse(file.state.changed));
-            SharedFiles {
-                digests: files
-                    .iter()
-                    .map(|file| (file.name.clone(), file.digest()))
-                    .collect(),
-                sum: files
-                    .iter()
-                    .map(UsedFile::digest)
-                    .fold(0, u64::wrapping_add),
-                files,
+    fn read_directory(&mut self, input: &InputState) -> u64 {
+        let path = self.start.locate(&input.path);
+        let is_only_named = input.is_in_place && !input.is_declared;
+        let below = fingerprint::files_below(
+            &path,
+            if is_only_named {
+                fingerprint::NAMED_ENTRIES_MAX
+            } else {
+                usize::MAX
+            },
+        );
+        if below.is_cut {
+            return fingerprint::UNCOMPARED;
+        }
+        let listing = Listing::from_iter(below.files.into_iter().map(|(name, found)| {
+            let path = path.join(local_path(&name));
+            if found.is_dir() {
+                // A link to a directory counts by its target's path.
+                return (name, short_digest(&path.read_link().ok()));
             }
-        })
+            (name, fingerprint::of_file(&path, &found, None))
+        }));
+        let fingerprint = short_digest(&listing);
+        self.directories.insert(fingerprint, listing);
+        fingerprint
     }
 }
 
 impl Ensemble {
-    /// Returns whether a path is among the declared outputs.
+    /// Gives the inputs at sites their fingerprints, once the sites have been asked.
+    pub fn add_site_digests(&self, files: &mut FileSet) {
+        let digests = self.site_digests();
+        for input in files.inputs.values_mut().filter(|_| !digests.is_empty()) {
+            if let Some(digest) = digests
+                .get(&input.path)
+                .or_else(|| digests.get(&format!("{}/", input.path)))
+            {
+                input.fingerprint = short_digest(&digest.0);
+            }
+        }
+    }
+
+    /// Returns whether a path is among the declared outputs, or matches one.
     pub(crate) fn may_return(&self, path: &str) -> bool {
         self.declared_outputs().covers(path)
     }
@@ -276,142 +258,59 @@ impl Ensemble {
                 !is_pattern(&name) && !local_path(&directory).join(local_path(&name)).exists()
             })
     }
-}
 
-impl SharedFiles {
-    /// Returns the version of a task, without the files that it has written by its `entry`. It is a
-    /// sum, so that its cost does not grow with the shared files.
-    fn version(&self, own: &[UsedFile], entry: &TaskEntry) -> u64 {
-        let written = BTreeSet::from_iter(
-            entry
-                .delivered
-                .iter()
-                .map(|(path, _)| path)
-                .chain(&entry.logs),
-        );
-        let shared = written.iter().filter_map(|name| self.digests.get(*name));
-        let shared = shared.fold(self.sum, |sum, digest| sum.wrapping_sub(*digest));
-        let own = own.iter().filter(|file| !written.contains(&file.name));
-        own.map(UsedFile::digest).fold(shared, u64::wrapping_add)
+    fn row_at(&self, at: Option<u64>) -> Option<Row> {
+        at.map(|at| self.sources.row(at).unwrap_or_else(Row::empty))
     }
-}
 
-impl UsedFile {
-    fn digest(&self) -> u64 {
-        short_digest(&(&self.name, self.state.digest))
+    fn words_of(&self, row: Option<&Row>) -> Vec<CommandWord> {
+        let pattern = &self.command_pattern;
+        row.map_or_else(|| pattern.shared_words(), |row| pattern.own_words(row))
     }
-}
 
-fn shared_sources(files: &CommandFiles, ensemble: &Ensemble) -> Sources {
-    let pattern = &ensemble.command_pattern;
-    let mut sources = match ensemble.in_place() {
-        None => sent(ensemble.shared_plan()),
-        // Only those directories are found that are small enough to go along.
-        Some(_) => find_named(ensemble, |declared| files.shared(pattern, declared))
-            .map(|path| (path.clone(), (path, false)))
-            .collect(),
-    };
-    sources.extend(absolute(pattern.shared_words().into_iter()));
-    sources
-}
-
-fn row_at(ensemble: &Ensemble, at: u64) -> Row {
-    ensemble.sources.row(at).unwrap_or_else(Row::empty)
-}
-
-fn find_named(
-    ensemble: &Ensemble,
-    find: impl FnOnce(&Declarations<'_>) -> Vec<NamedFile>,
-) -> std::vec::IntoIter<String> {
-    let declared = Declarations {
-        outputs: &|| ensemble.declared_outputs(),
-        inputs: &SentFiles::default,
-    };
-    Vec::from_iter(find(&declared).into_iter().map(|file| file.path)).into_iter()
-}
-
-fn sent(inputs: Vec<PlannedInput>) -> Sources {
-    inputs
-        .into_iter()
-        .map(|it| (it.name, (it.source, true)))
-        .collect()
-}
-
-fn staying(paths: impl Iterator<Item = String>) -> Sources {
-    let files = paths.filter(|path| local_path(path).is_file());
-    files.map(|path| (path.clone(), (path, false))).collect()
-}
-
-/// Returns the files that words name by absolute paths, also behind `=`.
-fn absolute(words: impl Iterator<Item = CommandWord>) -> Sources {
-    let path_of = |word: CommandWord| match word.text.split_once("=/") {
-        Some((_, path)) => format!("/{path}"),
-        None => word.text,
-    };
-    // The contents of these differ from one moment to the next.
-    let is_of_kernel = |path: &str| {
-        ["/proc/", "/sys/", "/dev/std", "/dev/fd/"]
-            .iter()
-            .any(|it| path.starts_with(it))
-    };
-    staying(
-        words
-            .map(path_of)
-            .filter(|path| path.starts_with('/') && !is_of_kernel(path)),
-    )
-}
-
-fn combine(states: &[(String, FileState)]) -> FileState {
-    FileState {
-        digest: short_digest(&BTreeSet::from_iter(
-            states.iter().map(|(name, state)| (name, state.digest)),
-        )),
-        changed: states
-            .iter()
-            .map(|(_, it)| it.changed)
-            .max()
-            .unwrap_or_default(),
+    /// Returns the absolute paths in the command, also after `=`. Arguments are left out.
+    fn absolute_words(&self, row: Option<&Row>) -> impl Iterator<Item = String> {
+        let words = self.words_of(row).into_iter().map(|word| word.text);
+        let words = words.filter(move |text| row.is_none_or(|row| !row.values.contains(text)));
+        let paths = words.map(|text| {
+            text.split_once("=/")
+                .map_or_else(|| text.clone(), |(_, path)| format!("/{path}"))
+        });
+        paths.filter(|path| path.starts_with('/') && !is_of_kernel(path))
     }
-}
 
-/// Returns the state of a file, or of the files in a directory except outputs. What is not here
-/// counts by its digest at a site, or else by its text.
-fn read_state(ensemble: &Ensemble, source: &str) -> FileState {
-    match fs::metadata(local_path(source)) {
-        Ok(found) if found.is_dir() => {}
-        Ok(found) => return file_state(source, &found),
-        Err(_) => {
-            return FileState {
-                digest: (ensemble.site_digests().get(source))
-                    .map_or_else(|| short_digest(&source), |it| short_digest(&it.0)),
-                ..FileState::default()
-            };
+    /// Returns the words that can be paths of this host for the task itself.
+    fn words_used_in_place(&self, row: Option<&Row>) -> BTreeSet<String> {
+        let mut words = BTreeSet::from_iter(self.absolute_words(row));
+        if self.in_place().is_some() {
+            words.extend(row.iter().flat_map(|row| row.values.clone()));
+            for word in self.words_of(row) {
+                words.extend(
+                    parts_of(&word.text)
+                        .chain([word.text.as_str()])
+                        .map(str::to_owned),
+                );
+            }
         }
-    }
-    let directory = source.trim_end_matches('/');
-    let entries = entries_below(directory, |path| !ensemble.declared_outputs().covers(path));
-    let files = entries.into_iter().filter(|(_, found)| !found.is_dir());
-    // A link counts by the file that it leads to.
-    let states = files.filter_map(|(path, _)| {
-        let state = file_state(&path, &local_path(&path).metadata().ok()?);
-        Some((path[directory.len()..].to_owned(), state))
-    });
-    combine(&Vec::from_iter(states))
-}
-
-fn file_state(path: &str, found: &Metadata) -> FileState {
-    let is_small = found.is_file() && found.len() <= CONTENTS_BYTES_MAX;
-    let contents = is_small.then(|| fs::read(local_path(path)).ok()).flatten();
-    FileState {
-        digest: match contents {
-            Some(bytes) => short_digest(blake3::hash(&bytes).as_bytes()),
-            None => short_digest(&(found.len(), found.mtime(), found.mtime_nsec())),
-        },
-        changed: (found.ctime(), found.ctime_nsec()),
+        words.retain(|word| {
+            (1..PATH_BYTES_MAX).contains(&word.len())
+                && !word.starts_with('-')
+                && !is_pattern(word)
+                && !is_of_kernel(word)
+        });
+        words
     }
 }
 
-/// The length up to which a file counts by its contents.
-const CONTENTS_BYTES_MAX: u64 = 1 << 20;
-/// States that are cached.
+/// Returns whether the contents at a path differ from one moment to the next.
+fn is_of_kernel(path: &str) -> bool {
+    ["/proc", "/sys", "/dev"]
+        .iter()
+        .any(|top| local_path(path).starts_with(top))
+        && !path.starts_with("/dev/shm/")
+}
+
+/// Fingerprints that are cached.
 const KNOWN_MAX: usize = 100_000;
+/// A longer word is a script or data, and no path.
+const PATH_BYTES_MAX: usize = 1_024;

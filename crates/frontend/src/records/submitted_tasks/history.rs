@@ -1,20 +1,12 @@
 //! Finds the tasks of this computer that the master of a name lacks (M11).
 //!
-//! A project that is created again has a new master id under the same name. Each name and address
-//! has a file with the ids that it has had at submits from here, the oldest first.
+//! A project that is created again has a new master id under the same name.
 
-use std::fs::{self, File};
-use std::io::Write;
-use std::path::PathBuf;
-
-use muster_proto::MasterId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::Numbering;
 use muster_proto::task_set::TaskSet;
 
 use super::{Part, SubmittedTasks};
-use crate::FileError;
-use crate::records::dirs;
 
 /// The tasks that this computer has submitted under one name.
 #[derive(Debug)]
@@ -40,13 +32,16 @@ impl<'a> SubmitHistory<'a> {
     /// # Errors
     /// A file exists and cannot be read.
     pub fn read(name: &str, numbering: &'a Numbering) -> Result<SubmitHistory<'a>, CommandError> {
-        let masters = masters_of(name)?.into_iter().rev();
-        let former = masters.filter(|master| *master != numbering.master);
-        let former = former.take(FORMER_MASTERS_MAX).map(SubmittedTasks::read);
+        let mut former = SubmittedTasks::of_name(name)?;
+        let present = former
+            .extract_if(.., |index| index.master == numbering.master)
+            .next();
+        let present = present.map_or_else(|| SubmittedTasks::read(numbering.master), Ok)?;
+        former.retain(|index| !index.parts.is_empty());
         Ok(SubmitHistory {
             numbering,
-            present: SubmittedTasks::read(numbering.master)?,
-            former: former.collect::<Result<_, _>>()?,
+            present,
+            former,
         })
     }
 
@@ -111,36 +106,3 @@ impl<'a> SubmitHistory<'a> {
         }
     }
 }
-
-/// Notes that `master` has this name at a submit.
-pub(super) fn note_name(name: &str, master: MasterId) -> Result<(), CommandError> {
-    if masters_of(name)?.last() == Some(&master) {
-        return Ok(());
-    }
-    let (dir, line) = (names_dir()?, format!("\n{:016x}\n", master.0));
-    let append = || {
-        dirs::create_private(&dir)?;
-        let mut options = File::options();
-        let file = options.create(true).append(true);
-        file.open(dir.join(file_name(name)))?
-            .write_all(line.as_bytes())
-    };
-    Ok(append().map_err(|source| FileError::new(&dir, source))?)
-}
-
-fn masters_of(name: &str) -> Result<Vec<MasterId>, CommandError> {
-    let text = fs::read_to_string(names_dir()?.join(file_name(name))).unwrap_or_default();
-    let ids = text.lines().map(|line| u64::from_str_radix(line, 16));
-    Ok(ids.flatten().map(MasterId).collect())
-}
-
-fn names_dir() -> Result<PathBuf, CommandError> {
-    Ok(dirs::state()?.join("submitted").join("names"))
-}
-
-fn file_name(name: &str) -> String {
-    format!("{}.masters", name.replace('/', "_"))
-}
-
-/// Former masters of one name whose tasks are checked.
-const FORMER_MASTERS_MAX: usize = 16;

@@ -4,27 +4,24 @@ use muster_frontend::describe::ensemble::EnsembleSpec;
 use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use std::env;
 use std::io;
-use std::sync::Arc;
 
 use muster_frontend::FileError;
 use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDependency};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::records::remembered_submits::{RememberedSubmit, SubmitContext};
-use muster_frontend::submit::submit_ensemble::{
-    SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
-};
+use muster_frontend::run::{Repeat, RunEvent, RunObserver, RunPlan};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::OptionChanges;
 use muster_report::escape::escape_control;
-use tokio::sync::{mpsc, watch};
 
 use super::predecessors::redirect;
 use super::{NewNumbers, Retry};
-use crate::submission::{Submission, SubmitArgs, table_digest};
+use crate::args::SubmitArgs;
+use crate::receive::Waiter;
 
 /// What is sent again of a submit's tasks.
 #[derive(Clone, Copy, Debug)]
@@ -91,16 +88,12 @@ impl Retry<'_> {
                 ))?;
             }
         }
-        let mut ensemble = Ensemble::new(&spec)?;
+        let mut plan = args.plan(&spec, self.name)?;
+        plan.start.words = [vec!["submit".to_owned()], submit.arguments.clone()].concat();
+        plan.start.context = Some(context);
+        plan.has_output_dir &= !submit.is_run || spec.filled_texts[0] != ".";
+        let (table, ensemble) = (plan.start.table, plan.ensemble_mut());
         ensemble.wait_for(dependencies)?;
-        let submission = Submission::new(
-            &args,
-            &spec,
-            &ensemble,
-            self.name,
-            context,
-            submit.arguments.clone(),
-        )?;
         let mut records = self.records.borrow_mut();
         if matches!(reading, Reading::Tasks { .. }) {
             // This retry may have submitted predecessors.
@@ -109,34 +102,27 @@ impl Retry<'_> {
             ensemble.find_passed_files(self.client, &mut records)?;
             ensemble.find_saved_files()?;
         }
-        let table = args.tasks.has_table().then(|| table_digest(&ensemble));
-        let again = select_rows(&mut ensemble, submit, tasks, table);
+        let again = select_rows(ensemble, submit, tasks, table);
         if again.is_empty() {
             return Ok(NewNumbers::new());
-        }
-        if matches!(reading, Reading::Files) {
-            return self.runtime.block_on(self.amend(ensemble, again));
         }
         let run = records
             .submitted
             .place_in_run(self.client, again[0])
             .map(|(run, _)| self.read_now(run));
+        let is_amendment = matches!(reading, Reading::Files);
+        plan.repeat = Some(Repeat {
+            run,
+            tasks: again.clone(),
+            is_amendment,
+        });
         let sent = self
             .runtime
-            .block_on(submission.send(self.client, ensemble, run, &again))?;
-        let pair =
-            |new: TaskId| Some((*again.get(usize::try_from(sent.rows.row(new)?).ok()?)?, new));
-        let pairs = NewNumbers::from_iter(
-            sent.rows
-                .ranges()
-                .into_iter()
-                .flat_map(tasks_of)
-                .filter_map(pair),
-        );
-        match sent.unreadable {
-            Err(error) if pairs.is_empty() => Err(error),
-            Ok(_) | Err(_) => Ok(pairs),
+            .block_on(self.send(&args, plan, &again, is_amendment))?;
+        if !self.client.keeps_submits() {
+            records.submitted.note_retried(self.client, &again)?;
         }
+        Ok(sent)
     }
 
     /// Returns what the arguments of the submit of `task` meant, unless that is unknown.
@@ -160,35 +146,61 @@ impl Retry<'_> {
         })
     }
 
-    /// Sends the master the files of the selected rows, for the retry of `tasks`. Returns those
-    /// whose files could be read.
-    async fn amend(
+    /// Sends the rows that repeat `tasks`, or only their files. Returns the tasks whose files could be
+    /// read, each with its new number or else its own.
+    async fn send(
         &self,
-        ensemble: Ensemble,
-        tasks: Vec<TaskId>,
+        args: &SubmitArgs,
+        plan: RunPlan,
+        tasks: &[TaskId],
+        is_amendment: bool,
     ) -> Result<NewNumbers, CommandError> {
-        let mut read = NewNumbers::from_iter(tasks.iter().map(|task| (*task, *task)));
-        if ensemble.in_place().is_some() {
-            return Ok(read);
+        let Waiter { mut run, .. } = Waiter::begin(self.client, &args.receive, None).await?;
+        let mut readable = ReadableTasks {
+            tasks,
+            read: tasks.iter().map(|task| (*task, *task)).collect(),
+        };
+        run.submit(plan, &mut readable).await?;
+        let sent = run.complete_submit(&mut readable).await;
+        if is_amendment {
+            return sent.map(|()| readable.read);
         }
-        let (sender, mut parts) = mpsc::channel::<SubmittedPart>(SUBMITTED_PARTS_MAX);
-        let (stop, ensemble) = (watch::Sender::new(false), Arc::new(ensemble));
-        let options = SubmitOptions {
-            amends: tasks.clone(),
-            ..SubmitOptions::default()
+        let pair = |new: TaskId| {
+            Some((
+                *tasks.get(usize::try_from(run.rows()?.row(new)?).ok()?)?,
+                new,
+            ))
         };
-        let drop_unreadable = async {
-            while let Some(part) = parts.recv().await {
-                for (row, error) in part.unreadable {
-                    let task = tasks[row as usize];
-                    eprintln!(" {task}: {}", escape_control(&error));
-                    read.remove(&task);
-                }
+        let pairs = NewNumbers::from_iter(
+            run.open_tasks()
+                .into_iter()
+                .flat_map(tasks_of)
+                .filter_map(pair),
+        );
+        sent.err()
+            .filter(|_| pairs.is_empty())
+            .map_or(Ok(pairs), Err)
+    }
+}
+
+/// Finds the repeated tasks whose inputs can be read, and names the others by their old numbers.
+struct ReadableTasks<'a> {
+    tasks: &'a [TaskId],
+    read: NewNumbers,
+}
+
+impl RunObserver for ReadableTasks<'_> {
+    fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
+        if let RunEvent::Unreadable(_, rows) = event {
+            for (row, error) in rows {
+                let task = self.tasks[*row as usize];
+                eprintln!(" {task}: {}", escape_control(error));
+                self.read.remove(&task);
             }
-        };
-        let sent = submit_ensemble(self.client, &ensemble, options, stop.subscribe(), sender);
-        tokio::join!(sent, drop_unreadable).0?;
-        Ok(read)
+        } else if let RunEvent::Warning(warning) = event {
+            crate::output::print_warnings([warning]);
+        }
+        Ok(())
     }
 }
 

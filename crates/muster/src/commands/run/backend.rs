@@ -7,6 +7,7 @@ use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::Scratch;
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::left_results::DIRECT_DIR;
+use muster_frontend::run::RunPlan;
 use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Template;
@@ -14,7 +15,7 @@ use muster_report::amounts::counted;
 
 use super::RunArgs;
 use super::all_nodes::{NodeWorkers, NodesError};
-use super::execution::{Completion, SILENCE_TIMEOUT};
+use super::supervisor::{Completion, SILENCE_TIMEOUT};
 use crate::allocation::Allocation;
 use crate::allocation::node_plan::is_same_on_all_nodes;
 use crate::args::RECONNECT_TIMEOUT;
@@ -31,20 +32,27 @@ impl RunArgs {
     /// Starts the embedded federation, or connects to the running master.
     pub(super) async fn start_backend(
         &self,
-        ensemble: &mut Ensemble,
+        tasks: &mut RunPlan,
         scratch: &Scratch,
     ) -> Result<Backend, CommandError> {
         if self.on.is_some() || self.master.is_some() {
             let master = self.running_master();
             let client = master.connect(RECONNECT_TIMEOUT).await?;
-            crate::output::warn_of_excluded(&client, ensemble.excluded()).await;
+            crate::output::warn_of_excluded(&client, tasks.ensemble.excluded()).await;
             return Ok(Backend::RunningMaster(client));
         }
         if let Some(allocation) = self.allocation() {
-            super::own_federation::share_limits(ensemble)?;
-            return self.start_on_nodes(&allocation, ensemble, scratch).await;
+            tasks.start.own_slots = u32::MAX;
+            super::own_federation::share_limits(tasks.ensemble_mut())?;
+            return self
+                .start_on_nodes(&allocation, &tasks.ensemble, scratch)
+                .await;
         }
-        let plan = self.plan_federation(ensemble)?;
+        let plan = self.plan_federation(tasks.ensemble_mut())?;
+        let slots = (plan.workers * plan.cores_per_worker).saturating_mul(1_000)
+            / tasks.ensemble.resources().cores_milli.max(1);
+        // Several workers hold tasks in advance, so these do not start exactly in order.
+        tasks.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
         if !self.quiet {
             eprintln!(
                 " embedded federation: 1 master, {}, {}",
@@ -120,7 +128,7 @@ impl RunArgs {
         // Such tasks reach the other nodes themselves.
         let starts_steps = words.any(|word| word == "srun");
         match Allocation::of_this_job() {
-            None if self.all_nodes && !self.dry_run => return Err(NodesError::NoJob),
+            None if self.all_nodes && !self.planning.dry_run => return Err(NodesError::NoJob),
             Some(job) if !self.all_nodes && self.is_embedded() && !starts_steps => {
                 print_warnings(job.warn_of_idle_nodes());
             }

@@ -1,25 +1,24 @@
 //! The job log of `muster run`: a line for each task that has ended, in the columns of GNU parallel.
 //!
-//! Without `--joblog`, the file is in the state directory and gets no lines, because the record
-//! has them. It still identifies the run's submit, and has the lines of earlier releases.
+//! Without `--joblog`, no log is written. Its default path still identifies the command, and may have
+//! the lines of earlier releases.
 
 use std::collections::{BTreeMap, HashMap};
 use std::env;
 use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read as _, Write};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use muster_frontend::FileError;
 use muster_frontend::describe::arguments::plain_text;
-use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
 use muster_frontend::records::dirs;
+use muster_frontend::run::{DeliveredTask, LoggedEnds};
 use muster_proto::earlier_work::Resumed;
 use muster_proto::os_text;
-use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_proto::submit::SubmitKey;
+use muster_proto::outcome::{Failure, OutcomeKind};
 use muster_transport::clock::wall_ms;
 
 use crate::output::shell_quote;
@@ -32,27 +31,13 @@ pub struct JobLogPath {
     pub is_named: bool,
 }
 
-/// Whether each task that has ended has succeeded, by its place in the ensemble.
-pub type LoggedEnds = BTreeMap<u64, bool>;
-
 /// The log of a run.
 #[derive(Debug)]
 pub struct JobLog {
     file: File,
     path: PathBuf,
-    is_named: bool,
-    /// Whether another run has the log open.
-    is_in_use: bool,
-}
-
-/// A task that has ended.
-pub struct JobLogEntry<'a> {
-    /// Its number, counted from 1.
-    pub number: u64,
-    pub command: Vec<String>,
-    pub outcome: &'a Outcome,
-    /// Whether an output could not be put in its place.
-    pub lacks_output: bool,
+    /// The lines that are not written yet.
+    lines: String,
 }
 
 impl JobLogPath {
@@ -72,27 +57,36 @@ impl JobLogPath {
     ///
     /// # Errors
     /// The log cannot be read.
-    pub fn read(&self, ensemble: &Ensemble) -> Result<LoggedEnds, FileError> {
-        let log = make_plain(&self.path).and_then(|()| File::open(&self.path));
-        match log.and_then(|log| find_ends(BufReader::new(log), ensemble)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LoggedEnds::new()),
-            read => read.map_err(|source| FileError::new(&self.path, source)),
+    pub fn read(&self, ensemble: &Ensemble, resumed: Resumed) -> Result<LoggedEnds, FileError> {
+        if resumed == Resumed::Nothing {
+            return Ok(LoggedEnds::default());
         }
+        let log = make_plain(&self.path).and_then(|()| File::open(&self.path));
+        let ends = match log.and_then(|log| find_ends(BufReader::new(log), ensemble)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
+            read => read.map_err(|source| FileError::new(&self.path, source))?,
+        };
+        Ok(LoggedEnds {
+            ends,
+            is_named: self.is_named,
+        })
     }
 
-    /// Opens the log for a run. A named one begins anew unless the run resumes it.
+    /// Opens the log, if it is named. It begins anew unless the run resumes it.
     ///
     /// # Errors
     /// The log cannot be written.
-    pub fn open(self, resumed: Resumed) -> Result<JobLog, FileError> {
-        let JobLogPath { path, is_named } = self;
+    pub fn open(&self, resumed: Resumed) -> Result<Option<JobLog>, FileError> {
+        let Some(path) = self.is_named.then(|| self.path.clone()) else {
+            return Ok(None);
+        };
         let failed = |source| FileError::new(&path, source);
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             fs::create_dir_all(dir).map_err(failed)?;
         }
         let mut options = OpenOptions::new();
         options.create(true);
-        if is_named && resumed == Resumed::Nothing {
+        if resumed == Resumed::Nothing {
             options.write(true).truncate(true)
         } else {
             options.append(true)
@@ -103,70 +97,42 @@ impl JobLogPath {
         } else if has_torn_line(&path).map_err(failed)? {
             file.write_all(b"\n").map_err(failed)?;
         }
-        let is_in_use = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        Ok(JobLog {
+        Ok(Some(JobLog {
             file,
             path,
-            is_named,
-            is_in_use,
-        })
+            lines: String::new(),
+        }))
     }
 }
 
 impl JobLog {
-    /// Returns the key of the submit that belongs to this very file; none if another run has it.
-    pub fn submit_key(&self) -> Option<SubmitKey> {
-        let found = self
-            .file
-            .metadata()
-            .ok()
-            .filter(|it| it.is_file() && !self.is_in_use)?;
-        let path = std::path::absolute(&self.path).ok()?;
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(path.as_os_str().as_encoded_bytes());
-        let created = found
-            .created()
-            .ok()
-            .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-        hasher.update(&found.ino().to_le_bytes());
-        hasher.update(&created.unwrap_or_default().as_nanos().to_le_bytes());
-        let mut key = [0; 16];
-        hasher.finalize_xof().fill(&mut key);
-        Some(SubmitKey(key))
+    /// Adds a task that has ended. A cancelled one stays open.
+    pub fn add(&mut self, task: &DeliveredTask<'_>, row: &EnsembleTask<'_>) {
+        let ran = match &task.outcome.kind {
+            _ if task.outcome.is_cancelled() => return,
+            OutcomeKind::Ran { ran, .. } => Some(ran),
+            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
+        };
+        let (code, signal) = exit_of(task);
+        let seconds = ran.map_or(0.0, |ran| ran.measured.wall.as_secs_f64());
+        let (worker, sent) = ran.map_or((":", 0), |ran| (&*ran.worker, ran.stdout.bytes));
+        let _ = writeln!(
+            self.lines,
+            "{}\t{worker}\t{:.3}\t{seconds:10.3}\t0\t{sent}\t{code}\t{signal}\t{}",
+            row.ensemble.number_of(row.at),
+            wall_ms() as f64 / 1e3 - seconds,
+            one_line(&row.ensemble.given_command_of(row.at)),
+        );
     }
 
-    /// Returns where the log is.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Adds tasks that have ended and whose outputs are in their places. A cancelled one stays open.
+    /// Writes the added tasks.
     ///
     /// # Errors
     /// The log cannot be written.
-    pub fn add<'a>(
-        &mut self,
-        tasks: impl Iterator<Item = JobLogEntry<'a>>,
-    ) -> Result<(), FileError> {
-        let now = wall_ms() as f64 / 1e3;
-        let mut lines = String::new();
-        for task in tasks.filter(|task| self.is_named && !task.outcome.is_cancelled()) {
-            let (code, signal) = exit_of(&task);
-            let ran = match &task.outcome.kind {
-                OutcomeKind::Ran { ran, .. } => Some(ran),
-                OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
-            };
-            let seconds = ran.map_or(0.0, |ran| ran.measured.wall.as_secs_f64());
-            let (worker, sent) = ran.map_or((":", 0), |ran| (&*ran.worker, ran.stdout.bytes));
-            let _ = writeln!(
-                lines,
-                "{}\t{worker}\t{:.3}\t{seconds:10.3}\t0\t{sent}\t{code}\t{signal}\t{}",
-                task.number,
-                now - seconds,
-                one_line(&task.command),
-            );
-        }
-        let written = self.file.write_all(lines.as_bytes());
+    pub fn flush(&mut self) -> Result<(), FileError> {
+        let written = self
+            .file
+            .write_all(std::mem::take(&mut self.lines).as_bytes());
         written.map_err(|source| FileError::new(&self.path, source))
     }
 }
@@ -176,14 +142,14 @@ fn one_line(command: &[String]) -> String {
 }
 
 /// Returns exit code and signal of a task. Both are 0 only for a success whose outputs are here.
-fn exit_of(task: &JobLogEntry<'_>) -> (i32, i32) {
+fn exit_of(task: &DeliveredTask<'_>) -> (i32, i32) {
     let failure = match &task.outcome.kind {
         OutcomeKind::Ran { ran, .. } => ran.result.as_ref().err(),
         OutcomeKind::GivenUp(failure) => Some(failure),
         OutcomeKind::Cancelled => return (-1, 15),
     };
     match failure {
-        None if task.lacks_output => (1, 0),
+        None if !task.is_placed => (1, 0),
         None => (0, 0),
         Some(Failure::Exit(code)) => (*code, 0),
         Some(Failure::Signal(signal)) => (0, *signal),
@@ -259,7 +225,7 @@ fn has_torn_line(path: &Path) -> io::Result<bool> {
 /// Returns the tasks that have ended by a log. The last line of a task counts.
 ///
 /// The ensemble is searched only for commands that no longer have their logged number.
-fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<LoggedEnds> {
+fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
     // Each end is the number of its line, and whether it is a success.
     let mut ends: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
     // Earlier releases have logged files by their names in the sandbox.
@@ -317,7 +283,6 @@ fn default_path(command: &[String]) -> io::Result<PathBuf> {
     });
     let name = hasher.finalize().to_hex();
     let dir = dirs::state().map_err(io::Error::other)?.join("job-logs");
-    dirs::create_private(&dir)?;
     Ok(dir.join(&name[..16]))
 }
 

@@ -33,7 +33,7 @@ pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]
             section(
                 &format!("Task {}", record.task.0),
                 [
-                    preformatted(&record.command.join(" ")),
+                    preformatted(&record.shown_command().join(" ")),
                     facts(record).html(),
                 ],
             ),

@@ -197,7 +197,7 @@ pub fn tasks(
             place_of(record),
             run_time_of(record),
             record.attempts.to_string(),
-            tables::cut(&record.command.join(" ")),
+            tables::cut(&record.shown_command().join(" ")),
         ]);
     }
     let more = next.map(|next| tag("p").holding([link(&choice.address(next), "next tasks")]));

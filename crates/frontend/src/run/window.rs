@@ -1,8 +1,8 @@
 //! Limits the open tasks of a run, so that neither the command nor its master grows with the
 //! size of the ensemble.
 
-use muster_frontend::describe::ensemble::Ensemble;
-use muster_frontend::{Client, ClientError};
+use crate::describe::ensemble::Ensemble;
+use crate::{Client, ClientError};
 use muster_proto::wire::{QueueSize, StatusReply, SubmitRefusal};
 use tokio::sync::watch;
 

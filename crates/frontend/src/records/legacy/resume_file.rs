@@ -1,22 +1,19 @@
-//! The file with the tasks of a `muster run --on` at a master that keeps no submits. Earlier
-//! releases wrote it for every master.
+//! The file in which earlier releases have listed the tasks of a `muster run --on`.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
-use std::io::{self, BufRead, BufReader, Write};
+use std::fs::{self};
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 
-use muster_proto::task_set::tasks_of;
 use muster_proto::{Incarnation, TaskId};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
+use crate::Client;
 use crate::describe::ensemble::Ensemble;
 use crate::records::dirs;
-use crate::submit::submit_ensemble::SubmittedPart;
-use crate::{Client, FileError};
 
 /// The file with the tasks of one job log at one master.
 #[derive(Debug)]
@@ -24,7 +21,7 @@ pub struct ResumeFile {
     path: PathBuf,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
     /// The incarnation of the tasks in the lines below. Earlier releases write none.
@@ -39,66 +36,15 @@ impl ResumeFile {
     /// Opens the file for the master `name` and the job log at `job_log`.
     ///
     /// # Errors
-    /// The state directory cannot be written.
+    /// There is no state directory.
     pub fn open(name: &str, job_log: &Path) -> Result<ResumeFile, CommandError> {
         let job_log = std::path::absolute(job_log).unwrap_or_else(|_| job_log.to_owned());
         let mut hasher = blake3::Hasher::new();
         hasher.update(name.as_bytes()).update(b"\0");
         hasher.update(job_log.as_os_str().as_encoded_bytes());
         let dir = dirs::state()?.join("job-logs");
-        dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
         let path = dir.join(format!("{}.tasks", &hasher.finalize().to_hex()[..16]));
         Ok(ResumeFile { path })
-    }
-
-    /// Forgets all tasks: a run begins anew.
-    pub fn clear(&self) {
-        // A file that stays is judged by its tasks' command lines.
-        fs::remove_file(&self.path).ok();
-    }
-
-    /// Remembers submitted tasks.
-    ///
-    /// # Errors
-    /// The disk.
-    pub fn add(
-        &self,
-        client: &Client,
-        part: &SubmittedPart,
-        ensemble: &Ensemble,
-    ) -> Result<(), FileError> {
-        let mut numbers = (part.at..).map(|at| ensemble.number_of(at));
-        for issued in part
-            .ranges
-            .iter()
-            .flat_map(|range| client.identify_range(*range))
-        {
-            self.write(&Line::Incarnation(issued.incarnation))?;
-            self.write(&Line::Submitted(
-                tasks_of(issued.range()).zip(&mut numbers).collect(),
-            ))?;
-        }
-        Ok(())
-    }
-
-    /// Notes that the outcomes of these tasks are in the job log.
-    ///
-    /// # Errors
-    /// The disk.
-    pub fn add_delivered(&self, tasks: &[TaskId]) -> Result<(), FileError> {
-        self.write(&Line::Delivered(tasks.to_vec()))
-    }
-
-    fn write(&self, line: &Line) -> Result<(), FileError> {
-        let write = || {
-            let mut file = OpenOptions::new()
-                .create(true)
-                .append(true)
-                .open(&self.path)?;
-            let line = serde_json::to_string(line).map_err(io::Error::other)?;
-            file.write_all(format!("{line}\n").as_bytes())
-        };
-        write().map_err(|source| FileError::new(&self.path, source))
     }
 
     /// Finds the tasks of the ensemble that the master still has, by their command lines. Returns

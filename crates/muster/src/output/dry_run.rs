@@ -1,4 +1,4 @@
-//! `muster run --dry-run`: prints the command lines of an ensemble, and with `--files` their files.
+//! `--dry-run`: prints the command lines of an ensemble, and with `--files` their files.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};

@@ -1,0 +1,177 @@
+//! The one rule that tells whether a file has changed, for inputs and outputs in every mode.
+//!
+//! A file of up to 1 MiB counts by its contents. A larger one counts by its length and modification
+//! time, so that no command has to read terabytes. Symbolic links are followed, and permissions do
+//! not count. A directory counts by the fingerprints of the files below it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use muster_proto::{Digest, os_text};
+use serde::{Deserialize, Serialize};
+
+use super::run_record::short_contents;
+use crate::describe::ensemble::short_digest;
+
+/// The fingerprint of something whose contents are not compared.
+pub const UNCOMPARED: u64 = 0;
+/// The fingerprint of a file that does not exist.
+pub const MISSING: u64 = 1;
+
+/// The fingerprints of the files below a directory, by their relative paths.
+pub type Listing = BTreeMap<String, u64>;
+/// Listings, by the fingerprints of their directories.
+pub type Directories = HashMap<u64, Listing>;
+
+/// The files of one task, or those that all tasks share, at the time of the submit.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FileSet {
+    /// The inputs, by the names under which tasks see them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub inputs: BTreeMap<String, InputState>,
+    /// Other paths and patterns on this host that the command names, and that tasks may create.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub named: Vec<String>,
+}
+
+/// An input with its fingerprint.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InputState {
+    /// Its path, as a record has it.
+    pub path: String,
+    /// Its fingerprint.
+    pub fingerprint: u64,
+    /// Whether tasks use it where it is, so that they can change it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_in_place: bool,
+    /// Whether an option such as `--input` declares it for tasks in place.
+    #[serde(skip)]
+    pub is_declared: bool,
+}
+
+/// A file that was returned by a task, or written while a task in place ran.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TouchedFile {
+    /// Its path, as a record has it.
+    pub path: String,
+    /// Its fingerprint afterwards.
+    pub fingerprint: u64,
+    /// How it relates to the task's inputs.
+    pub touch: Touch,
+}
+
+/// How a touched file relates to the inputs of its task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Touch {
+    /// It is a result.
+    Written,
+    /// It was an input, and either the task or the user has changed it.
+    Changed,
+    /// It was an input, and has the same contents as before.
+    Same,
+}
+
+/// Returns the fingerprint of the file at `path`. A directory is [`UNCOMPARED`].
+pub fn of_path(path: &Path) -> u64 {
+    fs::metadata(path).map_or(MISSING, |found| of_file(path, &found, None))
+}
+
+/// Returns the fingerprint of a file. It is not read if the digest of its `contents` is known.
+pub fn of_file(path: &Path, found: &Metadata, contents: Option<u64>) -> u64 {
+    if !found.is_file() {
+        return UNCOMPARED;
+    }
+    let read = || {
+        Some(short_contents(Digest(
+            *blake3::hash(&fs::read(path).ok()?).as_bytes(),
+        )))
+    };
+    let contents = (found.len() <= CONTENTS_BYTES_MAX).then(|| contents.or_else(read));
+    contents
+        .flatten()
+        .unwrap_or_else(|| short_digest(&(found.len(), found.mtime(), found.mtime_nsec())))
+}
+
+/// The files below a directory.
+#[derive(Debug, Default)]
+pub struct FilesBelow {
+    /// Their relative paths, with their metadata.
+    pub files: Vec<(String, Metadata)>,
+    /// Whether the directory has more entries than the limit.
+    pub is_cut: bool,
+}
+
+/// Lists the files below a directory, those at the top first. It skips what git and Python keep for
+/// themselves, and does not enter links to directories.
+pub fn files_below(directory: &Path, entries_max: usize) -> FilesBelow {
+    let (mut below, mut count) = (FilesBelow::default(), 0);
+    let mut open = std::collections::VecDeque::from([(directory.to_owned(), String::new())]);
+    while let Some((directory, prefix)) = open.pop_front() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            count += 1;
+            if count > entries_max {
+                below.is_cut = true;
+                return below;
+            }
+            let name = entry.file_name();
+            let path = format!("{prefix}{}", os_text::encode(name.as_encoded_bytes()));
+            if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                below
+                    .files
+                    .extend(fs::metadata(entry.path()).map(|found| (path, found)));
+            } else if name != ".git" && name != "__pycache__" {
+                open.push_back((entry.path(), path + "/"));
+            }
+        }
+    }
+    below
+}
+
+/// Joins the path of a directory, which is empty for that of the run, and a path below it.
+pub fn join(directory: &str, rest: &str) -> String {
+    if directory.is_empty() || rest.is_empty() {
+        format!("{directory}{rest}")
+    } else {
+        format!("{directory}/{rest}")
+    }
+}
+
+/// Finds what files of a [`FileSet`] were at the time of the submit.
+#[derive(Clone, Debug, Default)]
+pub struct InputsByPath(HashMap<String, u64>);
+
+impl InputsByPath {
+    /// Indexes the inputs of a set.
+    pub fn of(files: &FileSet) -> InputsByPath {
+        InputsByPath(
+            files
+                .inputs
+                .values()
+                .map(|input| (input.path.clone(), input.fingerprint))
+                .collect(),
+        )
+    }
+
+    /// Returns the fingerprint of a file that is an input, or lies in an input directory.
+    pub fn find(&self, directories: &Directories, path: &str) -> Option<u64> {
+        let splits = path
+            .match_indices('/')
+            .map(|(at, _)| (&path[..at], &path[at + 1..]));
+        let below =
+            |(directory, rest): (&str, &str)| directories.get(self.0.get(directory)?)?.get(rest);
+        self.0
+            .get(path)
+            .or_else(|| splits.chain([("", path)]).find_map(below))
+            .copied()
+    }
+}
+
+/// The length up to which a file counts by its contents.
+pub const CONTENTS_BYTES_MAX: u64 = 1 << 20;
+/// The entries up to which a directory is compared, if it is only named and is not sent.
+pub const NAMED_ENTRIES_MAX: usize = 20_000;

@@ -1,0 +1,164 @@
+//! Reads what earlier releases have kept on this computer, and converts it to today's records.
+//!
+//! Nothing here writes a file. The formats are, below the state directory:
+//!
+//! | files | contents |
+//! |---|---|
+//! | `last/`, `last-key/`, `last-origin/` | the last submit and the last wait |
+//! | `submitted/ID/`, `submitted/names/` | the tasks at a master, and the masters of a name |
+//! | `submitted/NAME.submits` | the arguments of submits |
+//! | `job-logs/` | the ends of a command's tasks, and its tasks at a master |
+//! | `records/` without fingerprints | one digest, or only a time, for all inputs of a task |
+
+mod killed_run;
+mod resume_file;
+mod versions;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::task_set::tasks_of;
+use muster_proto::{MasterId, TaskId};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::last_submit::{LastSubmit, SubmitProgress};
+use super::remembered_submits::RememberedSubmit;
+use super::submitted_tasks::{IndexEntry, Part};
+use super::{dirs, lines};
+use crate::receive::result_places::FileTime;
+
+pub(crate) use killed_run::find_open_tasks;
+pub(crate) use versions::{OldVersions, convert_end};
+
+/// Returns the entries for the index of a master.
+pub(super) fn index_entries(master: MasterId) -> Result<Vec<IndexEntry>, CommandError> {
+    let (dir, mut entries) = (
+        path_of("submitted", &format!("{:016x}", master.0))?,
+        Vec::new(),
+    );
+    lines::read(&dir.join("tasks.jsonl"), 0, &mut |line: Value| {
+        let dirs = line["part"]["output_dirs"].clone();
+        match (serde_json::from_value(line), dirs["listed"].as_str()) {
+            (Ok(IndexEntry::Part(part)), Some(file)) => {
+                let listed: Vec<String> =
+                    serde_json::from_slice(&fs::read(dir.join(file)).unwrap_or_default())
+                        .unwrap_or_default();
+                let single = |(task, dir)| Part {
+                    range: (task, task),
+                    output_dir: Some(dir),
+                    ..part.clone()
+                };
+                entries.extend(
+                    tasks_of(part.range)
+                        .zip(listed)
+                        .map(single)
+                        .map(IndexEntry::Part),
+                );
+            }
+            (Ok(IndexEntry::Part(part)), None) => {
+                let output_dir = dirs["common"].as_str().map(str::to_owned);
+                entries.push(IndexEntry::Part(Part { output_dir, ..part }));
+            }
+            (other, _) => entries.extend(other),
+        }
+    })?;
+    Ok(entries)
+}
+
+/// Returns the masters that have had a name, the oldest first.
+pub(super) fn masters_of(name: &str) -> Vec<MasterId> {
+    let (text, _) = read("submitted/names", &format!("{name}.masters")).unwrap_or_default();
+    text.lines()
+        .flat_map(|line| u64::from_str_radix(line, 16))
+        .map(MasterId)
+        .collect()
+}
+
+/// Returns the last submit to the master `name`.
+pub(super) fn last_submit(name: &str) -> Option<LastSubmit> {
+    #[derive(Deserialize)]
+    struct Origin {
+        tasks: String,
+        last: TaskIdentity,
+    }
+    if let Some((key, at)) = read("last-key", name) {
+        let key = serde_json::from_str(&key).ok();
+        return Some(LastSubmit {
+            at,
+            key,
+            progress: SubmitProgress::Begun,
+            ..LastSubmit::default()
+        });
+    }
+    let (tasks, at) = read("last", name).unwrap_or_default();
+    let parse = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some((TaskId(first.parse().ok()?), TaskId(last.parse().ok()?)))
+    };
+    let origin =
+        read("last-origin", name).and_then(|(text, _)| serde_json::from_str::<Origin>(&text).ok());
+    let newest = origin
+        .filter(|origin| origin.tasks == tasks)
+        .map(|origin| origin.last);
+    let ranges: Option<Vec<_>> = tasks.split(',').map(parse).collect();
+    ranges.map(|ranges| LastSubmit {
+        at,
+        ranges,
+        newest,
+        ..LastSubmit::default()
+    })
+}
+
+/// Returns the exit code of the last `wait all`, and whether it has seen all tasks end.
+pub(super) fn last_wait(master: MasterId, name: &str) -> Option<(u8, bool)> {
+    let (text, _) = read("last", &format!("{master}.wait"))
+        .or_else(|| read("last", &format!("{name}.wait")))?;
+    let code = text.trim_end_matches(" incomplete");
+    Some((code.parse().ok()?, code == text))
+}
+
+/// Returns the submits that the master `name` still has, and the tasks that they submitted again.
+pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTreeSet<TaskId>) {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    enum Line {
+        Submit(Box<RememberedSubmit>),
+        /// It follows the submit that runs these tasks again.
+        Retried(Vec<TaskId>),
+    }
+    let (mut submits, mut retried, mut is_kept) = (Vec::new(), BTreeSet::new(), true);
+    let (text, _) = read("submitted", &format!("{name}.submits")).unwrap_or_default();
+    for line in text.lines().flat_map(serde_json::from_str) {
+        match line {
+            Line::Submit(submit) => {
+                is_kept = submit
+                    .runs
+                    .iter()
+                    .all(|(first, ..)| numbering.is_issued(TaskId(*first)))
+                    && submit.last.is_none_or(|last| numbering.contains(last));
+                submits.extend(is_kept.then_some(*submit));
+            }
+            Line::Retried(tasks) => retried.extend(tasks.into_iter().filter(|_| is_kept)),
+        }
+    }
+    (submits, retried)
+}
+
+/// Returns the text and the modification time of a file.
+fn read(dir: &str, name: &str) -> Option<(String, FileTime)> {
+    let path = path_of(dir, name).ok()?;
+    let found = path.metadata().ok()?;
+    Some((
+        fs::read_to_string(path).ok()?,
+        (found.mtime(), found.mtime_nsec()),
+    ))
+}
+
+fn path_of(dir: &str, name: &str) -> Result<PathBuf, CommandError> {
+    Ok(dirs::state()?.join(dir).join(name.replace('/', "_")))
+}

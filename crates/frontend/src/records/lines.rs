@@ -1,0 +1,71 @@
+//! The file format of all records: JSON lines that are only appended.
+//!
+//! Several commands may append to one file. A reader skips a line that a crash has cut, or that a
+//! later release has added.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::dirs;
+use crate::FileError;
+
+/// Opens a file for appending, and ends a line that a crash may have cut. Only the user can read it.
+pub(super) fn open_for_append(path: &Path) -> Result<File, FileError> {
+    let open = || {
+        dirs::create_private(path.parent().unwrap_or(path))?;
+        let mut file = OpenOptions::new()
+            .create(true)
+            .read(true)
+            .append(true)
+            .mode(0o600)
+            .open(path)?;
+        file.write_all(b"\n").map(|()| file)
+    };
+    open().map_err(|source| FileError::new(path, source))
+}
+
+/// Appends lines with one write.
+pub(super) fn append(
+    mut file: &File,
+    path: &Path,
+    lines: &[impl Serialize],
+) -> Result<(), FileError> {
+    let mut bytes = Vec::new();
+    let encoded = lines.iter().try_for_each(|line| {
+        serde_json::to_writer(&mut bytes, line)?;
+        bytes.write_all(b"\n")
+    });
+    encoded
+        .and_then(|()| file.write_all(&bytes))
+        .map_err(|source| FileError::new(path, source))
+}
+
+/// Visits the complete lines from `offset` on, and returns the offset after them. A file that does
+/// not exist has no lines.
+pub(super) fn read<T: DeserializeOwned>(
+    path: &Path,
+    mut offset: u64,
+    visit: &mut dyn FnMut(T),
+) -> Result<u64, FileError> {
+    let mut read = || {
+        let (mut reader, mut line) = (BufReader::new(File::open(path)?), Vec::new());
+        reader.seek(SeekFrom::Start(offset))?;
+        while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
+            offset += line.len() as u64;
+            serde_json::from_slice(&line)
+                .into_iter()
+                .for_each(&mut *visit);
+            line.clear();
+        }
+        io::Result::Ok(())
+    };
+    match read() {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileError::new(path, error)),
+        Ok(()) | Err(_) => Ok(offset),
+    }
+}

@@ -1,0 +1,413 @@
+//! A run: the one path by which commands submit tasks and deliver their results.
+//!
+//! A command describes its tasks in a [`RunPlan`], lets a [`Resume`] leave out those that are done,
+//! and gives the plan to a [`Run`]. `muster submit` stops when the master has the tasks, `muster wait`
+//! only adds tasks of earlier commands, and `muster run` does both. A [`RunPolicy`] has the other
+//! differences between commands. Nothing here prints: a [`RunObserver`] gets typed events.
+
+mod adoption;
+mod changes;
+mod delivery;
+mod end_recorder;
+mod events;
+mod origins;
+mod plan;
+mod plan_recorder;
+mod resume;
+mod stored_outputs;
+mod submitter;
+mod touched_files;
+mod window;
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::StatusReply;
+use tokio::sync::{mpsc, watch};
+
+use crate::describe::ensemble::Ensemble;
+use crate::receive::result_places::{ResultNotes, ResultPlaces};
+use crate::submit::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart};
+use crate::submit::task_rows::TaskRows;
+use crate::{Client, MasterUse, OutcomeWatch, TaskRange, WatchedOutcomes};
+use delivery::Delivery;
+use submitter::Submitter;
+use window::Window;
+
+pub use changes::KeptTasks;
+pub use delivery::UnplacedResults;
+pub use events::{DeliveredTask, RunEvent, RunObserver};
+pub use plan::{Repeat, RunPlan, table_digest};
+pub(crate) use plan_recorder::PlanRecorder;
+pub use resume::{LoggedEnds, Resume};
+
+/// The released differences between the commands.
+#[derive(Clone, Debug)]
+pub struct RunPolicy {
+    /// Whether the master belongs to this command. It then cannot keep a result for a later one.
+    pub master_use: MasterUse,
+    /// Whether results are taken while tasks are submitted, so that only a window of tasks is open.
+    pub is_windowed: bool,
+    /// Whether new tasks get a record. Those of `muster exec` do not.
+    pub is_recorded: bool,
+    /// The `--output-dir` of a wait, which replaces those of the submits.
+    pub output_dir: Option<PathBuf>,
+    /// Whether the results of other people's tasks are taken too.
+    pub takes_from_everyone: bool,
+    /// Whether the master is asked for the commands of successful tasks too.
+    pub lists_successes: bool,
+}
+
+impl Default for RunPolicy {
+    /// Returns the policy of `muster submit`.
+    fn default() -> RunPolicy {
+        RunPolicy {
+            master_use: MasterUse::Shared,
+            is_windowed: false,
+            is_recorded: true,
+            output_dir: None,
+            takes_from_everyone: false,
+            lists_successes: false,
+        }
+    }
+}
+
+/// The tasks that one command submits or waits for.
+///
+/// The caller repeats [`Run::next`] and [`Run::handle`] until [`Run::is_complete`].
+pub struct Run<'a> {
+    client: &'a Client,
+    watch: OutcomeWatch<'a>,
+    delivery: Delivery<'a>,
+    submitter: Option<Submitter>,
+    sending: Sending<'a>,
+    /// The parts that the master has accepted. None when the submit has ended.
+    parts: Option<mpsc::Receiver<SubmittedPart>>,
+    stop: watch::Sender<bool>,
+    window: Option<Window>,
+    /// The number of tasks that are no longer awaited.
+    ended: u64,
+    /// The tasks whose results another command has taken.
+    pub taken: TaskSet,
+    /// The tasks of other people whose results were left at the master.
+    pub left: TaskSet,
+}
+
+/// Something that a run has to handle.
+#[derive(Debug)]
+pub enum Arrival {
+    /// The master has accepted these tasks; none if the submit has ended.
+    Submitted(Option<SubmittedPart>),
+    /// Tasks have ended.
+    Ended(WatchedOutcomes),
+}
+
+/// What is left to say when a run has ended.
+#[derive(Debug)]
+pub struct RunReport {
+    /// The results that have other names, and other remarks about files.
+    pub notes: ResultNotes,
+    /// The results that could not be placed.
+    pub unplaced: UnplacedResults,
+}
+
+type SendingFuture<'a> = Pin<Box<dyn Future<Output = Result<(), CommandError>> + 'a>>;
+
+/// The transfer of tasks and their inputs, which goes on while results are delivered.
+#[derive(Default)]
+struct Sending<'a> {
+    future: Option<SendingFuture<'a>>,
+    error: Option<CommandError>,
+}
+
+impl Sending<'_> {
+    async fn drive(&mut self) -> Infallible {
+        if let Some(future) = &mut self.future {
+            self.error = future.await.err();
+            self.future = None;
+        }
+        std::future::pending().await
+    }
+}
+
+impl<'a> Run<'a> {
+    /// Begins a run without tasks. Long streams wait in `streams_dir` until they are printed.
+    ///
+    /// # Errors
+    /// The master cannot be reached, or the records cannot be read.
+    pub async fn begin(
+        client: &'a Client,
+        policy: RunPolicy,
+        places: ResultPlaces,
+        streams_dir: PathBuf,
+    ) -> Result<Run<'a>, CommandError> {
+        if policy.master_use == MasterUse::Shared {
+            // The reply tells the master's id.
+            client.numbering().await?;
+        }
+        Ok(Run {
+            client,
+            watch: OutcomeWatch::new(client, policy.master_use),
+            delivery: Delivery::new(client, policy, places, streams_dir)?,
+            submitter: None,
+            sending: Sending::default(),
+            parts: None,
+            stop: watch::Sender::new(false),
+            window: None,
+            ended: 0,
+            taken: TaskSet::default(),
+            left: TaskSet::default(),
+        })
+    }
+
+    /// Adopts the open tasks of a plan, records it, and begins to submit its other tasks.
+    ///
+    /// # Errors
+    /// The master cannot be reached, or the record cannot be written.
+    pub async fn submit(
+        &mut self,
+        mut plan: RunPlan,
+        observer: &mut dyn RunObserver,
+    ) -> Result<(), CommandError> {
+        let (client, policy) = (self.client, &self.delivery.policy);
+        let mut adopted = adoption::adopt(client, &mut plan, observer).await?;
+        let mut end = watch::Sender::new(u64::MAX).subscribe();
+        if policy.is_windowed {
+            let window = self.window.insert(Window::new(&plan.ensemble));
+            if policy.master_use == MasterUse::Shared {
+                window
+                    .fit_master(client, plan.ensemble.unsubmitted_count())
+                    .await?;
+            }
+            end = window.subscribe();
+        }
+        let recovered = std::mem::take(&mut adopted.recovered);
+        if recovered.is_empty() {
+            self.watch
+                .add(adopted.tasks.iter().map(|open| (open.task, open.task)));
+        }
+        self.delivery.hold_records(&adopted.tasks).await;
+        let submitter =
+            self.submitter
+                .insert(Submitter::begin(client, plan, policy, &adopted.tasks)?);
+        let (sender, parts) = mpsc::channel(SUBMITTED_PARTS_MAX);
+        self.sending.future = Some(Box::pin(submitter.send(
+            client,
+            self.stop.subscribe(),
+            sender,
+            end,
+        )));
+        self.parts = Some(parts);
+        if !recovered.is_empty() {
+            self.delivery
+                .deliver(&recovered, Some(submitter), observer)
+                .await?;
+            adopted.remove_kept_files();
+        }
+        Ok(())
+    }
+
+    /// Waits for these tasks of earlier commands too.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub async fn wait_for(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
+        self.watch.add(tasks.ranges());
+        self.delivery.expect(tasks).await
+    }
+
+    /// Returns whether all tasks are submitted, and none is awaited.
+    pub fn is_complete(&self) -> bool {
+        self.parts.is_none() && self.watch.is_complete()
+    }
+
+    /// Waits until something arrives. Cancel safe.
+    ///
+    /// # Errors
+    /// The master has lost the tasks, refuses, or is gone for good.
+    pub async fn next(&mut self) -> Result<Arrival, CommandError> {
+        let is_submitting = self.parts.is_some();
+        tokio::select! {
+            biased;
+            never = self.sending.drive() => match never {},
+            part = async { self.parts.as_mut()?.recv().await }, if is_submitting => Ok(Arrival::Submitted(part)),
+            ended = self.watch.next() => Ok(Arrival::Ended(ended?)),
+        }
+    }
+
+    /// Records submitted tasks, or delivers results.
+    ///
+    /// # Errors
+    /// The submit has failed, a file cannot be written, or the master is gone for good.
+    pub async fn handle(
+        &mut self,
+        arrival: Arrival,
+        observer: &mut dyn RunObserver,
+    ) -> Result<(), CommandError> {
+        match arrival {
+            Arrival::Submitted(part) => self.add_part(part, observer)?,
+            Arrival::Ended(ended) => self.deliver(ended, observer).await?,
+        }
+        self.window
+            .iter()
+            .for_each(|window| window.advance(self.ended));
+        Ok(())
+    }
+
+    /// Handles all that arrives until the run is complete, with the errors of [`Run::handle`].
+    pub async fn complete(&mut self, observer: &mut dyn RunObserver) -> Result<(), CommandError> {
+        while !self.is_complete() {
+            let arrival = self.next().await?;
+            self.handle(arrival, observer).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the submit has ended, and takes no result meanwhile.
+    ///
+    /// # Errors
+    /// The submit has failed. The tasks that the master has accepted until then are recorded.
+    pub async fn complete_submit(
+        &mut self,
+        observer: &mut dyn RunObserver,
+    ) -> Result<(), CommandError> {
+        while let Some(parts) = &mut self.parts {
+            let part = tokio::select! {
+                never = self.sending.drive() => match never {},
+                part = parts.recv() => part,
+            };
+            self.add_part(part, observer)?;
+        }
+        Ok(())
+    }
+
+    /// Ends the submit after the tasks that are on their way.
+    pub fn stop_submitting(&self) {
+        self.stop.send_replace(true);
+    }
+
+    /// Returns its own tasks that may still be open, with those that it has adopted.
+    pub fn open_tasks(&self) -> Vec<TaskRange> {
+        self.rows().map(TaskRows::ranges).unwrap_or_default()
+    }
+
+    /// Returns the rows of those tasks.
+    pub fn rows(&self) -> Option<&TaskRows> {
+        self.submitter.as_ref().map(|submitter| &submitter.rows)
+    }
+
+    /// Returns the tasks whose outcomes it has received.
+    pub fn received(&self) -> &TaskSet {
+        &self.delivery.received
+    }
+
+    /// Returns whether tasks wait for room in the window, which [`Run::update_slots`] may widen.
+    pub fn is_held_back(&self) -> bool {
+        let total = self.ensemble().map_or(0, |ensemble| ensemble.task_count());
+        self.window
+            .as_ref()
+            .is_some_and(|window| window.holds_back(total))
+    }
+
+    /// Makes room in the window for all slots of a federation.
+    pub fn update_slots(&mut self, status: &StatusReply) {
+        if let Some(window) = &mut self.window {
+            window.update_slots(status);
+            window.advance(self.ended);
+        }
+    }
+
+    /// Returns what the user has to be told about the results.
+    pub fn report(&self) -> RunReport {
+        self.delivery.report()
+    }
+
+    /// Ends the run. With an `exit` code, its record ends too.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    pub async fn finish(self, exit: Option<ExitCode>) -> Result<(), CommandError> {
+        self.delivery.finish().await;
+        self.submitter
+            .zip(exit)
+            .map_or(Ok(()), |(submitter, exit)| submitter.end(exit))
+    }
+
+    fn ensemble(&self) -> Option<&Arc<Ensemble>> {
+        self.submitter.as_ref().map(|submitter| &submitter.ensemble)
+    }
+
+    fn add_part(
+        &mut self,
+        part: Option<SubmittedPart>,
+        observer: &mut dyn RunObserver,
+    ) -> Result<(), CommandError> {
+        let Some(submitter) = &mut self.submitter else {
+            return Ok(());
+        };
+        for warning in submitter.ensemble.take_warnings() {
+            observer.observe(RunEvent::Warning(warning))?;
+        }
+        let Some(part) = part else {
+            self.parts = None;
+            submitter.complete(self.client, self.sending.error.as_ref())?;
+            return self.sending.error.take().map_or(Ok(()), Err);
+        };
+        if !part.unreadable.is_empty() {
+            self.ended += part.unreadable.len() as u64;
+            observer.observe(RunEvent::Unreadable(&submitter.ensemble, &part.unreadable))?;
+        }
+        self.watch.add(part.ranges.iter().copied());
+        submitter.add(self.client, part)
+    }
+
+    async fn deliver(
+        &mut self,
+        ended: WatchedOutcomes,
+        observer: &mut dyn RunObserver,
+    ) -> Result<(), CommandError> {
+        let WatchedOutcomes {
+            mut outcomes,
+            taken,
+        } = ended;
+        for task in taken.ranges().flat_map(tasks_of) {
+            self.taken.insert(task);
+            self.ended += 1;
+            if let Some(row) = self.rows().and_then(|rows| rows.row(task)) {
+                observer.observe(RunEvent::Taken(row))?;
+            }
+        }
+        let count = outcomes.len();
+        self.ended += count as u64;
+        if self.submitter.is_none() && !self.delivery.policy.takes_from_everyone {
+            let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
+            self.left.extend(
+                self.client
+                    .find_unfiltered_tasks_of_others(&tasks)
+                    .await?
+                    .ranges(),
+            );
+            outcomes.retain(|outcome| !self.left.contains(outcome.task));
+        }
+        let acknowledged = tokio::select! {
+            never = self.sending.drive() => match never {},
+            delivered = self.delivery.deliver(&outcomes, self.submitter.as_mut(), observer) => delivered?,
+        };
+        if acknowledged < count {
+            self.watch.leave_undelivered();
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Debug for Run<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Run")
+            .field("ended", &self.ended)
+            .finish_non_exhaustive()
+    }
+}

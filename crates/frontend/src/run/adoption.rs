@@ -1,0 +1,191 @@
+//! Takes over what earlier commands have left: open tasks at a master, and results on this host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::limits::RANGES_MAX;
+use muster_proto::outcome::Outcome;
+use muster_proto::task_set::{TaskSet, describe_tasks};
+use muster_proto::wire::KnownState;
+use muster_proto::{TaskId, tagged};
+
+use super::{RunEvent, RunObserver, RunPlan};
+use crate::Client;
+use crate::describe::sandbox_path::local_path;
+use crate::records::left_results::{LeftResults, recovered_outcome};
+use crate::records::run_record::KeptOutputs;
+use crate::records::submitted_tasks::RunPart;
+
+/// What a resume has decided about earlier tasks. Wanted tasks are named by their numbers in the run.
+#[derive(Debug, Default)]
+pub(super) struct Adoption {
+    /// The tasks at the master that go on.
+    pub open: Vec<AdoptedTask>,
+    /// Those of them that were submitted with another `--jobs`.
+    pub with_other_limit: TaskSet,
+    /// The tasks for which those of later submits wait.
+    pub awaited: TaskSet,
+    /// The tasks at the master whose results are no longer wanted.
+    pub outdated: TaskSet,
+    /// Its failed and cancelled tasks that run again, and whose results nobody has taken.
+    pub unsuccessful: TaskSet,
+    /// The ended tasks of this master that do not run again.
+    pub kept_tasks: Vec<(u64, TaskId)>,
+    /// The tasks of an embedded federation whose results may still be on this host.
+    pub recoverable: BTreeMap<u64, (RunPart, u64)>,
+    /// The outputs of those that could not be placed.
+    pub unplaced: BTreeMap<u64, KeptOutputs>,
+    pub left: LeftResults,
+}
+
+/// An earlier task that stands for a wanted one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AdoptedTask {
+    /// The number of the wanted task.
+    pub number: u64,
+    pub task: TaskId,
+    /// Its own run, and its number there.
+    pub place: Option<(RunPart, u64)>,
+    /// Whether its streams were printed.
+    pub was_printed: bool,
+}
+
+/// The adopted tasks, in the order of the ensemble's last rows.
+#[derive(Debug, Default)]
+pub(super) struct Adopted {
+    pub tasks: Vec<AdoptedTask>,
+    /// Their outcomes, if they were found on this host.
+    pub recovered: Vec<Outcome>,
+    kept_files: Vec<PathBuf>,
+}
+
+impl Adopted {
+    /// Removes the copies of the outputs that are delivered now.
+    pub fn remove_kept_files(&self) {
+        for file in &self.kept_files {
+            // A copy that stays only takes room.
+            std::fs::remove_file(file).ok();
+            file.ancestors()
+                .skip(1)
+                .take(2)
+                .try_for_each(std::fs::remove_dir)
+                .ok();
+        }
+    }
+}
+
+/// Ends the outdated tasks of a plan, and marks the rows of the adopted ones as submitted.
+pub(super) async fn adopt(
+    client: &Client,
+    plan: &mut RunPlan,
+    observer: &mut dyn RunObserver,
+) -> Result<Adopted, CommandError> {
+    let adoption = &mut plan.adoption;
+    if !adoption.outdated.is_empty() {
+        observer.observe(RunEvent::Note(format!(
+            "{} of the interrupted run: cancelled, because this run has another command, or other files, options or variables",
+            describe_tasks(&Vec::from_iter(adoption.outdated.ranges()))
+        )))?;
+        client.discard(&adoption.outdated).await?;
+    }
+    client.discard(&adoption.unsuccessful).await?;
+    if !adoption.with_other_limit.is_empty() {
+        apply_limit(client, adoption, observer).await?;
+    }
+    let mut adopted = recover(client, plan).await?;
+    adopted.tasks.append(&mut plan.adoption.open);
+    let rows = Vec::from_iter(
+        adopted
+            .tasks
+            .iter()
+            .filter_map(|open| plan.ensemble.place_of(open.number)),
+    );
+    if !rows.is_empty() {
+        plan.ensemble_mut().mark_submitted(&rows);
+    }
+    Ok(adopted)
+}
+
+/// Takes back the waiting tasks that have another limit, so that they are submitted with the new one.
+async fn apply_limit(
+    client: &Client,
+    adoption: &mut Adoption,
+    observer: &mut dyn RunObserver,
+) -> Result<(), CommandError> {
+    let free = Vec::from_iter(
+        adoption
+            .with_other_limit
+            .ranges()
+            .flat_map(|range| adoption.awaited.absent_in(range)),
+    );
+    for ranges in free.chunks(RANGES_MAX).filter(|_| client.keeps_submits()) {
+        client.cancel_waiting(ranges.to_vec()).await?;
+    }
+    let states = client.task_states(&adoption.with_other_limit).await?;
+    let in_state = |state| {
+        states
+            .iter()
+            .filter(move |found| found.state == state)
+            .map(|found| found.range)
+    };
+    let (cancelled, going_on) = (
+        TaskSet::from_iter(in_state(KnownState::Cancelled)),
+        Vec::from_iter(in_state(KnownState::Open)),
+    );
+    client.discard(&cancelled).await?;
+    adoption.open.retain(|open| !cancelled.contains(open.task));
+    if going_on.is_empty() {
+        return Ok(());
+    }
+    observer.observe(RunEvent::Note(format!(
+        "{}: already at a site or awaited by other tasks, so the new --jobs applies only to the rest",
+        describe_tasks(&going_on)
+    )))
+}
+
+/// Gives an embedded master the results that are on this host.
+async fn recover(client: &Client, plan: &mut RunPlan) -> Result<Adopted, CommandError> {
+    let (adoption, mut adopted) = (&plan.adoption, Adopted::default());
+    let killed = BTreeSet::from_iter(
+        adoption
+            .recoverable
+            .keys()
+            .filter(|number| !adoption.unplaced.contains_key(number))
+            .copied(),
+    );
+    let (mut results, mut files) =
+        adoption
+            .left
+            .match_tasks(&plan.ensemble, &plan.output_dir, &killed);
+    for (number, kept) in &adoption.unplaced {
+        let paths = Vec::from_iter(
+            kept.files
+                .iter()
+                .map(|(digest, path)| (*digest, local_path(path))),
+        );
+        if let Ok(result) = tagged::read(&kept.result)
+            && paths.iter().all(|(_, path)| path.is_file())
+        {
+            results.push((*number, result));
+            adopted
+                .kept_files
+                .extend(paths.iter().map(|(_, path)| path.clone()));
+            files.extend(paths);
+        }
+    }
+    for (number, result) in results {
+        let outcome = recovered_outcome(adopted.tasks.len() as u64, result);
+        adopted.tasks.push(AdoptedTask {
+            number,
+            task: outcome.task,
+            place: adoption.recoverable.get(&number).copied(),
+            was_printed: !killed.contains(&number),
+        });
+        adopted.recovered.push(outcome);
+    }
+    if !files.is_empty() {
+        client.put_files(&files).await?;
+    }
+    Ok(adopted)
+}

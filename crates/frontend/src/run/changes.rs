@@ -1,0 +1,574 @@
+//! Compares the files of earlier tasks with those that are here now (U2).
+//!
+//! Everything that a command declares or names counts as an input, except what tasks of the same
+//! command have written. In place, a file that existed before and changed while its task ran may be
+//! an edited input or an overwritten result. If nothing tells which, the task is kept, and the file
+//! is named.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::fs::File;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::rc::Rc;
+
+use muster_proto::Digest;
+use muster_proto::earlier_work::EarlierTask;
+
+use super::RunPlan;
+use crate::describe::command_files::with_directories;
+use crate::describe::ensemble::{Ensemble, TaskVersions};
+use crate::receive::result_places::{FileTime, is_after};
+use crate::records::earlier_runs::{EarlierRuns, Submitted, Write};
+use crate::records::fingerprint::{
+    self, FileSet, InputState, Listing, MISSING, Touch, TouchedFile, UNCOMPARED,
+};
+use crate::records::legacy::OldVersions;
+use crate::records::run_record::{RunStart, TaskEntry, short_contents};
+
+/// What the user has to know about the tasks that a resume does not run.
+#[derive(Clone, Debug, Default)]
+pub struct KeptTasks {
+    /// Tasks that have failed.
+    pub failed: u64,
+    /// Successes of which an input has changed.
+    pub with_older_input: u64,
+    /// Successes of which an output is gone, or was replaced by another run.
+    pub with_lost_output: u64,
+    /// Successes that only a job log knows, so that their inputs are unknown.
+    pub uncompared: u64,
+    /// Successes that an interrupted run was going to repeat.
+    pub unrepeated: u64,
+    /// Whether an output at a site cannot be restored, because another program has changed it.
+    pub has_blocked_output: bool,
+    /// Outputs that were edited outside Muster.
+    pub edited: BTreeSet<String>,
+    /// Such outputs of tasks that run again.
+    pub overwritten: BTreeSet<String>,
+    /// Files that have changed while tasks ran in place, and that may be inputs.
+    pub unclear: BTreeSet<String>,
+    /// Named directories that are too large to be compared.
+    pub too_large: BTreeSet<String>,
+    /// Other files of the directory that have changed since tasks ran in it.
+    pub unnamed: BTreeSet<String>,
+    /// Warnings about sites and masters.
+    pub warnings: Vec<String>,
+}
+
+/// The comparison for one resume.
+pub(super) struct Comparison<'a> {
+    pub kept: KeptTasks,
+    ensemble: &'a Ensemble,
+    start: &'a RunStart,
+    earlier: &'a EarlierRuns,
+    /// The identities of the wanted tasks, and the runs of this command.
+    wanted: HashSet<u64>,
+    runs: HashSet<usize>,
+    /// The first submit of a task whose end, and therefore whose files, are not recorded.
+    open_since: Option<FileTime>,
+    versions: TaskVersions,
+    old_versions: OldVersions,
+    shared: Rc<FileSet>,
+    shared_changes: HashMap<(usize, Option<FileTime>), Rc<[Change]>>,
+    directory_changes: HashMap<(String, u64), Rc<[Change]>>,
+    /// The paths that Muster's commands have written themselves.
+    own_files: HashSet<&'a str>,
+    /// The inputs in place that were compared.
+    compared: HashSet<String>,
+}
+
+/// An input that differs from the time of a submit.
+#[derive(Clone, Debug)]
+struct Change {
+    /// The file as it is now.
+    input: InputState,
+    /// Whether it was not there, in a place where a task may have created it.
+    may_be_created: bool,
+}
+
+/// An earlier task that stands for the wanted one at `at`.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    at: u64,
+    identity: u64,
+    submitted: &'a Submitted,
+    end: Option<&'a TaskEntry>,
+}
+
+impl<'a> Comparison<'a> {
+    /// Prepares the comparison of the tasks with the `wanted` identities, which all have a history.
+    pub fn new(
+        plan: &'a RunPlan,
+        earlier: &'a EarlierRuns,
+        wanted: HashSet<u64>,
+    ) -> Comparison<'a> {
+        let (ensemble, start, mut versions) =
+            (&*plan.ensemble, &plan.start, TaskVersions::new(&plan.start));
+        let mut shared = if wanted.is_empty() {
+            FileSet::default()
+        } else {
+            versions.read(ensemble, None)
+        };
+        ensemble.add_site_digests(&mut shared);
+        let histories = || wanted.iter().map(|identity| &earlier.tasks[identity]);
+        let of_command =
+            (0..earlier.runs.len()).filter(|run| earlier.runs[*run].start.command == start.command);
+        let starts = earlier.runs.iter().map(|run| &run.start).chain([start]);
+        Comparison {
+            kept: KeptTasks::default(),
+            runs: histories()
+                .flat_map(|task| task.runs.iter().copied())
+                .chain(of_command)
+                .collect(),
+            open_since: histories()
+                .filter_map(|task| Some(earlier.time_of(task.open.as_ref()?)))
+                .min(),
+            own_files: starts
+                .flat_map(|start| &start.own_files)
+                .map(String::as_str)
+                .collect(),
+            old_versions: OldVersions::default(),
+            shared: Rc::new(shared),
+            shared_changes: HashMap::new(),
+            directory_changes: HashMap::new(),
+            compared: HashSet::new(),
+            ensemble,
+            start,
+            earlier,
+            wanted,
+            versions,
+        }
+    }
+
+    /// Returns what has become of a success, and its outputs that were edited outside Muster.
+    pub fn judge_success(
+        &mut self,
+        at: u64,
+        end: &TaskEntry,
+        submitted: &Submitted,
+    ) -> (EarlierTask, Vec<String>) {
+        let task = Subject {
+            at,
+            identity: end.identity,
+            submitted,
+            end: Some(end),
+        };
+        let (mut state, mut edited) = (EarlierTask::Succeeded, Vec::new());
+        let is_log = |path: &str| {
+            self.redirects(at, ">>", path)
+                && self.start.is_single
+                && !self.ensemble.has_output_named(path)
+        };
+        for file in end.touched.iter().filter(|file| {
+            self.is_result(task, &file.path) && !is_log(&file.path) && !self.is_own_file(&file.path)
+        }) {
+            match self.judge_output(task, end, file) {
+                Some(EarlierTask::Succeeded) => {}
+                Some(other) => state = other,
+                None => edited.push(file.path.clone()),
+            }
+        }
+        let is_old = end.is_converted && end.inputs_at.is_none();
+        let changes = self.changes(task, is_old);
+        if state == EarlierTask::Succeeded
+            && (is_old
+                && !self
+                    .old_versions
+                    .is_current(&self.versions, self.ensemble, at, end)
+                || changes
+                    .iter()
+                    .flat_map(|list| list.iter())
+                    .any(|change| self.counts(task, change)))
+        {
+            state = EarlierTask::OlderInput;
+        }
+        (state, edited)
+    }
+
+    /// Returns whether a task without a result was submitted with other inputs than it would get now.
+    pub fn is_outdated(&mut self, at: u64, submitted: &Submitted, counts_in_place: bool) -> bool {
+        let task = Subject {
+            at,
+            identity: submitted.planned.identity,
+            submitted,
+            end: None,
+        };
+        let changes = self.changes(task, false);
+        changes.iter().flat_map(|list| list.iter()).any(|change| {
+            (counts_in_place || !change.input.is_in_place) && self.counts(task, change)
+        })
+    }
+
+    /// Names the other files of the directory that were modified after `ended_ms`, while no task ran.
+    pub fn scan_directory(&mut self, ended_ms: u64) {
+        let runs = Vec::from_iter(
+            self.earlier
+                .runs
+                .iter()
+                .filter(|run| run.start.is_in_place && run.ended_ms > ended_ms),
+        );
+        for (path, found) in
+            fingerprint::files_below(&self.start.locate(""), fingerprint::NAMED_ENTRIES_MAX).files
+        {
+            let time = (found.mtime(), found.mtime_nsec());
+            let is_known = || {
+                path.split('/').any(|name| name.starts_with('.'))
+                    || with_directories(&path)
+                        .chain([""])
+                        .any(|above| self.compared.contains(above))
+                    || self.is_own_file(&path)
+                    || !self.earlier.writes_to(&path).is_empty()
+                    || self.open_since.is_some_and(|since| time > since)
+                    || runs.iter().any(|run| {
+                        time > run.start.file_time
+                            && !is_after(time, run.start.by_file_clock(run.ended_ms))
+                    })
+            };
+            if found.is_file() && is_after(time, self.start.by_file_clock(ended_ms)) && !is_known()
+            {
+                self.kept.unnamed.insert(path);
+            }
+        }
+    }
+
+    /// Returns the state of one output; none if it was edited outside Muster.
+    fn judge_output(
+        &self,
+        task: Subject<'_>,
+        end: &TaskEntry,
+        file: &TouchedFile,
+    ) -> Option<EarlierTask> {
+        let (path, writes) = (
+            self.start.locate(&file.path),
+            self.earlier.writes_to(&file.path),
+        );
+        let repeat = self.earlier.tasks[&task.identity]
+            .open
+            .as_ref()
+            .filter(|_| self.start.is_in_place);
+        let modified = path
+            .metadata()
+            .ok()
+            .filter(|found| found.is_file())
+            .map(|found| (found.mtime(), found.mtime_nsec()));
+        let now = fingerprint::of_path(&path);
+        let is_sibling = |write: &Write| match write.identity {
+            Some(identity) if identity == task.identity => false,
+            Some(identity) => write.run == task.submitted.run || self.wanted.contains(&identity),
+            None => self.runs.contains(&write.run),
+        };
+        let writer = if file.fingerprint == UNCOMPARED {
+            writes
+                .last()
+                .filter(|write| modified.is_some() && write.run > task.submitted.run)
+        } else {
+            writes.iter().rfind(|write| write.fingerprint == now)
+        };
+        let is_by_product = self.start.is_in_place
+            && self.ensemble.has_outputs()
+            && !self.ensemble.may_return(&file.path);
+        Some(match writer {
+            _ if is_damaged(self.start, end, &file.path) => EarlierTask::LostOutput,
+            _ if now == file.fingerprint => EarlierTask::Succeeded,
+            _ if now == MISSING
+                && (is_by_product || path.is_symlink() && file.fingerprint == UNCOMPARED) =>
+            {
+                EarlierTask::Succeeded
+            }
+            _ if now == MISSING || file.fingerprint == MISSING => EarlierTask::LostOutput,
+            Some(write) if is_sibling(write) => EarlierTask::Succeeded,
+            Some(_) => EarlierTask::LostOutput,
+            None if file.fingerprint == UNCOMPARED => EarlierTask::Succeeded,
+            // The repeat has begun to write it.
+            None if repeat.is_some_and(|repeat| modified > Some(self.earlier.time_of(repeat))) => {
+                EarlierTask::Absent
+            }
+            None if writes.iter().any(|write| self.is_predecessor(task, write)) => {
+                EarlierTask::OlderInput
+            }
+            None => return None,
+        })
+    }
+
+    /// Returns whether a file is a result of the task, and therefore none of its inputs.
+    fn is_result(&self, task: Subject<'_>, path: &str) -> bool {
+        let writes = self.earlier.writes_to(path);
+        let mut own = writes.iter().filter(|write| {
+            write
+                .identity
+                .map_or(self.runs.contains(&write.run), |identity| {
+                    identity == task.identity
+                })
+        });
+        // A task that overwrites the result of another command has the same kind of result.
+        let was_result = writes.iter().any(|write| write.touch == Touch::Written)
+            && !self.ensemble.executes(path);
+        own.any(|write| {
+            write.touch == Touch::Written || write.touch == Touch::Changed && was_result
+        }) || self.ensemble.has_output_named(path) && !self.start.locate(path).is_dir()
+            || (self.start.is_in_place || path.starts_with('/'))
+                && self.redirects(task.at, ">", path)
+    }
+
+    /// Returns whether a changed file makes a task outdated.
+    fn counts(
+        &mut self,
+        task: Subject<'_>,
+        Change {
+            input,
+            may_be_created,
+        }: &Change,
+    ) -> bool {
+        let (path, writes) = (&input.path, self.earlier.writes_to(&input.path));
+        let mut current = writes
+            .iter()
+            .filter(|write| [input.fingerprint, UNCOMPARED].contains(&write.fingerprint));
+        let is_redirected = input.is_in_place && self.redirects(task.at, ">", path);
+        if self.is_result(task, path)
+            && (task.end.is_some() || input.is_in_place || !writes.is_empty())
+            || is_redirected
+            || current
+                .clone()
+                .any(|write| self.is_predecessor(task, write))
+            || task.end.is_some_and(|end| end.logs.contains(path))
+        {
+            return false;
+        }
+        let is_by_command =
+            |write: &&Write| write.touch == Touch::Changed && self.runs.contains(&write.run);
+        // Nobody edits a file during every run, so the tasks do.
+        let is_habit =
+            BTreeSet::from_iter(writes.iter().filter(is_by_command).map(|write| write.run)).len()
+                > 1;
+        let is_input = !self.ensemble.may_return(path)
+            && (input.is_declared
+                || self.ensemble.has_outputs() && self.start.is_in_place
+                || self.ensemble.executes(path));
+        let is_recent = |since| {
+            self.start
+                .locate(path)
+                .metadata()
+                .is_ok_and(|found| (found.ctime(), found.ctime_nsec()) > since)
+        };
+        let may_be_unrecorded =
+            input.is_in_place && *may_be_created && self.open_since.is_some_and(is_recent);
+        if may_be_unrecorded && (task.end.is_none() || self.ensemble.may_return(path)) {
+            return false;
+        }
+        let is_unclear = may_be_unrecorded
+            || current.any(|write| is_by_command(&write)) && (is_habit || !is_input);
+        self.kept
+            .unclear
+            .extend((is_unclear && (!is_habit || may_be_unrecorded)).then(|| path.clone()));
+        !is_unclear
+    }
+
+    /// Returns whether the task has waited for the one that wrote a file, and so has read that version.
+    fn is_predecessor(&self, task: Subject<'_>, write: &Write) -> bool {
+        let start = &self.earlier.runs[task.submitted.run].start;
+        let writer = &self.earlier.runs[write.run].start;
+        let is_awaited = |id| {
+            start
+                .predecessors
+                .iter()
+                .any(|(first, last)| (first..=last).contains(&id))
+        };
+        (writer.has_fingerprints, writer.master.is_empty()) != (true, true)
+            && (start.is_in_place || !writer.is_in_place)
+            && write.tasks.iter().any(is_awaited)
+            && task.end.is_none_or(|end| write.tasks[0] < end.task)
+    }
+
+    fn redirects(&self, at: u64, operator: &str, path: &str) -> bool {
+        [path, &fingerprint::join(&self.start.directory, path)]
+            .iter()
+            .any(|path| self.ensemble.redirects(at, operator, path))
+    }
+
+    fn is_own_file(&self, path: &str) -> bool {
+        with_directories(path).any(|above| !above.is_empty() && self.own_files.contains(above))
+    }
+
+    fn is_written_by_command(&self, path: &str) -> bool {
+        self.is_own_file(path)
+            || self
+                .earlier
+                .writes_to(path)
+                .iter()
+                .any(|write| write.touch == Touch::Written && self.runs.contains(&write.run))
+    }
+
+    /// Returns the changes of the shared inputs, and those of a task's own. With `has_old_digest`,
+    /// only the files that such a digest leaves out need to be found.
+    fn changes(&mut self, task: Subject<'_>, has_old_digest: bool) -> [Rc<[Change]>; 2] {
+        let (run, planned) = (
+            &self.earlier.runs[task.submitted.run],
+            &task.submitted.planned,
+        );
+        let mut own = self.versions.read(self.ensemble, Some(task.at));
+        self.ensemble.add_site_digests(&mut own);
+        // Records of release 0.4 have no fingerprints, so times decide.
+        let since = task
+            .end
+            .and_then(|end| end.inputs_at.or(end.read_at))
+            .unwrap_or(self.earlier.time_of(task.submitted));
+        let is_newer = |input: &InputState, is_in_directory: bool| {
+            let found = run.start.locate(&input.path).metadata();
+            found.is_ok_and(|found| {
+                if input.is_in_place || has_old_digest {
+                    (is_in_directory || input.is_declared || !has_old_digest)
+                        && run.ended_ms > 0
+                        && is_after((found.mtime(), found.mtime_nsec()), run.ended_ms)
+                } else {
+                    (found.ctime(), found.ctime_nsec()) > since
+                }
+            })
+        };
+        let key = (task.submitted.run, planned.read_at.or(Some(since)));
+        if !self.shared_changes.contains_key(&key) {
+            let mut changes = self.compare(
+                run.shared.get(&planned.read_at),
+                &Rc::clone(&self.shared),
+                &is_newer,
+            );
+            changes.retain(|change| !self.is_written_by_command(&change.input.path));
+            self.shared_changes.insert(key, changes.into());
+        }
+        [
+            Rc::clone(&self.shared_changes[&key]),
+            self.compare(planned.files.as_ref(), &own, &is_newer).into(),
+        ]
+    }
+
+    fn compare(
+        &mut self,
+        before: Option<&FileSet>,
+        now: &FileSet,
+        is_newer: &dyn Fn(&InputState, bool) -> bool,
+    ) -> Vec<Change> {
+        let mut changes = Vec::new();
+        let gone = before
+            .iter()
+            .flat_map(|before| &before.inputs)
+            .filter(|(name, _)| !now.inputs.contains_key(*name));
+        let gone = Vec::from_iter(gone.map(|(name, input)| {
+            (
+                name,
+                InputState {
+                    fingerprint: MISSING,
+                    ..input.clone()
+                },
+            )
+        }));
+        for (name, input) in now
+            .inputs
+            .iter()
+            .chain(gone.iter().map(|(name, input)| (*name, input)))
+        {
+            self.compared
+                .extend(input.is_in_place.then(|| input.path.clone()));
+            let old = before
+                .and_then(|before| before.inputs.get(name))
+                .map_or(MISSING, |old| old.fingerprint);
+            let is_listed = self.versions.directories.contains_key(&input.fingerprint)
+                || input.fingerprint == MISSING && self.earlier.directories.contains_key(&old);
+            if [old, input.fingerprint].contains(&UNCOMPARED)
+                && self.start.locate(&input.path).is_dir()
+            {
+                self.kept.too_large.extend(
+                    (!self.ensemble.has_output_named(&input.path)).then(|| input.path.clone()),
+                );
+            } else if old != input.fingerprint && is_listed {
+                let inside = self.compare_directory(input, old);
+                changes.extend(
+                    inside
+                        .iter()
+                        .filter(|change| before.is_some() || is_newer(&change.input, true))
+                        .cloned(),
+                );
+            } else if old != input.fingerprint && (before.is_some() || is_newer(input, false)) {
+                let may_be_created =
+                    before.is_some_and(|before| before.named.contains(&input.path));
+                changes.push(Change {
+                    input: input.clone(),
+                    may_be_created,
+                });
+            }
+        }
+        changes
+    }
+
+    fn compare_directory(&mut self, directory: &InputState, old: u64) -> Rc<[Change]> {
+        let (key, empty) = ((directory.path.clone(), old), Listing::new());
+        if let Some(known) = self.directory_changes.get(&key) {
+            return Rc::clone(known);
+        }
+        let before = self.earlier.directories.get(&old).unwrap_or(&empty);
+        let now = self
+            .versions
+            .directories
+            .get(&directory.fingerprint)
+            .unwrap_or(&empty);
+        let path_of = |name: &String| fingerprint::join(&directory.path, name);
+        // Later steps may add files to a directory that only ever had results.
+        let has_only_results = self.ensemble.has_output_named(&directory.path)
+            && !directory.is_declared
+            && before
+                .keys()
+                .all(|name| self.is_written_by_command(&path_of(name)));
+        let names = BTreeSet::from_iter(
+            before
+                .keys()
+                .chain(now.keys())
+                .filter(|name| !has_only_results && before.get(*name) != now.get(*name)),
+        );
+        let changes = names.into_iter().map(|name| Change {
+            input: InputState {
+                path: path_of(name),
+                fingerprint: now.get(name).copied().unwrap_or(MISSING),
+                ..directory.clone()
+            },
+            may_be_created: !before.contains_key(name),
+        });
+        let changes: Rc<[_]> = changes
+            .filter(|change| !self.is_written_by_command(&change.input.path))
+            .collect();
+        self.directory_changes.insert(key, Rc::clone(&changes));
+        changes
+    }
+}
+
+/// Returns whether a delivered file looks as after a power cut: it is empty, shorter without having
+/// been edited, or its end has become zeros. Only then is a large file read as a whole.
+fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
+    let check = || {
+        let ((_, digest), &bytes) = end
+            .delivered
+            .iter()
+            .zip(&end.delivered_bytes)
+            .find(|((known, _), _)| known == path)?;
+        let found = start
+            .locate(path)
+            .symlink_metadata()
+            .ok()
+            .filter(|found| found.is_file() && bytes > 0)?;
+        if found.len() != bytes {
+            return Some(
+                found.len() == 0
+                    || !is_after((found.ctime(), found.ctime_nsec()), end.delivered_ms)
+                        && found.len() < bytes,
+            );
+        }
+        let (file, mut tail) = (
+            File::open(start.locate(path)).ok()?,
+            vec![0; bytes.min(END_BYTES) as usize],
+        );
+        file.read_exact_at(&mut tail, bytes.saturating_sub(END_BYTES))
+            .ok()?;
+        tail.iter().all(|byte| *byte == 0).then_some(())?;
+        let hash = blake3::Hasher::new().update_reader(file).ok()?.finalize();
+        Some(short_contents(Digest(*hash.as_bytes())) != *digest)
+    };
+    check() == Some(true)
+}
+
+/// More than the zeros with which a tar archive ends.
+const END_BYTES: u64 = 16 << 10;

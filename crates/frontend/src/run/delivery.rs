@@ -1,0 +1,322 @@
+//! Delivers results, always in this order: write the outputs, tell the observer, record the ends,
+//! and acknowledge them at the master. A command that is killed at any point loses nothing.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, RunResult};
+use muster_proto::task_set::TaskSet;
+use muster_proto::{TaskId, tagged};
+use muster_transport::clock::wall_ms;
+use muster_transport::tasks::spawn_blocking;
+use tokio::sync::Mutex;
+
+use super::adoption::AdoptedTask;
+use super::end_recorder::EndRecorder;
+use super::origins::{Origins, Route};
+use super::submitter::Submitter;
+use super::{DeliveredTask, RunEvent, RunObserver, RunPolicy, RunReport};
+use crate::connect::client::write_files::path_of;
+use crate::describe::ensemble::EnsembleTask;
+use crate::receive::destinations::Destinations;
+use crate::receive::download::download;
+use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+use crate::records::dirs;
+use crate::records::run_record::{KeptOutputs, text_of};
+use crate::submit::submit_ensemble::join_blocking;
+use crate::{Client, ClientError, FileError, MasterUse};
+
+/// Delivers the results of one command.
+pub(super) struct Delivery<'a> {
+    pub policy: RunPolicy,
+    pub received: TaskSet,
+    client: &'a Client,
+    places: Arc<ResultPlaces>,
+    streams_dir: PathBuf,
+    origins: Origins,
+    /// A blocking thread has it while it looks at files.
+    recorder: Arc<Mutex<EndRecorder>>,
+    unplaced: UnplacedResults,
+}
+
+/// Results that could not be written where they belong.
+#[derive(Clone, Debug, Default)]
+pub struct UnplacedResults {
+    /// The number of those that are kept.
+    pub count: u64,
+    /// The first of them.
+    pub first: Option<UnplacedResult>,
+    /// Their tasks.
+    pub tasks: TaskSet,
+    /// The directory that keeps them, unless the master does.
+    pub dir: Option<PathBuf>,
+    /// Results that the master has lost.
+    pub lost: Vec<UnplacedResult>,
+}
+
+impl<'a> Delivery<'a> {
+    pub fn new(
+        client: &'a Client,
+        policy: RunPolicy,
+        places: ResultPlaces,
+        streams_dir: PathBuf,
+    ) -> Result<Delivery<'a>, CommandError> {
+        Ok(Delivery {
+            origins: Origins::new(policy.output_dir.clone()),
+            recorder: Arc::new(Mutex::new(EndRecorder::open(client.master_id())?)),
+            places: Arc::new(places),
+            received: TaskSet::default(),
+            unplaced: UnplacedResults::default(),
+            policy,
+            client,
+            streams_dir,
+        })
+    }
+
+    /// Notes the directories in which awaited tasks were submitted.
+    pub async fn expect(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
+        let records = &mut self.recorder.lock().await.records;
+        self.origins
+            .directories
+            .extend(records.origins(self.client, tasks)?);
+        Ok(())
+    }
+
+    /// Locks the records of adopted tasks, so that no other resume adopts them too.
+    pub async fn hold_records(&self, adopted: &[AdoptedTask]) {
+        let mut recorder = self.recorder.lock().await;
+        for (part, _) in adopted.iter().filter_map(|open| open.place) {
+            // A failure is reported when the first end is written.
+            recorder.writer(part.run).ok();
+        }
+    }
+
+    /// Delivers outcomes. Returns how many it has acknowledged; the master keeps the others.
+    pub async fn deliver(
+        &mut self,
+        outcomes: &[Outcome],
+        mut own: Option<&mut Submitter>,
+        observer: &mut dyn RunObserver,
+    ) -> Result<usize, CommandError> {
+        let (client, mut recorder) = (self.client, Arc::clone(&self.recorder).lock_owned().await);
+        let (routes, listed) = self.route(outcomes, own.as_deref(), &mut recorder).await?;
+        self.origins
+            .notes
+            .drain(..)
+            .try_for_each(|note| observer.observe(RunEvent::Note(note)))?;
+        let destinations = |task| Destinations::Below(routes[&task].dir.clone());
+        let streams = download(
+            client,
+            &self.streams_dir,
+            &self.places,
+            outcomes,
+            destinations,
+        )
+        .await?;
+        let mut unplaced = self.keep_unplaced(outcomes).await?;
+        if let Some(warning) = client.take_restore_warning() {
+            observer.observe(RunEvent::Diverged(warning))?;
+        }
+        let (mut acknowledged, mut left) = (Vec::new(), Vec::new());
+        for (outcome, streams) in outcomes.iter().zip(streams) {
+            let id = outcome.task;
+            let (route, kept) = (&routes[&id], unplaced.remove(&id));
+            let task = DeliveredTask {
+                outcome,
+                output_dir: &route.dir,
+                is_placed: kept.is_none(),
+                was_printed: own
+                    .as_ref()
+                    .and_then(|own| own.adopted.get(&id))
+                    .is_some_and(|open| open.was_printed),
+                row: own.as_ref().and_then(|own| {
+                    Some(EnsembleTask {
+                        ensemble: &own.ensemble,
+                        at: own.rows.row(id)?,
+                    })
+                }),
+                listed: listed.get(&id),
+                submit: None,
+            };
+            let files = self.places.take_files(id);
+            if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
+                left.extend(client.identify(id));
+            } else {
+                acknowledged.push(id);
+                recorder.add(route.place, &task, &streams, files, kept.flatten());
+            }
+            let submit = task
+                .row
+                .is_none()
+                .then(|| recorder.records.description(client, id))
+                .flatten();
+            observer.observe(RunEvent::Ended(&DeliveredTask { submit, ..task }, streams))?;
+            own.iter_mut().for_each(|own| own.rows.mark_ended(id));
+            self.received.insert(id);
+        }
+        observer.observe(RunEvent::Flush)?;
+        if !left.is_empty() {
+            recorder.records.submitted.note_unplaced(left);
+        }
+        for warning in join_blocking(spawn_blocking(move || recorder.write())).await {
+            observer.observe(RunEvent::Warning(warning))?;
+        }
+        client.mark_delivered(&acknowledged).await?;
+        Ok(acknowledged.len())
+    }
+
+    /// Finds where the outputs go, and asks the master about tasks that this command does not know.
+    async fn route(
+        &mut self,
+        outcomes: &[Outcome],
+        own: Option<&Submitter>,
+        recorder: &mut EndRecorder,
+    ) -> Result<(BTreeMap<TaskId, Route>, BTreeMap<TaskId, TaskRecord>), CommandError> {
+        let (records, mut routes, mut unknown) =
+            (&mut recorder.records, BTreeMap::new(), TaskSet::default());
+        if own.is_none() {
+            let tasks = Vec::from_iter(outcomes.iter().map(|outcome| outcome.task));
+            records.submitted.await_records(self.client, &tasks).await?;
+            self.origins.add_signed(outcomes);
+        }
+        for outcome in outcomes {
+            let route = self.origins.route(self.client, outcome, own, records)?;
+            if own.is_none()
+                && (self.policy.lists_successes
+                    || !outcome.is_done()
+                    || route.origin.submitted.is_none())
+            {
+                unknown.insert(outcome.task);
+            }
+            routes.insert(outcome.task, route);
+        }
+        let listed = list_tasks(self.client, &unknown).await?;
+        for (task, route) in &mut routes {
+            // The end of that millisecond, by the master's clock.
+            let submitted = listed.get(task).and_then(|record| record.submitted_ms);
+            let time = submitted.map(|ms| {
+                (
+                    (ms / 1_000) as i64,
+                    (ms % 1_000) as i64 * 1_000_000 + 999_999,
+                )
+            });
+            route.origin.submitted = route.origin.submitted.or(time);
+        }
+        let origins = routes.iter().map(|(task, route)| (*task, route.origin));
+        self.places.set_origins(origins.collect());
+        Ok((routes, listed))
+    }
+
+    /// Returns the tasks with an output that could not be placed. An embedded master ends with this
+    /// command, so its outputs are downloaded to a directory of Muster's, where a resume finds them.
+    async fn keep_unplaced(
+        &mut self,
+        outcomes: &[Outcome],
+    ) -> Result<BTreeMap<TaskId, Option<KeptOutputs>>, CommandError> {
+        let mut tasks = BTreeMap::<_, Option<KeptOutputs>>::new();
+        for result in self.places.take_unplaced() {
+            let kept = tasks.entry(result.task).or_default();
+            if result.is_lost {
+                self.unplaced.lost.push(result);
+                continue;
+            }
+            if self.policy.master_use == MasterUse::Exclusive {
+                let path = self.download_aside(&result).await?;
+                kept.get_or_insert_default()
+                    .files
+                    .push((result.file.target.file.digest, text_of(path)));
+            }
+            self.unplaced.count += 1;
+            self.unplaced.tasks.insert(result.task);
+            self.unplaced.first.get_or_insert(result);
+        }
+        for outcome in outcomes {
+            if let (Some(Some(kept)), OutcomeKind::Ran { ran, .. }) =
+                (tasks.get_mut(&outcome.task), &outcome.kind)
+            {
+                let mut rest = RunResult::clone(ran);
+                (rest.stdout, rest.stderr) = (CapturedStream::default(), CapturedStream::default());
+                rest.outputs.retain(|output| {
+                    kept.files
+                        .iter()
+                        .any(|(digest, _)| *digest == output.file.digest)
+                });
+                tagged::append(&rest, &mut kept.result);
+            }
+        }
+        Ok(tasks)
+    }
+
+    async fn download_aside(&mut self, result: &UnplacedResult) -> Result<PathBuf, CommandError> {
+        let dir = self
+            .unplaced
+            .dir
+            .get_or_insert(dirs::data()?.join("results").join(wall_ms().to_string()));
+        let (dir, places) = (
+            dir.join(result.task.to_string()),
+            Arc::new(ResultPlaces::default()),
+        );
+        self.client
+            .get_results(
+                &dir,
+                &places,
+                std::slice::from_ref(&result.file),
+                self.client.durability(),
+            )
+            .await?;
+        if places.take_unplaced().is_empty() {
+            return Ok(dir.join(path_of(&result.file.target.name)));
+        }
+        let cause = format!(
+            "{}. When there is room, --resume-failed runs the task again",
+            result.error
+        );
+        Err(FileError::new(&result.path, std::io::Error::other(cause)).into())
+    }
+
+    pub fn report(&self) -> RunReport {
+        RunReport {
+            notes: self.places.notes(),
+            unplaced: self.unplaced.clone(),
+        }
+    }
+
+    /// Remembers that the user has the results, so that a restore of the master does not lose them.
+    pub async fn finish(self) {
+        let placed = self
+            .received
+            .ranges()
+            .flat_map(|range| self.unplaced.tasks.absent_in(range));
+        // It also waits for the ends that are being written.
+        let submitted = &mut self.recorder.lock().await.records.submitted;
+        if self.policy.master_use == MasterUse::Shared
+            && submitted.await_records(self.client, &[]).await.is_ok()
+        {
+            submitted.note_received(self.client, &placed.collect());
+        }
+    }
+}
+
+/// Returns the master's records of tasks. A master of wire version 1 lists none.
+async fn list_tasks(
+    client: &Client,
+    tasks: &TaskSet,
+) -> Result<BTreeMap<TaskId, TaskRecord>, ClientError> {
+    let (mut listed, mut from) = (BTreeMap::new(), TaskId(1));
+    let (_, last) = tasks.ranges().next_back().unwrap_or_default();
+    while from <= last
+        && let Some((first, _)) = tasks.present_in((from, last)).next()
+    {
+        let page = client.list_tasks(first, last).await?.unwrap_or_default();
+        from = TaskId(page.last().map_or(last, |record| record.task).0 + 1);
+        listed.extend(
+            page.into_iter()
+                .filter(|record| tasks.contains(record.task))
+                .map(|record| (record.task, record)),
+        );
+    }
+    Ok(listed)
+}

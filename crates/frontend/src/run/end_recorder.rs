@@ -1,0 +1,225 @@
+//! Adds the ends of tasks to the records of their runs, whichever command has submitted them.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::PathBuf;
+
+use muster_proto::MasterId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::outcome::OutcomeKind;
+use muster_proto::text::failure_text::describe_outcome;
+use muster_proto::text::shell::quote_line;
+use muster_transport::clock::wall_ms;
+
+use super::DeliveredTask;
+use super::touched_files::TouchFinder;
+use crate::FileError;
+use crate::receive::download::TaskStreams;
+use crate::receive::result_places::PlacedFile;
+use crate::records::recorded_tasks::RecordedTasks;
+use crate::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
+use crate::records::stream_store::StreamWriter;
+use crate::records::submitted_tasks::RunPart;
+
+/// Collects ends, and writes them in batches.
+pub(super) struct EndRecorder {
+    pub records: RecordedTasks,
+    /// None after it has failed.
+    streams: Option<StreamWriter>,
+    /// The ends that are not written yet, by their runs.
+    pending: BTreeMap<RunPart, Vec<PendingEnd>>,
+    writers: BTreeMap<u64, RecordWriter>,
+    finder: TouchFinder,
+    warnings: Vec<String>,
+    has_failed: bool,
+}
+
+struct PendingEnd {
+    entry: TaskEntry,
+    files: Vec<PlacedFile>,
+    has_started: bool,
+    /// The directory of its outputs, if a wait has chosen that.
+    chosen_dir: Option<PathBuf>,
+}
+
+impl EndRecorder {
+    pub fn open(master: MasterId) -> Result<EndRecorder, CommandError> {
+        let records = RecordedTasks::open(master)?;
+        Ok(EndRecorder {
+            streams: Some(StreamWriter::new(records.state())),
+            records,
+            pending: BTreeMap::new(),
+            writers: BTreeMap::new(),
+            finder: TouchFinder::default(),
+            warnings: Vec::new(),
+            has_failed: false,
+        })
+    }
+
+    /// Adds the end of a task, if it has a `place` in a run, and stores its streams.
+    pub fn add(
+        &mut self,
+        place: Option<(RunPart, u64)>,
+        task: &DeliveredTask<'_>,
+        streams: &TaskStreams,
+        files: Vec<PlacedFile>,
+        kept: Option<KeptOutputs>,
+    ) {
+        let (Some((run, number)), outcome) = (place, task.outcome) else {
+            return;
+        };
+        let unplaced = (!task.is_placed).then(|| "an output could not be placed".to_owned());
+        let mut entry = TaskEntry {
+            number,
+            read_at: run.read_at,
+            command: task
+                .listed
+                .map(|record| quote_line(&record.command))
+                .unwrap_or_default(),
+            failure: (!outcome.is_done())
+                .then(|| describe_outcome(outcome))
+                .or(unplaced),
+            is_cancelled: outcome.is_cancelled(),
+            is_in_bash: outcome.is_in_bash(false),
+            task: outcome.task,
+            delivered_ms: wall_ms(),
+            ended_ms: wall_ms(),
+            kept: kept.filter(|_| outcome.is_done()).map(Box::new),
+            ..TaskEntry::default()
+        };
+        match self
+            .streams
+            .as_mut()
+            .map(|store| store.add(streams, entry.failure.is_none()))
+        {
+            Some(Ok(place)) => entry.streams = place,
+            Some(Err(error)) => {
+                self.warnings.push(format!(
+                    "what tasks print is not kept for `muster logs`: {error}"
+                ));
+                self.streams = None;
+            }
+            None => {}
+        }
+        let mut has_started = !files.is_empty();
+        if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
+            let measured = &ran.measured;
+            has_started |= measured.wall.0 > 0;
+            entry.worker.clone_from(&ran.worker);
+            (entry.wall_ms, entry.cpu_ms) = (measured.wall.0 / 1_000, measured.cpu.0 / 1_000);
+            entry.memory_bytes = measured.rss_bytes_max;
+            entry.ended_ms = Some(measured.ended_ms)
+                .filter(|ms| *ms > 0)
+                .unwrap_or(entry.ended_ms);
+            entry.stored = ran
+                .stored()
+                .map(|(output, place)| (place, output.file))
+                .take(DELIVERED_MAX)
+                .collect();
+        }
+        let chosen_dir = task.row.is_none().then(|| task.output_dir.to_owned());
+        self.pending.entry(run).or_default().push(PendingEnd {
+            entry,
+            files,
+            has_started,
+            chosen_dir,
+        });
+    }
+
+    /// Writes the added ends, and blocks while it looks at their files. Returns warnings: a record
+    /// that cannot be written holds up no result.
+    pub fn write(&mut self) -> Vec<String> {
+        for (part, ends) in std::mem::take(&mut self.pending) {
+            if let Err(error) = self.write_run(part, ends)
+                && !std::mem::replace(&mut self.has_failed, true)
+            {
+                self.warnings.push(format!(
+                    "results are missing in the record of run {}: {error}",
+                    part.run
+                ));
+            }
+        }
+        std::mem::take(&mut self.warnings)
+    }
+
+    /// Opens the record of a run, and holds its lock.
+    pub fn writer(&mut self, run: u64) -> Result<&mut RecordWriter, FileError> {
+        if self.writers.len() > WRITERS_MAX {
+            self.writers.clear();
+        }
+        Ok(match self.writers.entry(run) {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(new) => new.insert(RecordWriter::reopen(self.records.state(), run)?),
+        })
+    }
+
+    fn write_run(&mut self, part: RunPart, ends: Vec<PendingEnd>) -> Result<(), FileError> {
+        let mut last_ms = ends
+            .iter()
+            .filter(|end| end.has_started)
+            .map(|end| end.entry.ended_ms)
+            .max();
+        let mut entries = Vec::new();
+        self.finder.begin_batch();
+        for PendingEnd {
+            mut entry,
+            files,
+            has_started,
+            chosen_dir,
+        } in ends
+        {
+            let place = (part, entry.number);
+            let Some(found) = self.records.find_at(place, entry.task)? else {
+                return Ok(());
+            };
+            let start = &found.run.start;
+            for file in files.iter().take(DELIVERED_MAX) {
+                entry
+                    .delivered
+                    .push((start.recorded_path(&file.path), file.digest));
+                entry
+                    .delivered_bytes
+                    .push(file.path.symlink_metadata().map_or(0, |found| found.len()));
+            }
+            if let Some(planned) = found.planned {
+                // Results in other places are those of another task.
+                let is_elsewhere = |dir: &PathBuf| {
+                    start.has_stream_files
+                        || !files.is_empty()
+                            && start.locate(&start.recorded_path(dir))
+                                != start.locate(&planned.place)
+                };
+                entry.identity = if has_started && chosen_dir.as_ref().is_some_and(is_elsewhere) {
+                    !planned.identity
+                } else {
+                    planned.identity
+                };
+                entry.command.clone_from(&planned.command);
+            }
+            if has_started {
+                self.finder.add_own(found, &files, &mut entry);
+                entry.delivered.truncate(DELIVERED_MAX);
+                let shared = last_ms.take().map(|ms| self.finder.find_shared(found, ms));
+                entries.extend(
+                    shared
+                        .filter(|files| !files.is_empty())
+                        .map(RunEntry::Touched),
+                );
+            }
+            entries.push(if entry.is_cancelled && !has_started {
+                RunEntry::Withdrawn(entry.identity)
+            } else {
+                RunEntry::Task(entry)
+            });
+            if chosen_dir.is_none() {
+                self.records.forget(place);
+            }
+        }
+        self.writer(part.run)?.add(&entries)
+    }
+}
+
+/// Outputs of one task that `muster runs` lists.
+const DELIVERED_MAX: usize = 1_000;
+/// Records that are held at once.
+const WRITERS_MAX: usize = 64;

@@ -1,0 +1,113 @@
+//! What a run tells its command.
+
+use std::path::Path;
+
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::logs::task_record::TaskRecord;
+use muster_proto::outcome::Outcome;
+
+use crate::describe::ensemble::{Ensemble, EnsembleTask};
+use crate::receive::download::TaskStreams;
+use crate::receive::notes::TaskFacts;
+use crate::records::submitted_tasks::SubmitDescription;
+
+/// Receives the events of a run.
+pub trait RunObserver {
+    /// Handles an event.
+    ///
+    /// # Errors
+    /// An error ends the run. Results since the last [`RunEvent::Flush`] then stay at the master.
+    fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError>;
+}
+
+/// Something that has happened in a run.
+#[derive(Debug)]
+pub enum RunEvent<'a> {
+    /// A remark for the user.
+    Note(String),
+    /// Something may be wrong.
+    Warning(String),
+    /// After a restore of the master, a result differs from one that was delivered before.
+    Diverged(String),
+    /// These rows are not submitted, because their inputs cannot be read.
+    Unreadable(&'a Ensemble, &'a [(u64, String)]),
+    /// Another command has taken the result of this row.
+    Taken(u64),
+    /// A task has ended, and its outputs are written.
+    Ended(&'a DeliveredTask<'a>, TaskStreams),
+    /// The ended tasks are recorded next, and never come again. What was printed must be stored now.
+    Flush,
+}
+
+/// A task that has ended.
+#[derive(Debug)]
+pub struct DeliveredTask<'a> {
+    /// Its outcome.
+    pub outcome: &'a Outcome,
+    /// The directory of its outputs.
+    pub output_dir: &'a Path,
+    /// Whether all its outputs could be written.
+    pub is_placed: bool,
+    /// Whether an earlier command has printed its streams, which are empty now.
+    pub was_printed: bool,
+    /// Its row, if this command has submitted or adopted it.
+    pub row: Option<EnsembleTask<'a>>,
+    /// Otherwise the master's record of it, if it has failed or the policy asks for that.
+    pub listed: Option<&'a TaskRecord>,
+    /// The first task of its submit, and the description of that, if this computer has made it.
+    pub submit: Option<(TaskId, &'a SubmitDescription)>,
+}
+
+impl DeliveredTask<'_> {
+    /// Returns its command line, with the shell that has run it. It is empty if it is unknown.
+    pub fn command(&self) -> Vec<String> {
+        match &self.row {
+            Some(EnsembleTask { ensemble, at }) if self.outcome.is_in_bash(true) => {
+                ensemble.shown_command_of(*at)
+            }
+            Some(EnsembleTask { ensemble, at }) => ensemble.command_of(*at),
+            None => self
+                .listed
+                .map(TaskRecord::shown_command)
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Returns what is known of its files.
+    pub fn facts(&self) -> &dyn TaskFacts {
+        match &self.row {
+            Some(row) => row,
+            None => self,
+        }
+    }
+}
+
+impl TaskFacts for DeliveredTask<'_> {
+    fn prefers_bash(&self) -> bool {
+        self.submit.is_some_and(|(_, submit)| submit.prefers_bash)
+    }
+
+    fn program(&self) -> String {
+        self.listed
+            .and_then(|record| record.command.first().cloned())
+            .unwrap_or_default()
+    }
+
+    fn directory(&self) -> Option<&str> {
+        Some(&self.submit?.1.files.as_ref()?.0)
+    }
+
+    fn outside_inputs(&self) -> Vec<String> {
+        let files = self.submit.and_then(|(_, submit)| submit.files.as_ref());
+        files
+            .iter()
+            .flat_map(|(_, files)| files.outside())
+            .collect()
+    }
+
+    fn retain_unsent(&self, paths: &mut Vec<String>) {
+        let files = self.submit.and_then(|(_, submit)| submit.files.as_ref());
+        paths.retain(|path| files.is_some_and(|(_, files)| !files.overlaps(path)));
+    }
+}

@@ -1,0 +1,132 @@
+//! The tasks that a command wants, before anything is submitted.
+
+use std::sync::Arc;
+
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+
+use super::adoption::Adoption;
+use crate::describe::arguments::PlaceholderText;
+use crate::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
+use crate::records::left_results::LeftResults;
+use crate::records::run_record::RunStart;
+use crate::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
+
+/// An ensemble, with all that its record says of it.
+#[derive(Debug)]
+pub struct RunPlan {
+    /// The tasks.
+    pub ensemble: Arc<Ensemble>,
+    /// The first line of the record.
+    pub start: RunStart,
+    /// The directory of the outputs.
+    pub output_dir: PlaceholderText,
+    /// Whether the user has named that directory. A later wait then uses it from anywhere.
+    pub has_output_dir: bool,
+    /// The tasks that its rows repeat, if it is a retry.
+    pub repeat: Option<Repeat>,
+    pub(super) identities: TaskIdentities,
+    pub(super) adoption: Adoption,
+}
+
+/// What a retry repeats.
+#[derive(Debug)]
+pub struct Repeat {
+    /// The run that the new tasks join, if the earlier ones have a record.
+    pub run: Option<RunPart>,
+    /// The earlier task of each row.
+    pub tasks: Vec<TaskId>,
+    /// Whether only the files are sent, because the master repeats the tasks itself.
+    pub is_amendment: bool,
+}
+
+impl RunPlan {
+    /// Plans the tasks that `spec` describes. Its filled texts are the directory of the outputs, and
+    /// the place of the files for streams.
+    ///
+    /// # Errors
+    /// The description is invalid, or several tasks would write the same output.
+    pub fn new(spec: &EnsembleSpec, mut start: RunStart) -> Result<RunPlan, CommandError> {
+        let ensemble = Ensemble::new(spec)?;
+        let given = spec.filled_texts.first().map_or(".", String::as_str);
+        let output_dir = ensemble.parse_placeholders(given);
+        ensemble.check_outputs(&output_dir)?;
+        if let Some(place) = spec.filled_texts.get(1) {
+            start.has_stream_files = true;
+            start
+                .own_files
+                .push(start.recorded_text(place.split('{').next().unwrap_or(place)));
+        }
+        start.is_in_place = ensemble.in_place().is_some();
+        (start.is_single, start.command) = (ensemble.is_single(), ensemble.command_digest());
+        let files = (!start.master.is_empty()).then(|| ensemble.declared_files(RECORDED_FILES_MAX));
+        start.description = Some(SubmitDescription {
+            category: ensemble.category().to_owned(),
+            patterns: OutputPatterns::of_spec(spec),
+            prefers_bash: ensemble.prefers_bash(),
+            files: Some(start.directory.clone()).zip(files.flatten()),
+            is_foreign_retry: false,
+        });
+        Ok(RunPlan {
+            identities: TaskIdentities::new(spec, &ensemble),
+            ensemble: Arc::new(ensemble),
+            start,
+            output_dir,
+            has_output_dir: given != ".",
+            repeat: None,
+            adoption: Adoption::default(),
+        })
+    }
+
+    /// Returns the tasks for a change.
+    ///
+    /// # Panics
+    /// A clone of [`RunPlan::ensemble`] still exists.
+    pub fn ensemble_mut(&mut self) -> &mut Ensemble {
+        Arc::get_mut(&mut self.ensemble).expect("a plan is shared only while it is submitted")
+    }
+
+    /// Finds the results that the workers of a killed run have left. Call it before this command
+    /// creates its own scratch directory, which removes those of dead commands.
+    pub fn find_left_results(&mut self) {
+        if !self.adoption.recoverable.is_empty() {
+            self.adoption.left = LeftResults::find(&self.start.locate(&self.start.job_log));
+        }
+    }
+
+    /// Leaves out the tasks that a master has already, for a dry run. Returns their description.
+    pub fn leave_out_adopted(&mut self) -> Option<String> {
+        let open = std::mem::take(&mut self.adoption.open);
+        let rows = open
+            .iter()
+            .filter_map(|open| self.ensemble.place_of(open.number))
+            .collect();
+        self.ensemble_mut().skip(rows);
+        (!open.is_empty()).then(|| {
+            muster_proto::task_set::describe_tasks(&crate::to_ranges(
+                open.iter().map(|open| open.task),
+            ))
+        })
+    }
+
+    /// Returns the number of its tasks that no master has yet.
+    pub fn new_task_count(&self) -> u64 {
+        self.ensemble.task_count() - self.adoption.open.len() as u64
+    }
+}
+
+/// Returns a digest of the values of all rows.
+pub fn table_digest(ensemble: &Ensemble) -> u64 {
+    let (values, mut hasher) = (ensemble.parse_placeholders("{}"), blake3::Hasher::new());
+    for row in 0..ensemble.task_count() {
+        hasher
+            .update(ensemble.fill(&values, row).as_bytes())
+            .update(&[0]);
+    }
+    let mut digest = [0; 8];
+    hasher.finalize_xof().fill(&mut digest);
+    u64::from_le_bytes(digest)
+}
+
+/// Inputs and outputs of one submit that are recorded, so that `wait` can name unsent files.
+const RECORDED_FILES_MAX: usize = 4_000;

@@ -1,0 +1,172 @@
+//! Records tasks with the fingerprints of their inputs, just before they are submitted.
+//!
+//! A fingerprint is taken before its file is sent. If the file changes in between, the next resume
+//! repeats the task, which is the safe mistake.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::task::OutputLocation;
+use muster_proto::text::shell::quote_line;
+
+use crate::FileError;
+use crate::describe::arguments::PlaceholderText;
+use crate::describe::ensemble::{Ensemble, TaskIdentities, TaskVersions, short_digest};
+use crate::records::dirs;
+use crate::records::fingerprint::FileSet;
+use crate::records::recorded_tasks::RecordedRun;
+use crate::records::run_record::{LISTED_TASKS_MAX, PlannedTask, RecordWriter, RunEntry, RunStart};
+use crate::records::submitted_tasks::RunPart;
+
+/// Writes the planned tasks of one ensemble. Its methods block while files are read.
+#[derive(Debug)]
+pub(crate) struct PlanRecorder {
+    writer: RecordWriter,
+    part: RunPart,
+    identities: TaskIdentities,
+    versions: TaskVersions,
+    output_dir: PlaceholderText,
+    /// The files of all tasks, until they are recorded.
+    shared: Option<FileSet>,
+    directories: HashSet<u64>,
+    /// For a retry, the tasks as they were first submitted. It may have other variables.
+    originals: HashMap<u64, PlannedTask>,
+    rows_max: u64,
+    /// The row after the last one that was recorded.
+    pub(super) rows_end: u64,
+}
+
+impl PlanRecorder {
+    pub(super) fn new(
+        part: RunPart,
+        start: &RunStart,
+        identities: TaskIdentities,
+        output_dir: PlaceholderText,
+    ) -> Result<PlanRecorder, CommandError> {
+        let state = dirs::state()?;
+        let repeated = part
+            .read_at
+            .map(|_| RecordedRun::read(&state, part.run))
+            .transpose()?;
+        Ok(PlanRecorder {
+            writer: RecordWriter::reopen(&state, part.run)?,
+            part,
+            identities,
+            versions: TaskVersions::new(start),
+            output_dir,
+            shared: None,
+            directories: HashSet::new(),
+            originals: repeated
+                .flatten()
+                .map(|run| run.planned)
+                .unwrap_or_default(),
+            rows_max: if start.job_log.is_empty() {
+                LISTED_TASKS_MAX
+            } else {
+                u64::MAX
+            },
+            rows_end: 0,
+        })
+    }
+
+    /// Takes the fingerprints of the files that all tasks share.
+    pub(super) fn read_shared(&mut self, ensemble: &Ensemble) {
+        self.shared = Some(self.versions.read(ensemble, None));
+    }
+
+    /// Takes the fingerprints of the own files of some rows.
+    pub(crate) fn read(&mut self, ensemble: &Ensemble, rows: Range<u64>) -> Vec<(u64, FileSet)> {
+        (rows.start..rows.end.min(self.rows_max))
+            .map(|at| (at, self.versions.read(ensemble, Some(at))))
+            .collect()
+    }
+
+    /// Records rows, after the sites have been asked for the inputs that they have.
+    pub(crate) fn write(
+        &mut self,
+        ensemble: &Ensemble,
+        rows: Vec<(u64, FileSet)>,
+    ) -> Result<(), FileError> {
+        let new = self
+            .versions
+            .directories
+            .drain()
+            .filter(|(fingerprint, _)| self.directories.insert(*fingerprint));
+        let mut entries = Vec::from_iter(
+            new.map(|(fingerprint, listing)| RunEntry::Directory(fingerprint, listing)),
+        );
+        let (read_at, options) = (self.part.read_at, ensemble.options_digest());
+        if let Some(mut shared) = self.shared.take() {
+            ensemble.add_site_digests(&mut shared);
+            entries.push(RunEntry::Shared(read_at, shared));
+        }
+        for (at, mut files) in rows {
+            ensemble.add_site_digests(&mut files);
+            let place = Some(ensemble.fill(&self.output_dir, at))
+                .filter(|place| place != "." && ensemble.in_place().is_none());
+            let number = ensemble.number_of(at);
+            entries.push(RunEntry::Planned(PlannedTask {
+                number,
+                identity: self.identity(ensemble, number),
+                command: recorded_command(ensemble, at),
+                place: place.unwrap_or_default(),
+                outputs: ensemble.results_of(at, OutputLocation::Master),
+                site_outputs: ensemble.results_of(at, OutputLocation::Site),
+                files: Some(files),
+                read_at,
+                options: read_at.is_none().then(|| options_of(ensemble, options, at)),
+            }));
+            self.rows_end = at + 1;
+        }
+        self.writer.add(&entries)
+    }
+
+    /// Records that rows were not submitted after all.
+    pub(super) fn withdraw(
+        &mut self,
+        ensemble: &Ensemble,
+        rows: impl Iterator<Item = u64>,
+    ) -> Result<(), FileError> {
+        let entries = Vec::from_iter(
+            rows.map(|at| RunEntry::Withdrawn(self.identity(ensemble, ensemble.number_of(at)))),
+        );
+        self.writer.add(&entries)
+    }
+
+    fn identity(&mut self, ensemble: &Ensemble, number: u64) -> u64 {
+        self.originals.get(&number).map_or_else(
+            || self.identities.of(ensemble, number),
+            |original| original.identity,
+        )
+    }
+}
+
+/// Returns the digest of a task's options, from that of the options of all tasks.
+pub(super) fn options_of(ensemble: &Ensemble, shared: u64, at: u64) -> u64 {
+    if ensemble.has_row_requests() {
+        short_digest(&(shared, ensemble.request_words(at)))
+    } else {
+        shared
+    }
+}
+
+/// Returns the command of a task as records have it. A digest stands for the end of a long
+/// argument, so that a script on the command line is not stored again for each task.
+pub(super) fn recorded_command(ensemble: &Ensemble, at: u64) -> String {
+    let mut arguments = ensemble.given_command_of(at);
+    for long in arguments
+        .iter_mut()
+        .filter(|argument| argument.len() > ARGUMENT_BYTES_MAX)
+    {
+        let digest = blake3::hash(long.as_bytes()).to_hex();
+        let start = String::from_iter(long.chars().take(CUT_ARGUMENT_CHARS));
+        *long = format!("{start}... ({} bytes, {})", long.len(), &digest[..16]);
+    }
+    quote_line(&arguments)
+}
+
+/// The longest argument that the entry of a task has whole.
+const ARGUMENT_BYTES_MAX: usize = 4_096;
+/// The characters that it has of a longer one.
+const CUT_ARGUMENT_CHARS: usize = 200;

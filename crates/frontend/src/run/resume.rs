@@ -1,0 +1,565 @@
+//! Decides for each wanted task whether it is kept, adopted or run again (U2).
+//!
+//! The records say what has ended, and the master says what is still open. Nothing is changed here,
+//! so that `--dry-run` can use the same decision.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
+use std::sync::Arc;
+
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
+use muster_proto::task_set::{TaskSet, describe_tasks, tasks_of};
+use muster_proto::wire::KnownState;
+use muster_transport::tasks::spawn_blocking;
+
+use super::adoption::{AdoptedTask, Adoption};
+use super::changes::Comparison;
+use super::plan_recorder::{options_of, recorded_command};
+use super::stored_outputs::{CheckedOutputs, check_outputs};
+use super::{KeptTasks, RunPlan};
+use crate::describe::ensemble::TaskIdentities;
+use crate::records::earlier_runs::{EarlierRun, EarlierRuns, Submitted, TaskHistory};
+use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
+use crate::records::{dirs, legacy};
+use crate::submit::submit_ensemble::join_blocking;
+use crate::{Client, FileError};
+
+/// What a job log says.
+#[derive(Debug, Default)]
+pub struct LoggedEnds {
+    /// Whether each task that has ended has succeeded, by its place in the ensemble.
+    pub ends: BTreeMap<u64, bool>,
+    /// Whether the user has named the log. It then decides which tasks have ended.
+    pub is_named: bool,
+}
+
+/// What is known of the earlier tasks of a plan.
+#[derive(Debug)]
+pub struct Resume {
+    resumed: Resumed,
+    earlier: EarlierRuns,
+    /// The identities of the wanted tasks that have a history, by their places in the ensemble.
+    wanted: BTreeMap<u64, u64>,
+    /// The last task of each identity at the plan's master, with its run and its number there.
+    at_master: HashMap<u64, (TaskId, (RunPart, u64))>,
+    /// The states of those that are open, or whose results the master still has.
+    pending: HashMap<TaskId, KnownState>,
+    /// The pending tasks of a killed run of an earlier release: the unchanged ones, and the others.
+    unrecorded: (BTreeMap<u64, TaskId>, TaskSet),
+    stored: CheckedOutputs,
+}
+
+impl Resume {
+    /// Reads the records of the plan's directory.
+    ///
+    /// # Errors
+    /// A record cannot be read, or another command is working on some of the tasks.
+    pub fn read(plan: &mut RunPlan, resumed: Resumed) -> Result<Resume, CommandError> {
+        let (earlier, mut wanted) = (
+            EarlierRuns::read(&dirs::state()?, &plan.start.directory)?,
+            BTreeMap::new(),
+        );
+        let movable = 1..=plan.ensemble.task_count().min(TaskIdentities::MOVABLE_MAX);
+        let later = earlier
+            .numbers
+            .iter()
+            .copied()
+            .filter(|number| *number > TaskIdentities::MOVABLE_MAX);
+        for number in movable.chain(later) {
+            if wanted.len() == earlier.tasks.len() {
+                break;
+            }
+            let identity = plan.identities.of(&plan.ensemble, number);
+            let Some((at, task)) = plan
+                .ensemble
+                .place_of(number)
+                .zip(earlier.tasks.get(&identity))
+            else {
+                continue;
+            };
+            if let Some(run) = task
+                .wanted_by
+                .map(|run| &earlier.runs[run])
+                .filter(|run| run.is_running)
+            {
+                return Err(refuse(
+                    run,
+                    &format!(
+                        "is still working on the tasks to resume; wait for its end, or interrupt it (muster runs {})",
+                        run.number
+                    ),
+                ));
+            }
+            wanted.insert(at, identity);
+        }
+        Ok(Resume {
+            resumed,
+            earlier,
+            wanted,
+            at_master: HashMap::new(),
+            pending: HashMap::new(),
+            unrecorded: Default::default(),
+            stored: CheckedOutputs::default(),
+        })
+    }
+
+    /// Returns whether the records alone cannot tell what is left to do.
+    pub fn needs_master(&self, plan: &RunPlan) -> bool {
+        let is_done = |task: &TaskHistory| {
+            task.open.is_none()
+                && task
+                    .end
+                    .as_ref()
+                    .is_some_and(|(end, _)| end.failure.is_none())
+        };
+        let done = self
+            .wanted
+            .values()
+            .filter(|identity| is_done(&self.earlier.tasks[identity]))
+            .count();
+        let ensemble = &plan.ensemble;
+        (done as u64) < ensemble.task_count()
+            || ensemble.has_site_inputs(0)
+            || ensemble.has_destinations()
+            || ensemble.dependencies_of(1).next().is_some()
+    }
+
+    /// Asks the plan's master about open tasks, and its sites about their files.
+    ///
+    /// # Errors
+    /// The master cannot be reached, or a site cannot tell whether an input exists.
+    pub async fn ask(&mut self, client: &Client, plan: &RunPlan) -> Result<(), CommandError> {
+        self.at_master = self.find_at(client).await?;
+        let unfinished = self.at_master.iter().filter(|(identity, (task, _))| {
+            let history = &self.earlier.tasks[identity];
+            history.open.is_some()
+                || history
+                    .end
+                    .as_ref()
+                    .is_none_or(|(end, _)| end.task != *task)
+        });
+        let tasks: TaskSet = unfinished.map(|(_, (task, _))| (*task, *task)).collect();
+        for found in client.task_states(&tasks).await? {
+            // An earlier release does not tell what it has delivered, so the records decide.
+            if found.state == KnownState::Open
+                || found.is_undelivered
+                || !client.keeps_submits() && found.state != KnownState::Forgotten
+            {
+                self.pending
+                    .extend(tasks_of(found.range).map(|task| (task, found.state)));
+            }
+        }
+        self.unrecorded = legacy::find_open_tasks(
+            client,
+            &plan.start.master,
+            &plan.start.locate(&plan.start.job_log),
+            &plan.ensemble,
+        )
+        .await?;
+        if !self.wanted.is_empty() && plan.ensemble.has_site_inputs(0) {
+            let (ensemble, finder) = (Arc::clone(&plan.ensemble), client.data_finder());
+            let unknown =
+                join_blocking(spawn_blocking(move || ensemble.find_site_inputs(finder))).await;
+            // Otherwise the tasks would be repeated only to fail.
+            unknown
+                .filter(|_| self.resumed == Resumed::Unchanged)
+                .map_or(Ok(()), Err)?;
+        }
+        let ends = self
+            .wanted
+            .values()
+            .filter_map(|identity| Some(&self.earlier.tasks[identity].end.as_ref()?.0));
+        self.stored = check_outputs(client, &Vec::from_iter(ends)).await?;
+        Ok(())
+    }
+
+    /// Returns the other masters that may still have wanted tasks.
+    pub fn other_masters(&self, plan: &RunPlan) -> BTreeSet<&str> {
+        let names = self
+            .open_elsewhere()
+            .map(|(_, run)| run.start.master.as_str());
+        names
+            .filter(|name| !name.is_empty() && *name != plan.start.master)
+            .collect()
+    }
+
+    /// Checks that another master works on none of the wanted tasks.
+    ///
+    /// # Errors
+    /// It does, or it cannot be reached.
+    pub async fn check_other_master(&self, client: &Client) -> Result<(), CommandError> {
+        let there = self.find_at(client).await?;
+        let open = BTreeMap::from_iter(
+            self.open_elsewhere()
+                .filter_map(|(identity, run)| Some((there.get(&identity)?.0, run))),
+        );
+        let mut states = client
+            .task_states(&open.keys().map(|task| (*task, *task)).collect())
+            .await?;
+        states.retain(|found| {
+            found.state == KnownState::Open
+                || found.is_undelivered && found.state == KnownState::Done
+        });
+        let Some(run) = states.first().map(|found| open[&found.range.0]) else {
+            return Ok(());
+        };
+        let (tasks, name) = (
+            describe_tasks(&Vec::from_iter(states.iter().map(|found| found.range))),
+            &run.start.master,
+        );
+        let option = if name.contains(':') {
+            "--master"
+        } else {
+            "--on"
+        };
+        Err(refuse(
+            run,
+            &format!(
+                "still has {tasks} at {name}; resume with {option} {name}, or use `muster wait` or `muster cancel` first"
+            ),
+        ))
+    }
+
+    fn open_elsewhere(&self) -> impl Iterator<Item = (u64, &EarlierRun)> {
+        let others = self
+            .wanted
+            .values()
+            .filter(|identity| !self.at_master.contains_key(identity));
+        others.filter_map(|identity| {
+            Some((
+                *identity,
+                &self.earlier.runs[self.earlier.tasks[identity].open.as_ref()?.run],
+            ))
+        })
+    }
+
+    async fn find_at(
+        &self,
+        client: &Client,
+    ) -> Result<HashMap<u64, (TaskId, (RunPart, u64))>, CommandError> {
+        let index = SubmittedTasks::read(client.numbering().await?.master)?;
+        let by_place = index.last_tasks(
+            client,
+            &self.earlier.runs.iter().map(|run| run.number).collect(),
+        );
+        let found = self.earlier.tasks.iter().filter_map(|(identity, task)| {
+            let Submitted { run, planned } = task.last.as_ref()?;
+            let (task, part) = by_place.get(&(self.earlier.runs[*run].number, planned.number))?;
+            Some((*identity, (*task, (*part, planned.number))))
+        });
+        Ok(found.collect())
+    }
+
+    /// Removes the kept tasks from the plan, and tells it which tasks to adopt.
+    pub fn decide(mut self, plan: &mut RunPlan, logged: &LoggedEnds) -> KeptTasks {
+        let mut decision = Decision {
+            comparison: Comparison::new(
+                plan,
+                &self.earlier,
+                self.wanted.values().copied().collect(),
+            ),
+            adoption: Adoption {
+                outdated: self.unrecorded.1.clone(),
+                ..Adoption::default()
+            },
+            options: plan.ensemble.options_digest(),
+            joined: None,
+            first_end_ms: None,
+            resume: &self,
+            plan,
+        };
+        let known = BTreeSet::from_iter(
+            self.wanted
+                .keys()
+                .chain(logged.ends.keys())
+                .chain(self.unrecorded.0.keys())
+                .copied(),
+        );
+        let skipped = known
+            .into_iter()
+            .filter(|at| decision.is_kept(*at, logged))
+            .collect();
+        decision.drop_unwanted();
+        let Decision {
+            mut comparison,
+            mut adoption,
+            joined,
+            first_end_ms,
+            ..
+        } = decision;
+        if let Some(ended_ms) = first_end_ms.filter(|_| plan.start.is_in_place) {
+            comparison.scan_directory(ended_ms);
+        }
+        let mut kept = comparison.kept;
+        kept.has_blocked_output = self.stored.has_changed && self.resumed == Resumed::Unchanged;
+        kept.warnings.append(&mut self.stored.warnings);
+        adoption.awaited.extend(
+            self.earlier
+                .runs
+                .iter()
+                .flat_map(|run| run.start.predecessors.iter().copied()),
+        );
+        // New tasks share their limit with the adopted ones.
+        if let Some(key) = joined
+            .and_then(|run| self.earlier.runs[run].start.key)
+            .filter(|_| plan.ensemble.has_shared_limits())
+        {
+            plan.ensemble_mut().join_submit(key);
+        }
+        plan.adoption = adoption;
+        plan.ensemble_mut().skip(skipped);
+        kept
+    }
+}
+
+fn refuse(run: &EarlierRun, why: &str) -> CommandError {
+    FileError::new(
+        &run.path,
+        io::Error::other(format!("run {} {why}", run.number)),
+    )
+    .into()
+}
+
+/// The decision while it is made.
+struct Decision<'a> {
+    resume: &'a Resume,
+    plan: &'a RunPlan,
+    comparison: Comparison<'a>,
+    adoption: Adoption,
+    options: u64,
+    /// A run whose tasks are adopted.
+    joined: Option<usize>,
+    /// The end of the oldest run with a kept success.
+    first_end_ms: Option<u64>,
+}
+
+impl Decision<'_> {
+    /// Decides about the task at `at`, and returns whether its earlier end counts.
+    fn is_kept(&mut self, at: u64, logged: &LoggedEnds) -> bool {
+        let (resume, number) = (self.resume, self.plan.ensemble.number_of(at));
+        let identity = resume.wanted.get(&at);
+        let history = identity.map(|identity| &resume.earlier.tasks[identity]);
+        let at_master = identity
+            .and_then(|identity| resume.at_master.get(identity))
+            .copied();
+        let pending = at_master.filter(|(task, _)| {
+            resume.pending.contains_key(task) && !resume.unrecorded.1.contains(*task)
+        });
+        if let Some((pending, last)) =
+            pending.zip(history.and_then(|history| history.last.as_ref()))
+        {
+            // A task that was cancelled before it started leaves an older success as it is.
+            if self.adopt(at, pending, last) != EarlierTask::Absent {
+                return false;
+            }
+        } else if let Some(&task) = resume
+            .unrecorded
+            .0
+            .get(&at)
+            .filter(|_| history.is_none_or(|history| history.end.is_none()))
+        {
+            self.adoption.open.push(AdoptedTask {
+                number,
+                task,
+                place: None,
+                was_printed: false,
+            });
+            return false;
+        }
+        let (mut state, edited) = self.judge_end(at, history, logged);
+        let end = history.and_then(|history| history.end.as_ref());
+        let own_task = at_master
+            .map(|(task, _)| task)
+            .filter(|task| end.is_some_and(|(end, _)| end.task == *task));
+        if state == EarlierTask::Succeeded
+            && own_task.is_some_and(|task| self.has_newer_predecessor(number, task))
+        {
+            state = EarlierTask::OlderInput;
+        }
+        if runs_again(state, resume.resumed) {
+            self.comparison.kept.overwritten.extend(edited);
+            history.inspect(|history| self.recover(at, history));
+            return false;
+        }
+        let kept = &mut self.comparison.kept;
+        kept.edited.extend(edited);
+        kept.failed += u64::from(state == EarlierTask::Failed);
+        kept.with_older_input += u64::from(state == EarlierTask::OlderInput);
+        kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
+        if let Some((_, submitted)) = end.filter(|_| state != EarlierTask::Failed) {
+            kept.unrepeated +=
+                u64::from(history.is_some_and(|history| history.wanted_by.is_some()));
+            let ended_ms = resume.earlier.runs[submitted.run].ended_ms;
+            self.first_end_ms = Some(self.first_end_ms.unwrap_or(ended_ms).min(ended_ms));
+        }
+        self.adoption
+            .kept_tasks
+            .extend(own_task.map(|task| (number, task)));
+        true
+    }
+
+    /// Adopts or replaces a task that the master has. Returns its state.
+    fn adopt(
+        &mut self,
+        at: u64,
+        (task, place): (TaskId, (RunPart, u64)),
+        submitted: &Submitted,
+    ) -> EarlierTask {
+        let (resume, ensemble) = (self.resume, &self.plan.ensemble);
+        let (number, known) = (ensemble.number_of(at), resume.pending[&task]);
+        // More memory or time does not make another task of one that has succeeded.
+        let has_other_options = known != KnownState::Done
+            && submitted
+                .planned
+                .options
+                .is_some_and(|options| options != options_of(ensemble, self.options, at));
+        let state = if known == KnownState::Cancelled {
+            EarlierTask::Absent
+        } else if has_other_options
+            || self.has_newer_predecessor(number, task)
+            || self.is_outdated(at, submitted)
+        {
+            EarlierTask::OpenOutdated
+        } else if known == KnownState::Failed {
+            EarlierTask::Failed
+        } else {
+            EarlierTask::Open
+        };
+        if state == EarlierTask::OpenOutdated {
+            self.adoption.outdated.insert(task);
+        } else if runs_again(state, resume.resumed) {
+            self.adoption.unsuccessful.insert(task);
+        } else {
+            let limit = resume.earlier.runs[submitted.run].start.running_max;
+            if known == KnownState::Open
+                && ensemble
+                    .running_max()
+                    .is_some_and(|wanted| Some(wanted) != limit)
+            {
+                self.adoption.with_other_limit.insert(task);
+            }
+            self.joined = Some(submitted.run);
+            self.adoption.open.push(AdoptedTask {
+                number,
+                task,
+                place: Some(place),
+                was_printed: false,
+            });
+        }
+        state
+    }
+
+    /// Notes a task of an embedded federation whose result may be on this host.
+    fn recover(&mut self, at: u64, history: &TaskHistory) {
+        let (runs, start) = (&self.resume.earlier.runs, &self.plan.start);
+        let unplaced = history
+            .end
+            .as_ref()
+            .and_then(|(end, submitted)| Some((end.kept.as_deref()?, submitted)));
+        // What workers have left is recognised by its command alone, so it must be of the last run.
+        let is_last = |open: &&Submitted| {
+            runs[open.run + 1..]
+                .iter()
+                .all(|run| run.start.job_log != start.job_log)
+        };
+        let submitted = unplaced
+            .map(|(_, submitted)| submitted)
+            .or(history.open.as_ref().filter(is_last));
+        if let Some(submitted) = submitted
+            .filter(|submitted| start.master.is_empty() && !self.is_outdated(at, submitted))
+        {
+            let number = self.plan.ensemble.number_of(at);
+            self.adoption.recoverable.insert(
+                number,
+                (
+                    RunPart::of(runs[submitted.run].number),
+                    submitted.planned.number,
+                ),
+            );
+            self.adoption
+                .unplaced
+                .extend(unplaced.map(|(kept, _)| (number, kept.clone())));
+        }
+    }
+
+    fn is_outdated(&mut self, at: u64, submitted: &Submitted) -> bool {
+        self.comparison
+            .is_outdated(at, submitted, self.resume.resumed == Resumed::Unchanged)
+    }
+
+    /// Task numbers only grow, so a predecessor with a greater one has been submitted again.
+    fn has_newer_predecessor(&self, number: u64, task: TaskId) -> bool {
+        self.plan
+            .ensemble
+            .dependencies_of(number)
+            .any(|dependency| dependency.last > task)
+    }
+
+    /// Joins what the records and the job log say of a task. Also returns its edited outputs.
+    ///
+    /// A named job log decides what has ended. Otherwise the log only counts for tasks that no record
+    /// has, because an earlier release has run them.
+    fn judge_end(
+        &mut self,
+        at: u64,
+        history: Option<&TaskHistory>,
+        log: &LoggedEnds,
+    ) -> (EarlierTask, Vec<String>) {
+        let (resume, plan, logged) = (self.resume, self.plan, log.ends.get(&at).copied());
+        let recorded = history.map(|history| history.end.as_ref());
+        let success = recorded.flatten().filter(|(end, _)| end.failure.is_none());
+        let last_of_command = || {
+            resume
+                .earlier
+                .has_succeeded(&recorded_command(&plan.ensemble, at))
+        };
+        let has_succeeded = match recorded {
+            Some(Some((end, _))) if end.kept.is_some() => None,
+            Some(end) if !log.is_named => end.map(|_| success.is_some()),
+            // The logged task had the same command, and was another or an earlier one.
+            None | Some(None) if last_of_command().is_some() => None,
+            // The log has only the last task with this command, which may have had other options.
+            Some(Some(_)) if logged == last_of_command() => Some(success.is_some()),
+            Some(_) | None => logged,
+        };
+        let state = match (has_succeeded, success) {
+            (None, _) => EarlierTask::Absent,
+            (Some(false), _) => EarlierTask::Failed,
+            (Some(true), Some((end, _))) if resume.stored.lost.contains(&end.identity) => {
+                EarlierTask::LostOutput
+            }
+            (Some(true), Some((end, submitted))) => {
+                return self.comparison.judge_success(at, end, submitted);
+            }
+            (Some(true), None) if plan.ensemble.lacks_output(at, &plan.output_dir) => {
+                EarlierTask::LostOutput
+            }
+            (Some(true), None) => {
+                self.comparison.kept.uncompared += u64::from(resume.resumed == Resumed::Unchanged);
+                EarlierTask::Succeeded
+            }
+        };
+        (state, Vec::new())
+    }
+
+    /// Ends the tasks of a killed `muster run` with this job log that are no longer wanted. Their
+    /// results would replace those of this run.
+    fn drop_unwanted(&mut self) {
+        let (resume, job_log) = (self.resume, &self.plan.start.job_log);
+        let wanted = BTreeSet::from_iter(resume.wanted.values());
+        for (identity, (task, _)) in resume.at_master.iter().filter(|_| !job_log.is_empty()) {
+            let run = resume.earlier.tasks[identity]
+                .open
+                .as_ref()
+                .map(|open| &resume.earlier.runs[open.run]);
+            if resume.pending.contains_key(task)
+                && !wanted.contains(identity)
+                && run.is_some_and(|run| run.start.job_log == *job_log && !run.is_running)
+            {
+                self.adoption.outdated.insert(*task);
+            }
+        }
+    }
+}

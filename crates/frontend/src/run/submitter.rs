@@ -1,0 +1,318 @@
+//! Submits the tasks of a plan, and records which numbers the master has given them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use muster_proto::TaskId;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::sort::IndexSort as _;
+use muster_transport::tasks::spawn_blocking;
+use tokio::sync::{Mutex, mpsc, watch};
+
+use super::adoption::AdoptedTask;
+use super::{PlanRecorder, RunPlan, RunPolicy};
+use crate::describe::arguments::PlaceholderText;
+use crate::describe::ensemble::Ensemble;
+use crate::describe::sandbox_path::local_path;
+use crate::records::dirs;
+use crate::records::last_submit::{LastSubmit, SubmitProgress};
+use crate::records::remembered_submits::RememberedSubmit;
+use crate::records::run_record::{LISTED_TASKS_MAX, RecordWriter, RunEntry};
+use crate::records::signer::{Signer, random_key};
+use crate::records::submitted_tasks::{RunPart, SubmitDescription, SubmitRecorder, add_to_run};
+use crate::submit::submit_ensemble::{
+    SubmitOptions, SubmittedPart, join_blocking, submit_ensemble,
+};
+use crate::submit::task_rows::TaskRows;
+use crate::{Client, FileError, MasterUse, TaskRange};
+
+/// The tasks that a command submits or has adopted.
+pub(super) struct Submitter {
+    pub ensemble: Arc<Ensemble>,
+    pub output_dir: PlaceholderText,
+    pub rows: TaskRows,
+    /// Adopted tasks stay in the records of the runs that have submitted them.
+    pub adopted: HashMap<TaskId, AdoptedTask>,
+    options: SubmitOptions,
+    run: Option<RunPart>,
+    /// Holds the lock of a new record.
+    record: Option<RecordWriter>,
+    index: Option<SubmitRecorder>,
+    /// Whether the index has the output directories, because the master keeps none.
+    lists_dirs: bool,
+    last: Option<LastSubmit>,
+    /// The tasks that `last` and `here` select, each range with the number of its first row.
+    selection: Vec<(u64, TaskRange)>,
+    unreadable: Vec<u64>,
+}
+
+impl Submitter {
+    /// Begins the record of a plan, whose last rows are `adopted`.
+    pub fn begin(
+        client: &Client,
+        mut plan: RunPlan,
+        policy: &RunPolicy,
+        adopted: &[AdoptedTask],
+    ) -> Result<Submitter, CommandError> {
+        let is_shared = policy.master_use == MasterUse::Shared;
+        let mut options = SubmitOptions {
+            takes_results: policy.is_windowed,
+            ..SubmitOptions::default()
+        };
+        if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
+            options.amends.clone_from(&repeat.tasks);
+        } else if is_shared && client.keeps_submits() {
+            options.begins = join_submit(&mut plan)?;
+        }
+        let mut run = plan.repeat.as_ref().and_then(|repeat| repeat.run);
+        let unrecorded = adopted.iter().filter(|open| open.place.is_none()).count() as u64;
+        plan.start.tasks = plan.ensemble.unsubmitted_count() + unrecorded;
+        let record = (policy.is_recorded && run.is_none() && options.amends.is_empty())
+            .then(|| create_record(&mut plan))
+            .transpose()?;
+        run = run.or(record.as_ref().map(|record| RunPart::of(record.number)));
+        let RunPlan {
+            ensemble,
+            start,
+            output_dir,
+            identities,
+            ..
+        } = plan;
+        let recorder =
+            run.map(|run| PlanRecorder::new(run, &start, identities, output_dir.clone()));
+        options.recorder = recorder
+            .transpose()?
+            .map(|recorder| Arc::new(Mutex::new(recorder)));
+        let (mut index, mut last) = (None, None);
+        let lists_dirs = plan.has_output_dir && !client.keeps_submits();
+        if is_shared && policy.is_recorded && options.amends.is_empty() {
+            let index = index.insert(SubmitRecorder::begin(
+                client,
+                &start.master,
+                client.master_id(),
+            )?);
+            index.describe(SubmitDescription {
+                category: ensemble.category().to_owned(),
+                ..SubmitDescription::default()
+            });
+            if lists_dirs && !policy.is_windowed {
+                index.hold_results();
+            }
+            last = plan
+                .repeat
+                .is_none()
+                .then(|| LastSubmit::of(&start, &start.master));
+        }
+        let kept = plan.adoption.kept_tasks.into_iter();
+        let mut submitter = Submitter {
+            rows: TaskRows::default(),
+            adopted: adopted.iter().map(|open| (open.task, *open)).collect(),
+            selection: kept.map(|(number, task)| (number, (task, task))).collect(),
+            unreadable: Vec::new(),
+            ensemble,
+            output_dir,
+            options,
+            run,
+            record,
+            index,
+            lists_dirs,
+            last,
+        };
+        submitter.add_adopted(client, adopted)?;
+        submitter.write_last(client, SubmitProgress::Begun)?;
+        Ok(submitter)
+    }
+
+    fn add_adopted(
+        &mut self,
+        client: &Client,
+        adopted: &[AdoptedTask],
+    ) -> Result<(), CommandError> {
+        for (open, at) in adopted.iter().zip(self.ensemble.unsubmitted_count()..) {
+            let range = (open.task, open.task);
+            self.selection.push((open.number, range));
+            self.rows.add(SubmittedPart {
+                at,
+                ranges: vec![range],
+                ..SubmittedPart::default()
+            });
+            // An earlier release has left no record that the task could stay in.
+            if let (None, Some(run), Some(recorder)) =
+                (open.place, self.run, &self.options.recorder)
+                && let Ok(mut recorder) = recorder.try_lock()
+            {
+                let files = recorder.read(&self.ensemble, at..at + 1);
+                recorder.write(&self.ensemble, files)?;
+                add_to_run(client, run, [(open.task, open.number)])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the future that sends the tasks. Its parts go to [`Submitter::add`].
+    pub fn send<'a>(
+        &self,
+        client: &'a Client,
+        stop: watch::Receiver<bool>,
+        parts: mpsc::Sender<SubmittedPart>,
+        window_end: watch::Receiver<u64>,
+    ) -> impl Future<Output = Result<(), CommandError>> + use<'a> {
+        let (ensemble, options) = (Arc::clone(&self.ensemble), self.options.clone());
+        // Tasks in place that the master repeats have no files to send.
+        let sends_nothing = ensemble.unsubmitted_count() == 0
+            || ensemble.in_place().is_some() && !options.amends.is_empty();
+        async move {
+            if let Some(recorder) = options.recorder.clone() {
+                let ensemble = Arc::clone(&ensemble);
+                let read = move || {
+                    let mut recorder = recorder.blocking_lock();
+                    recorder.read_shared(&ensemble);
+                    let files = sends_nothing
+                        .then(|| recorder.read(&ensemble, 0..ensemble.unsubmitted_count()));
+                    files.map_or(Ok(()), |files| recorder.write(&ensemble, files))
+                };
+                join_blocking(spawn_blocking(read)).await?;
+            }
+            if sends_nothing {
+                return Ok(());
+            }
+            submit_ensemble(client, &ensemble, options, stop, parts, window_end).await
+        }
+    }
+
+    /// Notes tasks that the master has accepted.
+    pub fn add(&mut self, client: &Client, part: SubmittedPart) -> Result<(), CommandError> {
+        self.unreadable
+            .extend(part.unreadable.iter().map(|(at, _)| at));
+        let Some((index, run)) = self.index.as_mut().zip(self.run) else {
+            self.rows.add(part);
+            return Ok(());
+        };
+        let (ranges, numbered) = (part.ranges.clone(), part.numbered(&self.ensemble));
+        self.rows.add(part);
+        let consecutive =
+            numbered.chunk_by(|before, next| (before.0.0 + 1, before.1 + 1) == (next.0.0, next.1));
+        self.selection
+            .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
+        add_to_run(client, run, numbered)?;
+        let dirs = self.lists_dirs.then_some(&self.output_dir);
+        let dir = |task| Some(local_path(&self.ensemble.fill(dirs?, self.rows.row(task)?)));
+        Ok(ranges
+            .into_iter()
+            .try_for_each(|range| index.add(client, range, dir))?)
+    }
+
+    /// Notes that the submit has ended, perhaps with an error.
+    pub fn complete(
+        &mut self,
+        client: &Client,
+        error: Option<&CommandError>,
+    ) -> Result<(), CommandError> {
+        self.index = None;
+        // A master that does not answer may have more tasks.
+        if error.is_some_and(|error| error.exit_code() == ExitCode::Unreachable) {
+            return Ok(());
+        }
+        // After an interrupt, the command does not wait for a file that is still being read.
+        if let Some(Ok(mut recorder)) = self.options.recorder.take().map(Mutex::try_lock_owned)
+            && self.options.amends.is_empty()
+        {
+            let unsent = self.rows.submitted() - self.adopted.len() as u64
+                ..recorder.rows_end.min(self.ensemble.unsubmitted_count());
+            recorder.withdraw(
+                &self.ensemble,
+                self.unreadable.iter().copied().chain(unsent),
+            )?;
+        }
+        if self.rows.submitted() == self.unreadable.len() as u64 && !self.options.takes_results {
+            self.record.take().inspect(RecordWriter::discard);
+        }
+        let is_refused = self.selection.is_empty()
+            && (error.is_some() || self.ensemble.task_count() > 0 || !self.ensemble.has_rows());
+        self.write_last(
+            client,
+            if is_refused {
+                SubmitProgress::Refused
+            } else {
+                SubmitProgress::Complete
+            },
+        )
+    }
+
+    /// Returns the run of a task, and its number there.
+    pub fn place_of(&self, task: TaskId) -> Option<(RunPart, u64)> {
+        let adopted = self.adopted.get(&task).and_then(|open| open.place);
+        adopted.or_else(|| Some((self.run?, self.ensemble.number_of(self.rows.row(task)?))))
+    }
+
+    /// Ends the record.
+    pub fn end(self, exit: ExitCode) -> Result<(), CommandError> {
+        Ok(self.record.map_or(Ok(()), |mut record| {
+            record.add(&[RunEntry::Exit(exit as i32)])
+        })?)
+    }
+
+    fn write_last(
+        &mut self,
+        client: &Client,
+        progress: SubmitProgress,
+    ) -> Result<(), CommandError> {
+        let Some(last) = &mut self.last else {
+            return Ok(());
+        };
+        self.selection.index_sort();
+        let joined = self
+            .selection
+            .chunk_by(|(_, before), (_, next)| before.1.0 + 1 == next.0.0);
+        last.ranges = joined
+            .map(|ranges| (ranges[0].1.0, ranges[ranges.len() - 1].1.1))
+            .collect();
+        last.progress = progress;
+        last.write(client)
+    }
+}
+
+/// Gives the tasks their signed directory and their submit. Returns the note of a new submit.
+fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
+    let (signer, base) = (Signer::open()?, local_path(&plan.start.directory));
+    let given = if plan.has_output_dir {
+        plan.output_dir.clone()
+    } else {
+        plan.ensemble.parse_placeholders("")
+    };
+    plan.ensemble_mut()
+        .keep_output_dir(&given, base, signer.clone());
+    let (start, mut note) = (&mut plan.start, None);
+    start.key = plan.ensemble.submit_key();
+    if start.key.is_none() {
+        let key = *start
+            .key
+            .insert(random_key().map_err(|source| FileError::new("getrandom", source))?);
+        note = start.context.as_ref().and_then(|context| {
+            RememberedSubmit::note(&signer, &start.words[1..], context, start.table)
+        });
+        // The variables may be secrets, so they are recorded only if the master cannot keep them.
+        start.context.take_if(|_| note.is_some());
+        note.get_or_insert_default();
+        plan.ensemble_mut().join_submit(key);
+    }
+    Ok(note)
+}
+
+fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
+    let RunPlan {
+        ensemble,
+        start,
+        identities,
+        ..
+    } = plan;
+    start.predecessors = ensemble.predecessors().ranges().collect();
+    start.running_max = ensemble.running_max();
+    let mut record = RecordWriter::create(&dirs::state()?, start)?;
+    // The first tasks of a larger run are enough to tell another command that it is under way.
+    let listed = Some(ensemble.unsubmitted_count()).filter(|count| *count <= LISTED_TASKS_MAX);
+    let wanted =
+        (0..listed.unwrap_or(100)).map(|at| identities.of(ensemble, ensemble.number_of(at)));
+    record.add(&[RunEntry::Open(wanted.collect())])?;
+    Ok(record)
+}

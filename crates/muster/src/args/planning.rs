@@ -1,0 +1,147 @@
+//! The options of `run` and `submit` that choose which tasks run, or only show them.
+
+use std::sync::Arc;
+
+use clap::Args;
+use muster_frontend::describe::ensemble::{EnsembleSpec, InputFiles};
+use muster_frontend::records::failed_outputs::warn_of_failed_outputs;
+use muster_frontend::records::recorded_tasks::RecordedTasks;
+use muster_frontend::run::{KeptTasks, LoggedEnds, Resume, RunPlan};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::earlier_work::Resumed;
+use muster_transport::tasks::spawn_blocking;
+
+use super::{AfterArgs, MasterAddressArgs};
+use crate::error::SystemError;
+use crate::output::{dry_run, print_warnings, warn_of_overwritten};
+
+/// The options that resume earlier work, and `--dry-run`.
+#[derive(Args, Debug)]
+pub struct PlanningArgs {
+    /// Run only tasks that have not succeeded
+    #[arg(long)]
+    resume_failed: bool,
+    /// Run only tasks that have not ended
+    #[arg(long)]
+    resume: bool,
+    /// Like --resume-failed, and run tasks again whose inputs have changed or whose outputs are gone
+    #[arg(long)]
+    resume_changed: bool,
+    /// Print the command lines without running them
+    #[arg(long)]
+    pub dry_run: bool,
+    /// With --dry-run: also print the files that are sent and returned
+    #[arg(long, requires = "dry_run")]
+    files: bool,
+}
+
+impl PlanningArgs {
+    /// Returns which earlier outcomes count.
+    pub fn resumed(&self) -> Resumed {
+        match (self.resume_failed, self.resume) {
+            _ if self.resume_changed => Resumed::Unchanged,
+            (true, _) => Resumed::Succeeded,
+            (false, true) => Resumed::Ended,
+            (false, false) => Resumed::Nothing,
+        }
+    }
+
+    /// Returns whether the tasks are only printed, and earlier ones do not matter for that.
+    pub fn only_prints(&self) -> bool {
+        self.dry_run && self.resumed() == Resumed::Nothing
+    }
+
+    /// Leaves out the tasks whose earlier outcomes count, and finds the files that predecessors or
+    /// unsuccessful earlier tasks leave for the others.
+    ///
+    /// # Errors
+    /// The master cannot be reached, or another command is working on some of the tasks.
+    pub fn complete(
+        &self,
+        plan: &mut RunPlan,
+        master: &MasterAddressArgs,
+        after: &AfterArgs,
+        logged: &LoggedEnds,
+    ) -> Result<KeptTasks, CommandError> {
+        let kept = match self.resumed() {
+            Resumed::Nothing => KeptTasks::default(),
+            Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {
+                self.resume(plan, master)?.decide(plan, logged)
+            }
+        };
+        warn_of_overwritten(&kept);
+        if plan.ensemble.task_count() == 0 {
+            return Ok(kept);
+        }
+        plan.ensemble_mut().find_saved_files()?;
+        if !after.is_empty() {
+            master.with_client(async |client| {
+                let mut records = RecordedTasks::open(client.numbering().await?.master)?;
+                plan.ensemble_mut().find_passed_files(client, &mut records)
+            })?;
+        }
+        print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
+        Ok(kept)
+    }
+
+    fn resume(
+        &self,
+        plan: &mut RunPlan,
+        master: &MasterAddressArgs,
+    ) -> Result<Resume, CommandError> {
+        let mut resume = Resume::read(plan, self.resumed())?;
+        // A submit also needs the numbers of the kept tasks, for `last` and `here`.
+        if !plan.start.master.is_empty()
+            && (resume.needs_master(plan) || plan.start.job_log.is_empty())
+        {
+            match master.with_client(async |client| resume.ask(client, plan).await) {
+                Err(error) if self.dry_run => print_warnings([format!(
+                    "only the records of this computer are used: {error}"
+                )]),
+                asked => asked?,
+            }
+        }
+        for name in resume.other_masters(plan) {
+            let address = name.contains(':').then(|| name.to_owned());
+            let other = MasterAddressArgs {
+                project: address.is_none().then(|| name.to_owned()),
+                master: address,
+                ..master.clone()
+            };
+            match other.with_client(async |client| Ok(resume.check_other_master(client).await)) {
+                Ok(checked) => checked?,
+                Err(_) => print_warnings([format!(
+                    "some of these tasks were submitted to {name}, which does not answer; they may run there too"
+                )]),
+            }
+        }
+        Ok(resume)
+    }
+
+    /// Prints the tasks of a dry run. It asks the master only for inputs that lie at sites.
+    ///
+    /// # Errors
+    /// An input cannot be read.
+    pub fn print_tasks(
+        &self,
+        mut plan: RunPlan,
+        spec: &EnsembleSpec,
+        master: &MasterAddressArgs,
+    ) -> Result<ExitCode, CommandError> {
+        if let Some(tasks) = plan.leave_out_adopted() {
+            eprintln!(" {tasks} of an earlier command would be adopted");
+        }
+        let (ensemble, spec) = (Arc::clone(&plan.ensemble), self.files.then(|| spec.clone()));
+        let print =
+            move |files| dry_run(&ensemble, files, spec.as_ref().zip(Some(&plan.output_dir)));
+        if plan.start.master.is_empty() || !plan.ensemble.has_site_inputs(0) {
+            return print(InputFiles::default());
+        }
+        master.with_client(async |client| {
+            let files = InputFiles::default().with_site_data(client.data_finder());
+            spawn_blocking(move || print(files))
+                .await
+                .map_err(|error| SystemError(error.into()))?
+        })
+    }
+}

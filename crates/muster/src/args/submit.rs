@@ -1,0 +1,81 @@
+//! The options of `muster submit`, which `muster retry` parses again.
+
+use clap::Args;
+use muster_frontend::describe::ensemble::{EnsembleSpec, TaskDependency};
+use muster_frontend::records::remembered_submits::SubmitContext;
+use muster_frontend::records::run_record::RunStart;
+use muster_frontend::run::{RunPlan, table_digest};
+use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text;
+use muster_proto::task::InPlace;
+
+use super::{AfterArgs, MasterAddressArgs, PlanningArgs, ReceiveArgs, TaskArgs, TaskHosts};
+
+/// Submit tasks to a running master and print their ids
+#[derive(Args, Debug)]
+pub struct SubmitArgs {
+    #[command(flatten)]
+    pub tasks: TaskArgs,
+    #[command(flatten)]
+    pub planning: PlanningArgs,
+    #[command(flatten)]
+    pub after: AfterArgs,
+    #[command(flatten)]
+    pub master: MasterAddressArgs,
+    /// Submit one more task, which runs this command at a worker when the others have ended,
+    /// whatever their outcome
+    #[arg(long, value_name = "COMMAND")]
+    pub on_done: Option<String>,
+    /// Wait for the tasks to end, as muster wait does
+    #[arg(long)]
+    pub wait: bool,
+    #[command(flatten)]
+    pub receive: ReceiveArgs,
+}
+
+impl SubmitArgs {
+    /// Returns the ensemble that the options describe. Its filled text is the directory of outputs.
+    pub fn spec(&self, in_place: Option<InPlace>) -> EnsembleSpec {
+        let output_dir = os_text::encode(self.receive.output_dir().as_os_str().as_encoded_bytes());
+        EnsembleSpec {
+            filled_texts: vec![output_dir.into_owned()],
+            ..self.tasks.spec(TaskHosts::Others, in_place)
+        }
+    }
+
+    /// Plans the tasks of `spec` for the master `name`.
+    ///
+    /// # Errors
+    /// The description is invalid.
+    pub fn plan(&self, spec: &EnsembleSpec, name: &str) -> Result<RunPlan, CommandError> {
+        let mut plan = RunPlan::new(
+            spec,
+            RunStart {
+                master: name.to_owned(),
+                ..RunStart::now(None)
+            },
+        )?;
+        plan.has_output_dir = self.receive.output_dir.is_some();
+        plan.start.table = self.tasks.has_table().then(|| table_digest(&plan.ensemble));
+        Ok(plan)
+    }
+
+    /// Returns the variables and predecessors that the options mean now, at the master `name`.
+    ///
+    /// # Errors
+    /// A selection of predecessors is wrong, or the master cannot be reached.
+    pub fn context(
+        &self,
+        spec: &EnsembleSpec,
+        master: &MasterAddressArgs,
+        name: &str,
+    ) -> Result<SubmitContext, CommandError> {
+        let mut predecessors = self.after.dependencies(master, name)?;
+        predecessors
+            .retain(|it| !matches!(it, TaskDependency::Common(it) if it.output().is_some()));
+        Ok(SubmitContext {
+            environment: spec.settings.environment.clone(),
+            predecessors,
+        })
+    }
+}

@@ -1,0 +1,315 @@
+//! Watches over a `muster run`: shows its progress, and ends it at Ctrl-C or after too many failures.
+
+use std::time::Duration;
+
+use muster_frontend::run::{Run, RunEvent, RunObserver, RunPlan};
+use muster_frontend::{Client, ClientError, MasterUse};
+use muster_proto::Span;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::wire::ExplainSubject;
+use muster_report::escape::escape_control;
+use muster_store::Durability;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use super::failure_limit::{AtFailureLimit, HaltCondition};
+use super::job_log::JobLog;
+use super::result_files::ResultFiles;
+use crate::output::{ProgressPrinter, RunPrinter, find_blocked, print_pool_notes};
+use crate::runtime::Interrupt;
+
+/// A run with the conditions under which it ends early.
+pub struct Supervisor<'a> {
+    pub client: &'a Client,
+    pub master_use: MasterUse,
+    pub run: Run<'a>,
+    pub output: RunOutput,
+    pub halt: Option<HaltCondition>,
+    /// Whether it still has to say why no task ends, if that happens.
+    pub explains_waiting: bool,
+    /// The time at which the master was last connected, unless its absence was reported.
+    pub connected_at: Option<Span>,
+}
+
+/// The printer, and the files of `--joblog` and `--results`.
+pub struct RunOutput {
+    pub printer: RunPrinter,
+    pub job_log: Option<JobLog>,
+    pub result_files: Option<ResultFiles>,
+    pub durability: Durability,
+}
+
+impl RunObserver for RunOutput {
+    fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
+        if let RunEvent::Ended(task, streams) = &event
+            && let Some(row) = &task.row
+        {
+            if let Some(files) = self.result_files.as_ref().filter(|_| !task.was_printed) {
+                files.write(row.ensemble, row.at, streams, self.durability)?;
+            }
+            self.job_log.iter_mut().for_each(|log| log.add(task, row));
+        }
+        let log = self
+            .job_log
+            .as_mut()
+            .filter(|_| matches!(event, RunEvent::Flush));
+        self.printer.observe(event)?;
+        Ok(log.map_or(Ok(()), JobLog::flush)?)
+    }
+}
+
+/// The way in which a run has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Completion {
+    /// Every task has an outcome.
+    Complete,
+    /// Too many tasks failed.
+    FailureLimit,
+    /// The user interrupted it.
+    Interrupted,
+    /// Standard output was closed, as by `| head`.
+    OutputClosed,
+}
+
+impl Completion {
+    /// Returns the exit code of the command.
+    pub fn exit_code(self, printer: &RunPrinter) -> ExitCode {
+        match self {
+            Completion::Interrupted => ExitCode::Interrupted,
+            Completion::FailureLimit => ExitCode::FailureLimit,
+            Completion::OutputClosed => ExitCode::OutputClosed,
+            Completion::Complete => printer.exit_code(),
+        }
+    }
+}
+
+impl<'a> Supervisor<'a> {
+    /// Returns the run and its printer, for the summary.
+    pub fn into_parts(self) -> (Run<'a>, RunPrinter) {
+        (self.run, self.output.printer)
+    }
+
+    /// Runs a plan to its end.
+    ///
+    /// # Errors
+    /// A file cannot be read or written, or the master is gone for good.
+    pub async fn supervise(
+        &mut self,
+        plan: RunPlan,
+        interrupt: &mut Interrupt,
+    ) -> Result<Completion, CommandError> {
+        let end = tokio::select! {
+            biased;
+            () = interrupt.received() => Ok(Completion::Interrupted),
+            end = self.collect(plan) => end,
+        };
+        self.output.printer.progress.clear();
+        let is_shared = self.master_use == MasterUse::Shared;
+        if end
+            .as_ref()
+            .map_or(is_shared, |end| *end != Completion::Complete)
+        {
+            let at_limit = self
+                .halt
+                .filter(|_| matches!(end, Ok(Completion::FailureLimit)));
+            self.end_early(at_limit.map(|halt| halt.running_tasks), interrupt)
+                .await?;
+        }
+        if self.output.printer.tally.retried > 0 && !is_shared {
+            // The status says why attempts were lost.
+            self.update_status().await;
+        }
+        end
+    }
+
+    /// Receives outcomes until every task has one, or too many have failed.
+    async fn collect(&mut self, plan: RunPlan) -> Result<Completion, CommandError> {
+        self.run.submit(plan, &mut self.output).await?;
+        let (mut tick, mut count_slots) = (
+            interval(self.output.printer.progress.interval()),
+            interval(SLOTS_INTERVAL),
+        );
+        count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pool_notes = std::pin::pin!(print_pool_notes(self.client));
+        let is_shared = self.master_use == MasterUse::Shared;
+        while !self.run.is_complete() {
+            let needs_slots = is_shared && self.run.is_held_back();
+            tokio::select! {
+                arrival = self.run.next() => self.run.handle(arrival?, &mut self.output).await?,
+                _ = tick.tick() => self.show().await,
+                never = &mut pool_notes, if is_shared => match never {},
+                _ = count_slots.tick(), if needs_slots => self.update_status().await,
+            }
+            let RunPrinter { tally, streams, .. } = &self.output.printer;
+            if self
+                .halt
+                .is_some_and(|halt| tally.failed > halt.limit.of(tally.total))
+            {
+                return Ok(Completion::FailureLimit);
+            }
+            if !streams.is_stdout_open() {
+                return Ok(Completion::OutputClosed);
+            }
+        }
+        self.run
+            .taken
+            .pop_first()
+            .map_or(Ok(Completion::Complete), |(task, _)| {
+                Err(ClientError::ResultTaken { task }.into())
+            })
+    }
+
+    /// Cancels the remaining tasks and waits for them, unless the user or the master is gone.
+    async fn end_early(
+        &mut self,
+        running: Option<AtFailureLimit>,
+        interrupt: &mut Interrupt,
+    ) -> Result<(), CommandError> {
+        let Supervisor {
+            client,
+            run,
+            output,
+            ..
+        } = self;
+        // A submit in progress is finished first, so that no task stays at the master.
+        run.stop_submitting();
+        tokio::select! {
+            submitted = run.complete_submit(output) => submitted?,
+            () = interrupt.received() => return Ok(()),
+        }
+        if run.open_tasks().is_empty() {
+            return Ok(());
+        }
+        if running == Some(AtFailureLimit::Kept) {
+            client.cancel_waiting(run.open_tasks()).await?;
+            tokio::select! {
+                completed = run.complete(output) => return completed,
+                () = interrupt.received() => {}
+            }
+        }
+        let hint = exit_hint(&output.printer.progress);
+        let cancel = async {
+            client.stop(run.open_tasks()).await?;
+            run.complete(output).await
+        };
+        tokio::select! {
+            cancelled = cancel => cancelled?,
+            () = wait_for_silence(client), if self.master_use == MasterUse::Shared => {
+                eprintln!(" the master does not answer, so the tasks of this run stay in its queue");
+            }
+            () = interrupt.received() => {}
+            () = hint => {}
+        }
+        Ok(())
+    }
+
+    /// Updates the progress display.
+    async fn show(&mut self) {
+        self.report_absent_master();
+        if self.output.printer.progress.needs_status() {
+            self.update_status().await;
+        }
+        if self.explains_waiting && self.output.printer.progress.elapsed() > HINT_DELAY {
+            self.explains_waiting = false;
+            self.explain_waiting().await;
+        }
+        self.output
+            .printer
+            .progress
+            .show(&self.output.printer.tally, self.client.sent_file_bytes());
+    }
+
+    /// Says once for each absence that the master is gone.
+    fn report_absent_master(&mut self) {
+        let now = self.output.printer.progress.elapsed();
+        if self.client.is_connected() {
+            self.connected_at = Some(now);
+        } else if (self.connected_at.take_if(|at| now > *at + HINT_DELAY)).is_some() {
+            self.output.printer.progress.clear();
+            eprintln!(" the master does not answer; waiting for it, with the tasks in its queue");
+        }
+    }
+
+    /// Prints what the first task waits for, if no task has ended yet.
+    async fn explain_waiting(&mut self) {
+        let Some((first, _)) = self.run.open_tasks().first().copied() else {
+            return;
+        };
+        if self.output.printer.tally.done() > 0 {
+            return;
+        }
+        if let Ok(Ok(history)) = timeout(
+            STATUS_TIMEOUT,
+            self.client.explanation(ExplainSubject::Task(first)),
+        )
+        .await
+            && let Some(line) = history.last().filter(|line| line.may_wait())
+        {
+            let mut lost = history.iter().rev();
+            let why = lost.find_map(|line| line.loss_text());
+            let before = why.map(|why| format!("; an earlier attempt was lost: {why}"));
+            let before = before.unwrap_or_default();
+            self.output.printer.progress.clear();
+            eprintln!(
+                " nothing has ended yet: {}{}",
+                escape_control(&line.to_string()),
+                escape_control(&before)
+            );
+        }
+    }
+
+    /// Asks the master for its status. A master that does not answer soon is skipped.
+    async fn update_status(&mut self) {
+        if let Ok(Ok(mut status)) = timeout(STATUS_TIMEOUT, self.client.status()).await {
+            if self.master_use == MasterUse::Shared {
+                // They include the losses of other runs.
+                status.losses.clear();
+            }
+            self.run.update_slots(&status);
+            let has_idle_slots = status
+                .links
+                .iter()
+                .any(|it| it.is_below && u64::from(it.leased) < u64::from(it.slots));
+            let may_be_blocked = has_idle_slots && status.tasks.waiting > 0;
+            self.output.printer.tally.update_status(status);
+            if may_be_blocked
+                && let Ok(blocked) = timeout(STATUS_TIMEOUT, find_blocked(self.client)).await
+                && let Some((_, reason)) = blocked.into_iter().next()
+            {
+                self.output.printer.tally.set_obstacle(reason);
+            }
+        }
+    }
+}
+
+/// Completes when the master has not answered for some seconds.
+async fn wait_for_silence(client: &Client) {
+    loop {
+        sleep(EXIT_HINT_DELAY).await;
+        if timeout(SILENCE_TIMEOUT, client.status()).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Says after a moment that running tasks are waited for. Never completes.
+fn exit_hint(progress: &ProgressPrinter) -> impl Future<Output = ()> + use<> {
+    let is_silent = progress.is_silent();
+    async move {
+        sleep(EXIT_HINT_DELAY).await;
+        if !is_silent {
+            eprintln!(" waiting for the running tasks to exit; Ctrl-C again kills them");
+        }
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Time limit for a status, for which the master asks its foremen as well (`FAN_OUT_TIMEOUT`).
+const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
+/// The time for which an interrupted run waits for a master that does not answer.
+pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time without an outcome after which the reason is printed.
+const HINT_DELAY: Span = Span::secs(5);
+/// The time after which a message says that running tasks are waited for.
+const EXIT_HINT_DELAY: Duration = Duration::from_secs(1);
+/// The interval at which the window follows the slots of a running master.
+const SLOTS_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,0 +1,337 @@
+//! Prints the events of a run, for `run`, `submit`, `wait`, `retry` and `exec`.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _, Write as _};
+
+use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
+use muster_frontend::receive::download::TaskStreams;
+use muster_frontend::receive::notes::RunNotes;
+use muster_frontend::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
+use muster_frontend::{StreamContents, to_ranges};
+use muster_proto::TaskId;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::outcome::OutcomeKind;
+use muster_proto::task_set::{TaskSet, describe_tasks};
+use muster_report::escape::escape_control;
+use muster_store::Durability;
+use muster_transport::clock::Clock;
+use serde_json::json;
+
+use super::outcome_json::outcome_json;
+use super::print::store_printed;
+use super::result_notes::{describe_notes, describe_unplaced};
+use super::streams::TaggedStreams;
+use super::unmatched_patterns::UnmatchedPatterns;
+use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote, stdout_error};
+
+/// The command whose released way of printing applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PrintStyle {
+    /// Tasks are numbered by their rows, and a closed standard output ends the run in order.
+    Run,
+    /// Tasks have the master's numbers, and cancelled ones are reported too.
+    Wait,
+    /// The task's streams are printed unchanged, and its exit status says the rest.
+    Exec,
+}
+
+/// The way in which the streams of tasks are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamFormat {
+    /// As the tasks wrote them.
+    Plain,
+    /// Each line begins with the task's arguments.
+    Tagged,
+    /// In a line of JSON for each task.
+    Json,
+    /// Not at all, because they go to files.
+    Hidden,
+}
+
+/// Prints what tasks have written, and collects what is said at the end.
+pub struct RunPrinter {
+    pub streams: Streams,
+    pub progress: ProgressPrinter,
+    pub tally: Tally,
+    pub notes: RunNotes,
+    /// The awaited tasks. If a failed task's retry is among them, only the retry counts.
+    pub watched: TaskSet,
+    style: PrintStyle,
+    format: StreamFormat,
+    durability: Durability,
+    /// The output patterns of each submit, by its first task; none for this command's own.
+    patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
+    /// The unsuccessful tasks whose retries are awaited, and those retries.
+    superseded: [TaskSet; 2],
+    /// Whether something else than a task has failed.
+    has_fault: bool,
+    /// The last byte that was printed since the last flush.
+    last_byte: Option<u8>,
+}
+
+impl RunPrinter {
+    /// Begins without a progress display. With `durability`, printed streams are synced to the disk.
+    pub fn new(style: PrintStyle, format: StreamFormat, durability: Durability) -> RunPrinter {
+        let mut tally = Tally::new(0);
+        if style == PrintStyle::Wait {
+            tally.reports.name_sites();
+        }
+        RunPrinter {
+            streams: Streams::as_ended(),
+            progress: ProgressPrinter::silent(Clock::start()),
+            notes: RunNotes::default(),
+            watched: TaskSet::default(),
+            patterns: BTreeMap::new(),
+            superseded: Default::default(),
+            has_fault: false,
+            last_byte: None,
+            tally,
+            style,
+            format,
+            durability,
+        }
+    }
+
+    /// Expects the tasks of a plan.
+    pub fn expect(&mut self, plan: &RunPlan) {
+        self.tally.total = plan.ensemble.task_count();
+        self.patterns.extend(
+            plan.start
+                .description
+                .iter()
+                .map(|own| (None, UnmatchedPatterns::new(&own.patterns))),
+        );
+    }
+
+    /// Returns the exit code for what has happened so far.
+    pub fn exit_code(&self) -> ExitCode {
+        match (
+            self.tally.failed > 0 || self.has_fault,
+            self.tally.cancelled > 0,
+        ) {
+            (true, _) => ExitCode::Failed,
+            (false, true) => ExitCode::Cancelled,
+            (false, false) => ExitCode::Success,
+        }
+    }
+
+    /// Prints the failures and the warnings. Unless it `is_quiet`, notes about files follow.
+    pub fn summarize(&self, report: &RunReport, is_quiet: bool) {
+        let [failed, retries] = self
+            .superseded
+            .each_ref()
+            .map(|tasks| Vec::from_iter(tasks.ranges()));
+        let failures = match (self.style, self.format) {
+            (PrintStyle::Exec, _) | (PrintStyle::Wait, StreamFormat::Json) => String::new(),
+            // The standard error of a single task has not scrolled away.
+            (PrintStyle::Wait, _) if self.tally.done() == 1 && failed.is_empty() => {
+                self.tally.reports.headlines()
+            }
+            (PrintStyle::Wait | PrintStyle::Run, _) => self.tally.reports.describe(),
+        };
+        // Standard error may be closed together with standard output.
+        io::stderr().write_all(failures.as_bytes()).ok();
+        if !failed.is_empty() {
+            eprintln!(
+                " {}: retried as {}; only the retry counts for the exit code",
+                describe_tasks(&failed),
+                describe_tasks(&retries)
+            );
+        }
+        self.patterns.values().for_each(UnmatchedPatterns::warn);
+        print_warnings(self.notes.warnings());
+        if !is_quiet {
+            self.notes
+                .summary()
+                .iter()
+                .filter(|_| self.style != PrintStyle::Exec)
+                .for_each(|note| eprintln!(" {note}"));
+            eprint!("{}", describe_notes(&report.notes));
+        }
+        eprint!(
+            "{}",
+            describe_unplaced(&report.unplaced, self.style != PrintStyle::Exec)
+        );
+    }
+
+    fn add_unreadable(&mut self, ensemble: &Ensemble, rows: &[(u64, String)]) -> io::Result<()> {
+        let mut by_error = BTreeMap::<&str, Vec<TaskId>>::new();
+        for (row, error) in rows {
+            match self.style {
+                PrintStyle::Run => self.tally.count_unreadable(*row, error),
+                PrintStyle::Wait => by_error
+                    .entry(error)
+                    .or_default()
+                    .push(TaskId(ensemble.number_of(*row))),
+                PrintStyle::Exec => eprintln!("muster: {}", escape_control(error)),
+            }
+            self.streams.add(*row, TaggedStreams::default())?;
+        }
+        for (error, tasks) in by_error {
+            eprintln!(
+                " {}: not submitted: {}",
+                describe_tasks(&to_ranges(tasks)),
+                escape_control(error)
+            );
+        }
+        self.has_fault = true;
+        Ok(())
+    }
+
+    fn add_ended(&mut self, task: &DeliveredTask<'_>, mut written: TaskStreams) -> io::Result<()> {
+        let outcome = task.outcome;
+        self.has_fault |= !task.is_placed;
+        let retry = task.listed.and_then(|record| record.retried_as);
+        if let Some(retry) =
+            retry.filter(|retry| !outcome.is_done() && self.watched.contains(*retry))
+        {
+            self.superseded[0].insert(outcome.task);
+            self.superseded[1].insert(retry);
+            self.tally.reports.add(outcome, || task.command());
+        } else if self.add_notes(task, &written) && self.style != PrintStyle::Exec {
+            self.count(task, false);
+            if self.format != StreamFormat::Json {
+                // A warning says once for all tasks that the program is missing.
+                written.stderr = StreamContents::default();
+            }
+        } else {
+            self.count(task, true);
+        }
+        let shown = self.format_streams(task, written)?;
+        if let Some(last) = [&shown.written.stderr, &shown.written.stdout]
+            .into_iter()
+            .find_map(StreamContents::last_byte)
+        {
+            self.progress.clear();
+            self.last_byte = Some(last);
+        }
+        self.streams
+            .add(task.row.as_ref().map_or(0, |row| row.at), shown)?;
+        if let Some(mixed) = outcome
+            .mixed_input
+            .as_ref()
+            .filter(|_| self.format != StreamFormat::Json)
+        {
+            self.progress.clear();
+            eprintln!(" warning for {}: {mixed}", outcome.task);
+        }
+        if self.style != PrintStyle::Run && !self.streams.is_stdout_open() {
+            return Err(rustix::io::Errno::PIPE.into());
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, task: &DeliveredTask<'_>, is_reported: bool) {
+        let (outcome, failed) = (task.outcome, self.tally.failed);
+        self.tally
+            .count(outcome, is_reported.then_some(|| task.command()));
+        if self.style != PrintStyle::Wait {
+            return;
+        }
+        if outcome.is_cancelled() {
+            self.tally.reports.add(outcome, || task.command());
+        }
+        let awaits_others = self
+            .watched
+            .ranges()
+            .any(|range| range != (outcome.task, outcome.task));
+        if (failed, self.tally.failed) == (0, 1)
+            && awaits_others
+            && self.format != StreamFormat::Json
+            && io::stderr().is_terminal()
+        {
+            eprintln!(
+                " {} has failed; all failures are reported when the wait ends",
+                outcome.task
+            );
+        }
+    }
+
+    /// Adds a task to the notes. Returns whether a missing program is its whole failure.
+    fn add_notes(&mut self, task: &DeliveredTask<'_>, written: &TaskStreams) -> bool {
+        let outcome = task.outcome;
+        if let Some(EnsembleTask { ensemble, at }) = task.row.as_ref().filter(|_| !task.was_printed)
+        {
+            self.patterns
+                .entry(None)
+                .or_default()
+                .add_filled(outcome, written, |name| ensemble.fill_output(name, *at));
+        } else if let Some((first, submit)) = task.submit {
+            self.patterns
+                .entry(Some(first))
+                .or_insert_with(|| UnmatchedPatterns::new(&submit.patterns))
+                .add(outcome, written);
+        }
+        let is_silent = self.style == PrintStyle::Exec && task.facts().directory().is_none();
+        let (OutcomeKind::Ran { ran, .. }, false) = (&outcome.kind, is_silent) else {
+            return false;
+        };
+        self.notes
+            .add_logs(ran, || task.output_dir.to_owned(), task.facts());
+        let missing = self.notes.add(ran, &written.stderr, task.facts());
+        missing
+            .inspect(|missing| self.notes.name_task(missing, outcome.task))
+            .is_some_and(|missing| missing.is_whole_failure)
+    }
+
+    fn format_streams(
+        &self,
+        task: &DeliveredTask<'_>,
+        written: TaskStreams,
+    ) -> io::Result<TaggedStreams> {
+        let arguments = || {
+            task.row
+                .as_ref()
+                .map(|row| row.ensemble.arguments_of(row.at))
+                .unwrap_or_default()
+        };
+        let mut shown = TaggedStreams::default();
+        match self.format {
+            StreamFormat::Hidden => {}
+            StreamFormat::Plain => shown.written = written,
+            StreamFormat::Tagged => {
+                (shown.written, shown.tag) = (written, arguments().join(" ") + "\t")
+            }
+            StreamFormat::Json => {
+                let command = Some(shell_quote(&task.command())).filter(|line| !line.is_empty());
+                let mut line = outcome_json(task.outcome, &written, command.as_deref())?;
+                if let Some(row) = task.row.as_ref().filter(|_| self.style == PrintStyle::Run) {
+                    line["task"] = json!(row.ensemble.number_of(row.at));
+                    line["arguments"] = json!(arguments());
+                }
+                shown.written.stdout = StreamContents::Memory(format!("{line}\n").into_bytes());
+            }
+        }
+        Ok(shown)
+    }
+}
+
+impl RunObserver for RunPrinter {
+    fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
+        self.has_fault |= matches!(event, RunEvent::Diverged(_)) && self.style == PrintStyle::Wait;
+        match event {
+            RunEvent::Note(note) => eprintln!(" {note}"),
+            RunEvent::Warning(warning) | RunEvent::Diverged(warning) => {
+                self.progress.clear();
+                print_warnings([warning]);
+            }
+            RunEvent::Unreadable(ensemble, rows) => {
+                self.add_unreadable(ensemble, rows).map_err(stdout_error)?
+            }
+            RunEvent::Taken(row) => self
+                .streams
+                .add(row, TaggedStreams::default())
+                .map_err(stdout_error)?,
+            RunEvent::Ended(task, written) => {
+                self.add_ended(task, written).map_err(stdout_error)?
+            }
+            RunEvent::Flush => {
+                if let Some(last) = self.last_byte.take() {
+                    self.progress.restore(last == b'\n');
+                    store_printed(self.durability)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
