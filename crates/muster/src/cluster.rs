@@ -8,6 +8,7 @@
 pub mod account;
 pub mod batch_system;
 pub mod daemon;
+pub mod joined_site;
 mod pool_change;
 pub mod primary;
 pub mod project_rule;

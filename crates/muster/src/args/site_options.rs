@@ -135,6 +135,30 @@ impl FromArgMatches for GivenOptions {
     }
 }
 
+/// The [`GivenOptions`] of a command that declares [`SiteOptions`] itself.
+#[derive(Debug)]
+pub struct AsGiven(pub GivenOptions);
+
+impl Args for AsGiven {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+impl FromArgMatches for AsGiven {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<AsGiven, clap::Error> {
+        GivenOptions::from_arg_matches(matches).map(AsGiven)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.update_from_arg_matches(matches)
+    }
+}
+
 fn parser() -> Command {
     SiteOptions::augment_args(Command::new("muster site add").no_binary_name(true))
 }

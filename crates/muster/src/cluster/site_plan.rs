@@ -186,10 +186,36 @@ impl SitePlan {
             text += &format!("data     {}\n", shell_quote(&self.data));
         }
         text += &self.apply_pool()?;
+        text += &self.describe_leftovers()?;
+        super::joined_site::forget(&self.site)?;
         if manager == Manager::None {
             note_missing_manager();
         }
         Ok(text + &project_rule::describe(&self.site)?)
+    }
+
+    /// Names the data that is no longer offered, and the other pools that go on.
+    fn describe_leftovers(&self) -> Result<String, CommandError> {
+        let (mut text, mut withdrawn) = (
+            String::new(),
+            OfferedDataArgs::words_among(self.foreman.words()),
+        );
+        withdrawn.retain(|word| !self.data.contains(word));
+        if !withdrawn.is_empty() {
+            text += &format!(
+                "data     no longer offered: {}; to keep it, give it together with the new options\n",
+                shell_quote(&withdrawn)
+            );
+        }
+        for dir in PoolDir::all(&self.site.pools()) {
+            let name = dir.definition()?.name;
+            if self.pool().is_none_or(|own| own.name != name) {
+                text += &format!(
+                    "pool     {name} goes on as before; `muster pool remove {name}` at the site removes it\n"
+                );
+            }
+        }
+        Ok(text)
     }
 
     /// Returns whether other projects would get access to something that they cannot use now.

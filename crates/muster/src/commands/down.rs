@@ -17,7 +17,7 @@ use crate::args::values::parse_name;
 use crate::cluster::batch_system::PoolChoice;
 use crate::cluster::daemon::{Daemon, on_any_port};
 use crate::cluster::site_plan::{SiteKind, has_own_options};
-use crate::cluster::{account, primary};
+use crate::cluster::{account, joined_site, primary};
 use crate::output::{Waiting, print, shell_quote, wait_for};
 use crate::pool_site::{Site, remove_pools};
 use crate::services::{self, Manager, own_catalog};
@@ -60,6 +60,9 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let restore = restoring_commands(&site, kind, &master, &foreman)?;
     // First, so that a refusal changes nothing.
     let other_master = hold_back_standby(&master)?;
+    if kind == SiteKind::Joined {
+        joined_site::remember(&site)?;
+    }
     for pool in remove_pools(&site, &PoolDir::all(&site.pools()))? {
         print(&format!(
             "pool {pool} is removed; it has no jobs any more\n"

@@ -12,13 +12,15 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
 use muster_store::FileSystem;
 
-use crate::args::site_options::SiteOptions;
+use crate::args::site_options::{AsGiven, SiteOptions};
 use crate::args::values::parse_name;
 use crate::cluster::batch_system::PoolChoice;
 use crate::cluster::daemon::{Daemon, start_catalog};
+use crate::cluster::joined_site;
 use crate::cluster::site_plan::{SiteKind, SitePlan};
 use crate::cluster::{ClusterError, account, primary};
 use crate::output::{print, wait_for};
+use crate::pool_site::Site;
 use crate::remote_site::tunnel;
 use crate::services::{self, Manager};
 
@@ -37,17 +39,18 @@ pub struct UpArgs {
     system: Option<PoolChoice>,
     #[command(flatten)]
     options: SiteOptions,
+    #[command(flatten)]
+    given: AsGiven,
 }
 
 /// Starts what is missing, and changes what differs.
 pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let (name, choice) = (&args.name, args.system.unwrap_or(PoolChoice::Auto));
     if account::is_only_site(name)? {
-        return up_without_master(&SitePlan::new(
-            name,
-            SiteKind::Joined,
+        return up_without_master(&joined_site::plan(
+            &Site::named(name)?,
             choice,
-            &args.options,
+            &args.given.0,
         )?);
     }
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;

@@ -17,13 +17,9 @@ use serde::Serialize;
 use super::protocol::{self, Failure, Hello, Request, Wanted};
 use super::reach::{Listening, Responder};
 use super::ssh::Ssh;
-use super::{SiteError, login, removal, tunnel};
-use crate::args::offered_data::OfferedDataArgs;
-use crate::args::pool_words::pool_words;
-use crate::args::site_options::GivenOptions;
-use crate::cluster::batch_system::PoolChoice;
+use super::{login, removal, tunnel};
 use crate::cluster::daemon::Daemon;
-use crate::cluster::site_plan::{SiteKind, SitePlan};
+use crate::cluster::joined_site;
 use crate::joining::{JoinError, join_with_free_name};
 use crate::output::{Waiting, stdout_error};
 use crate::pool_site::Site;
@@ -144,7 +140,7 @@ fn check(
 ) -> Result<Vec<Listening>, CommandError> {
     check_replaceable(&dirs::keys()?, false)?;
     adopt_processes(site)?;
-    plan(site, wanted)?;
+    joined_site::plan(site, wanted.pool, &wanted.options)?;
     let mut ports = Vec::new();
     for (option, is_wanted, daemon) in [
         ("--replica", wanted.has_replica, Daemon::catalog()?),
@@ -183,38 +179,6 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
             .adopt_process(manager, &["master", "--project", &project, "--standby"])?;
     }
     Ok(())
-}
-
-/// Plans the site with the given options, and with the earlier ones that are not given.
-fn plan(site: &Site, wanted: &Wanted) -> Result<SitePlan, CommandError> {
-    let kind = SiteKind::Joined;
-    let mut earlier = OfferedDataArgs::words_among(Daemon::foreman(site)?.words());
-    if wanted.pool != PoolChoice::None
-        && let Some(pool) = kind.main_pool(site, wanted.pool)?
-    {
-        earlier.extend(pool_words(&pool, kind.overlay()));
-    }
-    let options = wanted
-        .options
-        .clone()
-        .or(GivenOptions::from_words(earlier))
-        .parse()
-        .map_err(|error| {
-            let text = error.to_string();
-            SiteError::Usage(
-                text.lines()
-                    .next()
-                    .unwrap_or_default()
-                    .trim_start_matches("error: ")
-                    .to_owned(),
-            )
-        })?;
-    let plan = SitePlan::new(&site.name, kind, wanted.pool, &options)?;
-    if plan.pool().is_none() && wanted.options.has_pool_options() {
-        let text = "the options describe a pool, but the site would get none: name its batch system, or `local`, with --pool";
-        return Err(SiteError::Usage(text.to_owned()).into());
-    }
-    Ok(plan)
 }
 
 /// Redeems the tokens for the roles that the account lacks. Returns lines for the user.
@@ -271,5 +235,10 @@ fn set_up(site: &Site, wanted: &Wanted) -> Result<String, CommandError> {
             .to_string();
     }
     removal::cancel_drain(site)?;
-    Ok(text + &plan(site, wanted)?.apply(manager, Some(project), None)?)
+    Ok(text
+        + &joined_site::plan(site, wanted.pool, &wanted.options)?.apply(
+            manager,
+            Some(project),
+            None,
+        )?)
 }

@@ -262,6 +262,7 @@ pub fn remove_services(site: &Site) -> Result<String, CommandError> {
 
 /// Removes the replica, and moves the keys aside if only this site uses them. Returns lines for the user.
 pub fn remove_rest(site: &Site) -> Result<String, CommandError> {
+    crate::cluster::joined_site::forget(site)?;
     let (catalog, mut text) = (Daemon::catalog()?, String::new());
     if has_role(site, Role::Catalog) && catalog.installed.is_some() {
         catalog.uninstall()?;

@@ -26,7 +26,15 @@ pub fn adopt(manager: Manager, address: &str) -> Result<String, CommandError> {
     for master in definition::all(None)? {
         let runs_here = matches!(master.whereabouts()?, Whereabouts::Process(_));
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
+            let address = master.last_address();
             manager.replace(&master, &master)?.wait_until_ready()?;
+            // Another program has taken its port, so its foreman cannot learn of the catalog from it.
+            if master.last_address() != address
+                && let Some(foreman) =
+                    super::find_here(&super::foreman_name(&master.name()[MASTER_PREFIX.len()..]))?
+            {
+                manager.replace(&foreman, &foreman)?.wait_until_ready()?;
+            }
             text += &format!(
                 "{} has started again, and uses this catalog\n",
                 master.name()

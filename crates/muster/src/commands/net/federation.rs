@@ -344,7 +344,7 @@ fn check_pools(status: &StatusReply, steps: &mut Steps) {
         .map(|site| &site.peer.site)
     {
         if status.pools.iter().all(|pool| pool.site != *site) {
-            steps.warn("pool", format!("{site} has no worker and reports no pool: add one with `muster site add {site} --pool SYSTEM`, or with `muster pool add` there"));
+            steps.warn("pool", format!("{site} has no worker and has reported no pool yet; if it should run tasks, see `muster pool list` there"));
         }
     }
 }

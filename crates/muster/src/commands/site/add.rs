@@ -66,6 +66,11 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         args.master.clone(),
     );
     let host = super::ssh_host(args.ssh.as_ref(), &record)?;
+    if let Some(earlier) = record.ssh.as_ref().filter(|earlier| **earlier != host) {
+        eprintln!(
+            "muster: warning: {site} was set up through {earlier}. If {host} is another cluster or account, stop the site at the first one with `muster down {site}`"
+        );
+    }
     master.project = master.project.or(record.project.clone());
     let project = match master.master {
         Some(_) => primary::request(&master.location(), &CopyRequest::ListStandbyHosts)?.0,
