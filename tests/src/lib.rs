@@ -141,6 +141,8 @@ mod standby;
 #[cfg(test)]
 mod storage;
 #[cfg(test)]
+mod studies;
+#[cfg(test)]
 mod submit_model;
 #[cfg(test)]
 mod submits;

@@ -64,6 +64,47 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
 }
 
 #[test]
+fn an_output_that_the_storage_has_not_taken_is_stored_later_without_computing() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut nd = writable_site(&fixture, &master.address());
+    let run = |line: &str, exit| fixture.run(line, LONG).ended_with(exit);
+    let script = sh(&format!(
+        "echo >> {}; echo made > o",
+        fixture.work().join("ledger").display()
+    ));
+    let task = |name: &str| format!("--output-to o=nd:results/{name} {script}");
+    for name in ["a", "b", "c"] {
+        run(&format!("submit {}", task(name)), 0);
+    }
+    nd.leave();
+    let mut nd = site(&fixture, "nd", &master.address(), "--data results=results");
+    let mut first = worker(&fixture, "nd", &nd.address());
+    run("wait all", 1);
+    first.leave();
+    nd.kill();
+    let mut nd = site(
+        &fixture,
+        "nd",
+        &master.address(),
+        "--writable-data results=results",
+    );
+    wait_for_site(&fixture, "nd", "no such file");
+    let _worker = worker(&fixture, "nd", &nd.address());
+
+    run("wait 1", 0);
+    run(&format!("run --on p --resume-failed {}", task("b")), 0);
+    run("retry", 0);
+    run("wait last", 0);
+
+    for name in ["a", "b", "c"] {
+        assert_eq!(fixture.read(&format!("results/{name}")), "made\n");
+        run(&format!("run --on p --resume-changed {}", task(name)), 0);
+    }
+    assert_eq!(fixture.read("ledger"), "\n\n\n");
+}
+
+#[test]
 fn u2_a_resume_compares_the_inputs_at_a_site() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");

@@ -17,6 +17,7 @@ mod resume;
 mod stored_outputs;
 mod submitter;
 mod touched_files;
+mod unstored;
 mod window;
 
 use std::convert::Infallible;
@@ -44,6 +45,7 @@ pub use events::{DeliveredTask, RunEvent, RunObserver};
 pub use plan::{Repeat, RunPlan, table_digest};
 pub(crate) use plan_recorder::PlanRecorder;
 pub use resume::{LoggedEnds, Resume};
+pub use unstored::store_again;
 
 /// The released differences between the commands.
 #[derive(Clone, Debug)]

@@ -22,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_blocked, print_pool_notes};
 use crate::runtime::Interrupt;
-pub use selection::{People, WaitSelection, note_results_of_others};
+pub use selection::{People, WaitSelection, note_results_of_others, store_kept_outputs};
 
 /// A run at a running master, with its printer.
 pub struct Waiter<'a> {

@@ -9,8 +9,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
+use muster_proto::outcome::{ReturnedFile, RunResult};
 use muster_proto::submit::SubmitKey;
-use muster_proto::task::{DataPlace, FileRef};
+use muster_proto::task::{DataPlace, FileRef, SiteDestination};
 use muster_proto::{Digest, TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +66,8 @@ pub struct RunStart {
     pub key: Option<SubmitKey>,
     /// The number of its tasks that may run at once.
     pub running_max: Option<u32>,
+    /// The hosts and sites at which its tasks must not run.
+    pub excluded: Vec<String>,
     /// The paths that the command itself writes, such as its redirected standard output.
     pub own_files: Vec<String>,
     /// What a wait needs to know of its tasks.
@@ -190,6 +193,9 @@ pub struct PlannedTask {
     /// Those that stay at its site.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub site_outputs: Vec<String>,
+    /// The places of its outputs in sites' storage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub destinations: Vec<SiteDestination>,
     /// Its own files. Earlier releases have not recorded them.
     pub files: Option<FileSet>,
     /// The time at which a retry has read its inputs again, if one has.
@@ -205,8 +211,23 @@ pub struct PlannedTask {
 pub struct KeptOutputs {
     /// The encoded result of their task, without its other outputs and its streams.
     pub result: Vec<u8>,
-    /// The path of each file, by its digest.
+    /// The path of each file, by its digest. It is empty if a site has the files.
     pub files: Vec<(Digest, String)>,
+}
+
+impl KeptOutputs {
+    /// Keeps some outputs of a result.
+    pub fn of(
+        ran: &RunResult,
+        files: Vec<(Digest, String)>,
+        is_kept: impl Fn(&ReturnedFile) -> bool,
+    ) -> KeptOutputs {
+        let (mut rest, mut result) = (ran.clone(), Vec::new());
+        (rest.stdout, rest.stderr) = Default::default();
+        rest.outputs.retain(is_kept);
+        muster_proto::tagged::append(&rest, &mut result);
+        KeptOutputs { result, files }
+    }
 }
 
 /// A task that has ended.

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, RunResult};
+use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task_set::TaskSet;
-use muster_proto::{TaskId, tagged};
 use muster_transport::clock::wall_ms;
 use muster_transport::tasks::spawn_blocking;
 use tokio::sync::Mutex;
@@ -103,10 +103,9 @@ impl<'a> Delivery<'a> {
     ) -> Result<usize, CommandError> {
         let (client, mut recorder) = (self.client, Arc::clone(&self.recorder).lock_owned().await);
         let (routes, listed) = self.route(outcomes, own.as_deref(), &mut recorder).await?;
-        self.origins
-            .notes
-            .drain(..)
-            .try_for_each(|note| observer.observe(RunEvent::Note(note)))?;
+        for note in self.origins.notes.drain(..) {
+            observer.observe(RunEvent::Note(note))?;
+        }
         let destinations = |task| Destinations::Below(routes[&task].dir.clone());
         let streams = download(
             client,
@@ -146,7 +145,10 @@ impl<'a> Delivery<'a> {
                 left.extend(client.identify(id));
             } else {
                 acknowledged.push(id);
-                recorder.add(route.place, &task, &streams, files, kept.flatten());
+                let unstored = super::unstored::kept_outputs(outcome);
+                left.extend(unstored.as_ref().and(client.identify(id)));
+                let kept = kept.flatten().filter(|_| outcome.is_done()).or(unstored);
+                recorder.add(route.place, &task, &streams, files, kept);
             }
             let submit = task
                 .row
@@ -237,14 +239,12 @@ impl<'a> Delivery<'a> {
             if let (Some(Some(kept)), OutcomeKind::Ran { ran, .. }) =
                 (tasks.get_mut(&outcome.task), &outcome.kind)
             {
-                let mut rest = RunResult::clone(ran);
-                (rest.stdout, rest.stderr) = (CapturedStream::default(), CapturedStream::default());
-                rest.outputs.retain(|output| {
+                let is_kept = |output: &ReturnedFile| {
                     kept.files
                         .iter()
                         .any(|(digest, _)| *digest == output.file.digest)
-                });
-                tagged::append(&rest, &mut kept.result);
+                };
+                *kept = KeptOutputs::of(ran, kept.files.clone(), is_kept);
             }
         }
         Ok(tasks)

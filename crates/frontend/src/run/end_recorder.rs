@@ -84,7 +84,7 @@ impl EndRecorder {
             task: outcome.task,
             delivered_ms: wall_ms(),
             ended_ms: wall_ms(),
-            kept: kept.filter(|_| outcome.is_done()).map(Box::new),
+            kept: kept.map(Box::new),
             ..TaskEntry::default()
         };
         match self

@@ -113,6 +113,7 @@ impl PlanRecorder {
                 place: place.unwrap_or_default(),
                 outputs: ensemble.results_of(at, OutputLocation::Master),
                 site_outputs: ensemble.results_of(at, OutputLocation::Site),
+                destinations: ensemble.destinations_at(at),
                 files: Some(files),
                 read_at,
                 options: read_at.is_none().then(|| options_of(ensemble, options, at)),

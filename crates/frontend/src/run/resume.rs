@@ -1,7 +1,7 @@
 //! Decides for each wanted task whether it is kept, adopted or run again (U2).
 //!
-//! The records say what has ended, and the master says what is still open. Nothing is changed here,
-//! so that `--dry-run` can use the same decision.
+//! The records say what has ended, and the master says what is still open. The decision changes
+//! nothing, so `--dry-run` uses it too.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -173,6 +173,20 @@ impl Resume {
             .filter_map(|identity| Some(&self.earlier.tasks[identity].end.as_ref()?.0));
         self.stored = check_outputs(client, &Vec::from_iter(ends)).await?;
         Ok(())
+    }
+
+    /// Submits the tasks that write kept outputs to sites' storage, so that [`Resume::ask`] finds them.
+    ///
+    /// # Errors
+    /// The master cannot be reached.
+    pub async fn store_kept_outputs(&self, client: &Client) -> Result<(), CommandError> {
+        let there = self.find_at(client).await?;
+        let tasks = self
+            .wanted
+            .values()
+            .filter_map(|identity| there.get(identity))
+            .map(|(task, _)| (*task, *task));
+        super::store_again(client, &tasks.collect()).await.map(drop)
     }
 
     /// Returns the other masters that may still have wanted tasks.

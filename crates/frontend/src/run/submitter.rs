@@ -307,6 +307,7 @@ fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
         ..
     } = plan;
     start.predecessors = ensemble.predecessors().ranges().collect();
+    start.excluded = ensemble.excluded().to_vec();
     start.running_max = ensemble.running_max();
     let mut record = RecordWriter::create(&dirs::state()?, start)?;
     // The first tasks of a larger run are enough to tell another command that it is under way.

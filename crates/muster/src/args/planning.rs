@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use clap::Args;
+use muster_frontend::Client;
 use muster_frontend::describe::ensemble::{EnsembleSpec, InputFiles};
 use muster_frontend::records::failed_outputs::warn_of_failed_outputs;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
@@ -94,7 +95,13 @@ impl PlanningArgs {
         if !plan.start.master.is_empty()
             && (resume.needs_master(plan) || plan.start.job_log.is_empty())
         {
-            match master.with_client(async |client| resume.ask(client, plan).await) {
+            let ask = async |client: &Client| {
+                if plan.ensemble.has_destinations() && !self.dry_run {
+                    resume.store_kept_outputs(client).await?;
+                }
+                resume.ask(client, plan).await
+            };
+            match master.with_client(ask) {
                 Err(error) if self.dry_run => print_warnings([format!(
                     "only the records of this computer are used: {error}"
                 )]),

@@ -38,7 +38,7 @@ use crate::args::{
 };
 use crate::error::SystemError;
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, shell_quote};
-use crate::receive::{People, WaitSelection, Waiter};
+use crate::receive::{People, WaitSelection, Waiter, store_kept_outputs};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 use read_again::Reading;
@@ -271,12 +271,19 @@ impl Retry<'_> {
                 && it.retried_as.is_none()
                 && !self.has_superseded_predecessor(it)
         };
-        let (kept, mut others): (Vec<&TaskRecord>, Vec<_>) = tasks.values().partition(is_kept);
+        let all = tasks.keys().map(|task| (*task, *task)).collect();
+        let storing = self
+            .runtime
+            .block_on(store_kept_outputs(self.client, &all))?;
+        let (stored, rest): (Vec<_>, Vec<_>) = tasks
+            .values()
+            .partition(|record| storing.contains_key(&record.task));
+        let (kept, mut others): (Vec<&TaskRecord>, Vec<_>) = rest.into_iter().partition(is_kept);
         let amended = self.read_again(&kept, None);
-        let mut retried = NewNumbers::new();
+        let mut retried = self.repeat(&stored, &storing, &amended)?;
         // Predecessors have the smaller numbers, and come first.
         if others.first().map(|it| it.task) == tasks.keys().next().copied() {
-            retried = self.submit_again(&std::mem::take(&mut others), &amended)?;
+            retried.extend(self.submit_again(&std::mem::take(&mut others), &amended)?);
         }
         retried.extend(self.repeat(&kept, &NewNumbers::new(), &amended)?);
         others.extend(

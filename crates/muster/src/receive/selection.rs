@@ -1,7 +1,10 @@
 //! Finds the tasks that a wait answers for, and those whose results it takes.
 
+use std::collections::BTreeMap;
+
 use muster_frontend::records::submitted_tasks::SubmitHistory;
-use muster_frontend::{Client, TaskRange};
+use muster_frontend::run::store_again;
+use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
@@ -79,6 +82,11 @@ impl WaitSelection {
         } else {
             selection.awaited = existing_tasks(text, name, &numbering)?;
         }
+        for (failed, repeat) in store_kept_outputs(client, &selection.awaited).await? {
+            selection.awaited.remove(failed);
+            selection.awaited.insert(repeat);
+            selection.last_known = repeat;
+        }
         let states = client.durable_states(&selection.awaited).await?;
         let pending = states.as_deref().map(|states| pending_of(states, people));
         if matches!(TaskSelector::parse(text), Ok(TaskSelector::All)) {
@@ -154,6 +162,25 @@ impl WaitSelection {
         }
         Ok(())
     }
+}
+
+/// Writes the outputs of those of `tasks` again that a site's storage has not taken, and says so.
+/// Returns the tasks that do this, by the failed ones.
+///
+/// # Errors
+/// The master cannot be reached.
+pub async fn store_kept_outputs(
+    client: &Client,
+    tasks: &TaskSet,
+) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
+    let repeats = store_again(client, tasks).await?;
+    if !repeats.is_empty() {
+        let failed = describe_tasks(&to_ranges(repeats.keys().copied()));
+        eprintln!(
+            " {failed}: writing the kept outputs to the site's storage, without computing them again"
+        );
+    }
+    Ok(repeats)
 }
 
 /// Returns the tasks of `people` whose results are still to be taken.

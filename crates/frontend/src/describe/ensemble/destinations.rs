@@ -9,6 +9,16 @@ use crate::describe::arguments::Row;
 use crate::describe::task_options::{InvalidOption, parse_destinations};
 
 impl Ensemble {
+    /// Returns the destinations of the task at `at`. Invalid ones are refused when it is submitted.
+    pub(crate) fn destinations_at(&self, at: u64) -> Vec<SiteDestination> {
+        let row = self
+            .has_destinations()
+            .then(|| self.sandbox_row(at))
+            .flatten();
+        row.and_then(|row| self.destinations_of(&row).ok())
+            .unwrap_or_default()
+    }
+
     /// Returns the destinations of one task.
     pub(super) fn destinations_of(&self, row: &Row) -> Result<Vec<SiteDestination>, EnsembleError> {
         if self.destinations.is_empty() {

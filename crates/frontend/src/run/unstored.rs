@@ -1,0 +1,143 @@
+//! Writes outputs to a site's storage after that has failed, without computing them again.
+//!
+//! The outputs of such a task stay at their site for a day. A new task takes them as its inputs, runs
+//! `true`, and has the same destinations. It counts as a repeat of the failed task.
+
+use std::collections::BTreeMap;
+
+use muster_proto::diagnostic::{CommandError, Diagnostic as _, ExitCode};
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ReturnedFile, RunResult};
+use muster_proto::task::{
+    Argv, Command, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
+    SiteDestination, TaskBody, Template,
+};
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::WriteFailure::{CacheFull, NoRoom, NotWritable, Storage};
+use muster_proto::{Resources, TaskId, tagged};
+
+use crate::Client;
+use crate::records::deliveries::Deliveries;
+use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use crate::records::run_record::KeptOutputs;
+use crate::records::submitted_tasks::{RunPart, add_to_run};
+
+/// Returns what the record keeps of a task that has failed only because its outputs were not stored.
+pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
+    let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+        return None;
+    };
+    // The other refusals protect a file, which a later task could replace.
+    matches!(
+        ran.result,
+        Err(Failure::NotStored(
+            _,
+            NoRoom | Storage | CacheFull | NotWritable
+        ))
+    )
+    .then(|| KeptOutputs::of(ran, Vec::new(), |output| output.location.is_at_site()))
+}
+
+/// Stores the outputs of those of `tasks` that have failed in this way, unless they were repeated or
+/// their outputs are gone. Returns the new task for each.
+///
+/// # Errors
+/// The master cannot be reached, or the records cannot be read or written.
+pub async fn store_again(
+    client: &Client,
+    tasks: &TaskSet,
+) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
+    let (mut records, mut repeats) = (RecordedTasks::open(client.master_id())?, BTreeMap::new());
+    let noted = records.submitted.unplaced(client, tasks);
+    let noted = TaskSet::from_iter(noted.iter().flat_map(|(tasks, _)| tasks.ranges()));
+    let row_of = |task| {
+        records
+            .submitted
+            .place_in_run(client, task)
+            .map(|(part, number)| ((part.run, number), task))
+    };
+    let rows = BTreeMap::from_iter(noted.ranges().flat_map(tasks_of).filter_map(row_of));
+    let mut last = records
+        .submitted
+        .last_tasks(client, &rows.keys().map(|(run, _)| *run).collect());
+    last.retain(|row, _| rows.contains_key(row));
+    let Some((first_run, _)) = last.keys().next().copied() else {
+        return Ok(repeats);
+    };
+    let later = Deliveries::read(records.state(), |record| record.number > first_run)?;
+    for (row, (task, _)) in last {
+        let is_wanted = |found: &TaskInRun<'_>| {
+            found.end.is_some_and(|end| {
+                later.last_success_of(&found.run.start.directory, end.identity)
+                    <= Some(found.run.number)
+            })
+        };
+        let Some((found, (template, body))) = records
+            .find(client, task)?
+            .filter(is_wanted)
+            .and_then(|found| Some((found, describe(found)?)))
+        else {
+            continue;
+        };
+        let new = match client.submit(&template, vec![body]).await {
+            // The files are gone or too many, or the site still refuses them.
+            Err(error) if error.exit_code() != ExitCode::Unreachable => continue,
+            submitted => submitted?[0].0,
+        };
+        add_to_run(
+            client,
+            RunPart {
+                run: found.run.number,
+                read_at: found.read_at,
+            },
+            [(new, found.number)],
+        )?;
+        records.submitted.note_retried(client, &[task])?;
+        repeats.insert(rows[&row], new);
+    }
+    Ok(repeats)
+}
+
+fn describe(found: TaskInRun<'_>) -> Option<(Template, TaskBody)> {
+    let ran: RunResult = tagged::read(&found.end?.kept.as_ref()?.result).ok()?;
+    let (destinations, start) = (&found.planned?.destinations, &found.run.start);
+    let input = |output: &ReturnedFile| InputFile {
+        name: output.name.clone(),
+        file: output.file,
+        kind: if output.executable {
+            InputKind::Program
+        } else {
+            InputKind::Data
+        },
+    };
+    let (mut files, mut places) = (Vec::new(), Vec::new());
+    for (file, place) in destinations
+        .iter()
+        .flat_map(|destination| destination.files_of(&ran))
+    {
+        files.push(file);
+        places.push(SiteDestination {
+            name: file.name.clone(),
+            place: place?,
+        });
+    }
+    let output = |file: &&ReturnedFile| OutputFile {
+        name: file.name.clone(),
+        need: OutputNeed::Present,
+        when: ReturnWhen::Success,
+        location: OutputLocation::Site,
+    };
+    let body = TaskBody {
+        inputs: files.iter().copied().map(input).collect(),
+        outputs: files.iter().map(output).collect(),
+        destinations: Some(places).filter(|places| !places.is_empty())?.into(),
+        ..TaskBody::default()
+    };
+    let template = Template {
+        command: Command::Exec(Argv::new(&["true"]).ok()?),
+        resources: Resources::cores(1),
+        category: "store-again".to_owned(),
+        excluded: start.excluded.clone(),
+        ..Template::default()
+    };
+    Some((template, body))
+}

@@ -1,0 +1,162 @@
+//! U2: what `run`, `submit`, `wait` and `retry` know of each other. The seeded model of two studies
+//! is `crates/python/tests/test_studies_model.py`.
+
+use std::fs;
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Running};
+use crate::wait::{SOON, until_true};
+
+fn start(fixture: &Fixture) -> [Daemon<'_>; 2] {
+    let mut master = Daemon::master(fixture, "p");
+    [Daemon::worker(fixture, "w", &master.address(), 2), master]
+}
+
+#[test]
+fn a_result_that_could_not_be_placed_is_placed_later_without_computing() {
+    for (first, second) in [
+        ("run", "run --resume TASK"),
+        ("run --on p", "run --on p --resume TASK"),
+        ("submit --wait", "wait"),
+        ("run --on p", "retry"),
+    ] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture);
+        fixture.write(
+            "s",
+            format!(
+                "echo >> {}; echo made | tee a b",
+                fixture.work().join("ledger").display()
+            ),
+        );
+        fixture.write("out/b/in the way", "");
+        let task = "--output-dir out --output a --output b sh s";
+
+        let failed = fixture.run(format!("{first} {task}"), SOON).ended_with(1);
+        fs::remove_dir_all(fixture.work().join("out/b")).expect("a directory");
+        fixture
+            .run(second.replace("TASK", task), SOON)
+            .ended_with(0);
+        fixture
+            .run(format!("run --resume-changed {task}"), SOON)
+            .ended_with(0);
+
+        assert!(failed.stderr.contains("could not be placed"), "{failed:?}");
+        assert_eq!(
+            ["out/a", "out/b", "ledger"].map(|name| fixture.read(name)),
+            ["made\n", "made\n", "\n"],
+            "{second}"
+        );
+    }
+}
+
+#[test]
+fn a_script_of_submits_repeats_only_the_changed_chain() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    let script = || {
+        [
+            "submit --resume-changed --output {}.1 'cat {} > {}.1' ::: a b",
+            "submit --resume-changed --after-each here --output {}.2 'cat {}.1 > {}.2' ::: a b",
+            "wait all",
+        ]
+        .map(|line| fixture.run(line, SOON).ended_with(0).stdout)
+        .concat()
+    };
+    fixture.write("a", "a");
+    fixture.write("b", "b");
+    assert_eq!([script(), script()], ["1-2\n3-4\n", ""]);
+
+    fixture.write("b", "new");
+
+    assert_eq!([script(), script()], ["5\n6\n", ""]);
+    assert_eq!([fixture.read("a.2"), fixture.read("b.2")], ["a", "new"]);
+}
+
+#[test]
+fn last_says_when_it_is_not_the_newest_command_and_views_show_bash() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    fixture
+        .run("submit 'cat <(echo hi); exit 3'", SOON)
+        .ended_with(0);
+    let plain = fixture.run("wait last", SOON).ended_with(1).stderr;
+    let json = fixture.run("run --on p --json true", SOON).json();
+
+    let said = fixture.run("wait last", SOON).ended_with(1).stderr;
+    fixture.run("wait here", SOON).ended_with(0);
+
+    assert!(
+        plain.contains("bash -c") && !plain.contains("`last`"),
+        "{plain}"
+    );
+    assert!(
+        said.contains("`last` is task 1 of `muster submit"),
+        "{said}"
+    );
+    assert_eq!([&json["task"], &json["task_at_master"]], [1, 2]);
+    for view in ["explain 1", "status --tasks 1", "runs 1"] {
+        assert!(fixture.run(view, SOON).stdout.contains("bash -c"), "{view}");
+    }
+}
+
+#[test]
+fn a_resume_applies_its_limit_to_the_tasks_that_still_wait() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let task = "--in-place 'mkdir lock && sleep 0.1 && rmdir lock && echo {}' ::: 1 2 3";
+    for options in ["-j 3", "-j 1 --resume"] {
+        fixture
+            .run(format!("submit {options} {task}"), SOON)
+            .ended_with(0);
+    }
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 3);
+
+    assert_eq!(
+        fixture.run("wait all", SOON).ended_with(0).stdout,
+        "1\n2\n3\n"
+    );
+}
+
+#[test]
+fn in_place_a_resume_names_a_changed_module_and_repeats_for_an_input_saved_during_the_run() {
+    let fixture = Fixture::new();
+    let line = "run --resume-changed --in-place --output out/ sh s ::: deck";
+    fixture.write(
+        "s",
+        "mkdir -p out; cat $1 module > out/x; touch began; until [ -e go ]; do sleep 0.05; done",
+    );
+    fixture.write("deck", "1");
+    fixture.write("module", "m");
+    let first = Running::start(fixture.muster(line));
+    until_true("it runs", SOON, || fixture.work().join("began").exists());
+    fixture.write("deck", "2");
+    fixture.write("go", "");
+    first.finish(SOON).ended_with(0);
+
+    fixture.run(line, SOON).ended_with(0);
+    assert_eq!(fixture.read("out/x"), "2m");
+    assert_eq!(fixture.run(line, SOON).stderr, " all tasks are done\n");
+    fixture.write("module", "n");
+    assert!(
+        fixture
+            .run(line, SOON)
+            .stderr
+            .contains("warning: module: changed since")
+    );
+}
+
+#[test]
+fn a_variable_beyond_the_limit_is_named() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    let mut command = fixture.muster("run --on p --in-place true");
+    command.env("SEARCH_PATH", "x".repeat(33_000));
+
+    let refused = Running::start(command).finish(SOON);
+
+    assert!(
+        refused.code != Some(0) && refused.stderr.contains("SEARCH_PATH"),
+        "{refused:?}"
+    );
+}
