@@ -33,5 +33,8 @@ def test_apps_of_parsl_have_files_resources_and_errors_at_muster(shared_fs):
         first = shell("echo $CORES > made", outputs=[parsl.File("made")], parsl_resource_specification={"cores": 2, "memory": 500})
         shell("cat made", inputs=first.outputs, stdout="logs/second").result()
         assert read("logs/second") == "2"
+        for stream, lines in ("logs/second", "2\nx"), (("logs/second", "a"), "2\nx\nx"), (("logs/second", "w"), "x"):
+            shell("echo x", stdout=stream).result()
+            assert read("logs/second") == lines
         assert shell("exit 3", outputs=[parsl.File("never")]).exception().exitcode == 3
         assert "nodes" in str(shell("true", parsl_resource_specification={"nodes": 2}).exception())

@@ -103,7 +103,7 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
         .map(|task| (&task["task"], &task["exit_code"]));
     let found: Vec<String> = found.map(|(task, code)| format!("{task} {code}")).collect();
     assert_eq!(found, ["2 3", "4 4"]);
-    assert_eq!(listed[0]["command"], "sh -c 'test -e good || exit 3'");
+    assert_eq!(listed[0]["command"], "bash -c 'test -e good || exit 3'");
     // From another directory: the tasks run with the files of the first one.
     let text = "touch good; mkdir other; cd other
         $MUSTER retry failed --master $MASTER

@@ -31,7 +31,7 @@ use rustix::io::Errno;
 
 use super::checkpoint::SavedFiles;
 use super::direct_files::take_output;
-use super::glob::{self, PathPattern, SEARCH_STEPS_MAX, SearchError};
+use super::glob::{self, ExcludedPaths, PathPattern, SEARCH_STEPS_MAX, SearchError};
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
 use super::open_within::open_within;
 use super::pack::OutputPack;
@@ -77,6 +77,7 @@ pub(super) fn collect(
         sources,
         // Nobody takes the outputs of an attempt that another follows.
         direct_dir: (run.direct_dir()).filter(|_| has_succeeded && run.checkpoint.is_none()),
+        excluded: ExcludedPaths::new(&run.excluded_paths),
         bytes_left: run.output_bytes_max,
         search_steps_left: SEARCH_STEPS_MAX,
         name_bytes: 0,
@@ -109,7 +110,7 @@ pub(super) fn collect(
     } else if has_succeeded {
         collector.collect_unchanged(run)?;
     }
-    if has_succeeded && run.call.is_none() && !sources.is_empty {
+    if has_succeeded && !sources.is_empty {
         // Undeclared files must not fill the report, nor make it fail.
         let unnamed = collector.find_unnamed(run).unwrap_or_default();
         let room = FILES_PER_TASK_MAX.saturating_sub(collector.listed_count());
@@ -168,6 +169,8 @@ struct Collector<'a> {
     sources: OutputSources<'a>,
     /// The directory to which single files are moved instead of the store.
     direct_dir: Option<&'a Path>,
+    /// What `--output .` leaves out.
+    excluded: ExcludedPaths,
     bytes_left: u64,
     search_steps_left: u64,
     /// The length of the names of the files that are returned by themselves.
@@ -368,7 +371,8 @@ impl Collector<'_> {
         }
         if output.location == OutputLocation::Site || self.sources.staged.contains(&bytes) {
             // Only the tasks that read this output need it.
-            self.unchanged.push((name.clone(), output.location));
+            self.unchanged
+                .extend((!output.is_whole_directory()).then(|| (name.clone(), output.location)));
             return Ok(());
         }
         let added = rustix::fs::fstat(dir)
@@ -390,10 +394,14 @@ impl Collector<'_> {
     ) -> Result<(), ExitReason> {
         let first = pending.len();
         for last in names {
+            let is_of_tool = glob::is_tool_directory(&last);
             let full = match parent {
                 "" => last,
                 _ => format!("{parent}/{last}"),
             };
+            if output.is_whole_directory() && (is_of_tool || self.excluded.covers(&full)) {
+                continue;
+            }
             let Ok(name) = RelPath::new(&full) else {
                 self.record_missing(&full, MissingReason::BadName, output)?;
                 continue;
@@ -631,6 +639,12 @@ impl Collector<'_> {
         let mut found = Vec::new();
         let mut pending = vec![String::new()];
         let mut seen = 0;
+        // The directory that was sent must not hide a result in an excluded path.
+        let seen_max = if run.excluded_paths.is_empty() {
+            UNNAMED_SEEN_MAX
+        } else {
+            LISTED_MAX
+        };
         while let Some(parent) = pending.pop() {
             let Ok(dir) = self.open_subdirectory(&parent) else {
                 continue;
@@ -652,7 +666,10 @@ impl Collector<'_> {
                 if kind == FileType::Directory {
                     pending.push(full);
                 } else if kind == FileType::RegularFile
-                    && !run.outputs.iter().any(|output| names(output, &name))
+                    && !run
+                        .outputs
+                        .iter()
+                        .any(|output| names(output, &name, &self.excluded))
                     && let Ok(stat) = rustix::fs::statat(&dir, entry, AtFlags::SYMLINK_NOFOLLOW)
                     && !self.is_unchanged(&name, &stat)
                 {
@@ -664,9 +681,9 @@ impl Collector<'_> {
                         reason,
                     });
                 }
-                found.len() < UNNAMED_MAX && seen < UNNAMED_SEEN_MAX
+                found.len() < UNNAMED_MAX && seen < seen_max
             })?;
-            if found.len() >= UNNAMED_MAX || seen >= UNNAMED_SEEN_MAX {
+            if found.len() >= UNNAMED_MAX || seen >= seen_max {
                 break;
             }
         }
@@ -756,8 +773,9 @@ fn split_name(name: &str) -> (&str, &str) {
 }
 
 /// Returns whether a declaration names a file: as such, by its directory or by a pattern.
-fn names(output: &OutputFile, name: &RelPath) -> bool {
-    PathPattern::new(output.name.as_str()).covers(name.as_str())
+fn names(output: &OutputFile, name: &RelPath, excluded: &ExcludedPaths) -> bool {
+    !(output.is_whole_directory() && excluded.covers(name.as_str()))
+        && PathPattern::new(output.name.as_str()).covers(name.as_str())
 }
 
 /// Returns the name that the target of the link `name` has, if it stays in the sandbox by its text.

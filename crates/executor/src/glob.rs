@@ -1,8 +1,10 @@
 //! Glob patterns in the names of outputs. [`PathPattern`] matches paths, with
 //! [`muster_proto::text::glob`] for each component.
 
+mod excluded_paths;
 mod path_pattern;
 
+pub use excluded_paths::{ExcludedPaths, is_tool_directory};
 pub use path_pattern::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 
 use muster_proto::RelPath;

@@ -128,6 +128,8 @@ pub struct RunSpec {
     pub streams: Vec<String>,
     /// The user's directory, if it runs there.
     pub in_place: Option<RunInPlace>,
+    /// The patterns of paths that `--output .` leaves out.
+    pub excluded_paths: Vec<String>,
     /// Bytes at the end of each stream that are returned with the result.
     pub tail_bytes_max: usize,
     /// Limit of bytes on standard output, and on standard error.
@@ -203,6 +205,7 @@ impl RunSpec {
             grace: Span::ZERO,
             streams: Vec::new(),
             in_place: None,
+            excluded_paths: Vec::new(),
             tail_bytes_max: TAIL_BYTES_MAX,
             stream_bytes_max: OUTPUT_BYTES_MAX,
             output_bytes_max: OUTPUT_BYTES_MAX,

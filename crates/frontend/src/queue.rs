@@ -15,6 +15,7 @@ mod inputs;
 mod legacy_keys;
 mod live_output;
 mod new_task;
+mod notes;
 mod outcome;
 mod own_master;
 mod packed_directories;

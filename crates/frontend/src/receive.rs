@@ -6,7 +6,9 @@
 
 pub mod destinations;
 pub mod download;
+pub mod failure_reports;
 pub mod notes;
+pub mod obstacles;
 pub mod replacement;
 pub mod result_places;
 pub(crate) mod stream_contents;

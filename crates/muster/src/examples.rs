@@ -22,8 +22,8 @@ fn add(command: Command, path: &str, text: &str) -> Command {
 const EXAMPLES: &str = "
 run
     muster run --in-place gzip -k {} ::: *.txt
+    muster run --input . --output . -- python3 fit.py {} ::: 1 2 3
     muster run --output {.}.png -- convert {} {.}.png ::: *.jpg
-    muster run --from-csv runs.csv --joblog log -- ./simulate --seed {seed}
 runs
     muster runs
     muster runs last
@@ -45,13 +45,13 @@ submit
     muster submit --cores 4 --retries 2 --output {.}.out -- ./simulate {} ::: *.conf
     muster submit --wait --array 1-100 ./simulate --seed {}
 wait
-    muster wait last
+    muster wait here
     muster wait 1-100 --timeout 2h --output-dir results
     muster wait 17 19 --json
 status
     muster status
     muster status --tasks failed
-    muster status --tasks last --csv > tasks.csv
+    muster status --tasks here --csv > tasks.csv
 report
     muster report
     muster report last -o report.html
@@ -81,7 +81,7 @@ web
     muster web --project first --listen 127.0.0.1:8080
     muster web --master 127.0.0.1:9123
 cancel
-    muster cancel last
+    muster cancel here
     muster cancel 47 48
     muster cancel 1-100:2
 explain
@@ -91,7 +91,7 @@ explain
 retry
     muster retry failed
     muster retry 17
-    muster retry last --project first
+    muster retry here --project first
 shell
     muster shell 17
     muster shell 17 ls -l
@@ -259,7 +259,7 @@ up
 down
     muster down
     muster down lab
-    muster wait last && muster down
+    muster wait here && muster down
 service install
     muster service install master --project first
     muster service install foreman --site campus --parent a.example.org:9123

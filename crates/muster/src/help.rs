@@ -63,9 +63,9 @@ fn keep_common_options(command: Command) -> Command {
 
 /// The options of the short help, each with a text that fits 80 columns.
 const COMMON_OPTIONS: [(&str, &str); 15] = [
-    ("output", "Bring this file or directory back"),
-    ("input", "Send a file that the command does not name"),
-    ("in-place", "Run in this directory; copy nothing"),
+    ("in-place", "Run in this directory (needs a shared disk)"),
+    ("input", "Send this file; . sends the whole directory"),
+    ("output", "Bring this file back; . for all new files"),
     ("from-csv", "One task for each row; {name} is a column"),
     ("cores", "Cores of each task"),
     ("memory", "Memory of each task, such as 4G"),

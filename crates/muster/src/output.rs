@@ -1,17 +1,14 @@
 //! What commands write to the terminal. Standard output is data, standard error is for people.
 
-mod blocked_tasks;
 mod catalog_item;
 mod confirm;
 mod dry_run;
 mod duration;
 mod excluded_names;
-mod failure_reports;
 mod kept_tasks;
 mod missing_part;
 mod on_done;
 mod outcome_json;
-mod pool_notes;
 mod print;
 mod progress;
 mod report_page;
@@ -26,22 +23,22 @@ mod unmatched_patterns;
 mod unoptimised;
 mod waiting;
 
-pub use blocked_tasks::{find_blocked, print_blocked};
 pub use catalog_item::item_json;
 pub use confirm::confirm;
 pub use dry_run::dry_run;
 pub use duration::{format_minutes, local_time};
 pub use excluded_names::{warn_of_excluded, warn_of_excluded_here};
-pub use failure_reports::FailureReports;
 pub use kept_tasks::{report_kept, report_nothing_to_run, warn_of_overwritten};
 pub use missing_part::MissingPart;
 pub use muster_proto::text::shell::quote_line as shell_quote;
 pub use on_done::run_on_done;
-pub use pool_notes::print_pool_notes;
 pub use print::{print, print_error, stdout_error};
 pub use progress::ProgressPrinter;
 pub use report_page::write_page;
-pub use run_notes::{UnreadPipe, hint_at_expanded_input, print_warnings, warn_of_variables};
+pub use run_notes::{
+    UnreadPipe, hint_at_expanded_input, print_note, print_warnings, warn_of_late_option,
+    warn_of_variables,
+};
 pub use run_printer::{PrintStyle, RunPrinter, StreamFormat};
 pub use streams::Streams;
 pub use tally::Tally;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use muster_frontend::Client;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
+use muster_frontend::receive::obstacles::{watch_blocked, watch_pools};
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::last_submit::LastWait;
 use muster_frontend::records::submitted_tasks::SubmitHistory;
@@ -20,7 +21,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
-use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_blocked, print_pool_notes};
+use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_note};
 use crate::runtime::Interrupt;
 pub use selection::{People, WaitSelection, note_results_of_others, store_kept_outputs};
 
@@ -111,15 +112,16 @@ impl<'a> Waiter<'a> {
             .map_or(Duration::MAX, |span| Duration::from_micros(span.0));
         let complete = async {
             let selection = selection.await?;
+            let name = |task| selection.watched.contains(task).then(|| task.to_string());
             tokio::select! {
                 exit = complete(&selection, &mut self) => exit,
-                never = print_blocked(client, &selection.watched) => match never {},
+                never = watch_blocked(client, &|| true, &name, print_note) => match never {},
             }
         };
         let exit = tokio::select! {
             received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),
             () = interrupt.received() => Ok(ExitCode::Interrupted),
-            never = print_pool_notes(client) => match never {},
+            never = watch_pools(client, &|| true, print_note) => match never {},
         };
         self.printer.summarize(&self.run.report(), false);
         let tally = &self.printer.tally;

@@ -7,6 +7,7 @@
 //! [`host`] detects the resources of this host. A foreman also keeps [`pools`] of workers in batch
 //! systems, and obeys its [`site_rules`].
 
+pub mod active_environment;
 pub mod catalog;
 pub mod copy_request;
 pub mod daemon;

@@ -51,6 +51,7 @@ capabilities! {
     EXCLUDE = 19, "--exclude";
     LARGE_TASKS = 20, "a command line above 128 KiB, or thousands of predecessors";
     DESTINATIONS = 21, "--output-to";
+    WHOLE_DIRECTORY = 22, "--output . or --exclude-input";
 }
 
 impl Capabilities {
@@ -132,6 +133,10 @@ impl Template {
             | Capabilities::CHECKPOINT_INTERVAL.when(self.checkpoint_interval.is_some())
             | Capabilities::FEATURES.when(!self.features.is_empty())
             | Capabilities::EXCLUDE.when(!self.excluded.is_empty())
+            | Capabilities::WHOLE_DIRECTORY.when(
+                !self.excluded_paths.is_empty()
+                    || self.outputs.iter().any(OutputFile::is_whole_directory),
+            )
             | Capabilities::COUNTED.when(!self.counted.is_empty())
             | Capabilities::LARGE_TASKS.when(self.command.argv().is_some_and(is_long))
             | texts.map(needs_of_text).collect()
@@ -145,6 +150,8 @@ impl TaskBody {
     pub fn needs(&self) -> Capabilities {
         let is_renamed = |it: &crate::task::Dependency| it.output() != it.input_name();
         Capabilities::SOFTWARE.when(self.software.is_some())
+            | Capabilities::WHOLE_DIRECTORY
+                .when(self.outputs.iter().any(OutputFile::is_whole_directory))
             | Capabilities::RENAMED_INPUTS.when(self.dependencies.iter().any(is_renamed))
             | Capabilities::DEPENDENCIES.when(!self.dependencies.is_empty())
             | Capabilities::LARGE_TASKS

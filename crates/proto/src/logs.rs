@@ -5,6 +5,7 @@
 
 pub mod core_times;
 pub mod event;
+pub mod failure_groups;
 pub mod load_history;
 pub mod site_task;
 pub mod task_record;

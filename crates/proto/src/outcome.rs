@@ -98,6 +98,8 @@ pub struct RunResult {
     pub failed_in_user_namespace: bool,
     /// The destinations to which its outputs have been written. The master sets it.
     pub stored_at: ThinVec<SiteDestination>,
+    /// Checksums of the worker's venv, conda environment and modules. Each is 0 if it has none.
+    pub environment: [u16; 3],
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
@@ -115,7 +117,7 @@ tagged_fields!(RunResult {
     required: [interruption],
     ignorable: [
         site, basis, ran_in_bash, killed_processes, moves, kind_works_here,
-        failed_in_user_namespace, stored_at
+        failed_in_user_namespace, stored_at, environment
     ],
 });
 
@@ -140,6 +142,7 @@ impl RunResult {
             moves: 0,
             kind_works_here: false,
             failed_in_user_namespace: false,
+            environment: [0; 3],
             stored_at: Default::default(),
         }
     }

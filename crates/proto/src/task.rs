@@ -100,6 +100,18 @@ pub struct Template {
     /// The directory of direct inputs and outputs, as [`crate::os_text`]. Only the workers of a
     /// command's own federation use it.
     pub direct_dir: Option<String>,
+    /// The patterns of `--exclude-input`. The output [`WHOLE_DIRECTORY`] leaves their matches out.
+    pub excluded_paths: Vec<String>,
+}
+
+/// The pattern by which `--output .` is declared. It matches every name, hidden ones included.
+pub const WHOLE_DIRECTORY: &str = "***";
+
+impl OutputFile {
+    /// Returns whether it stands for every new or changed file of the sandbox.
+    pub fn is_whole_directory(&self) -> bool {
+        self.name.as_str() == WHOLE_DIRECTORY
+    }
 }
 
 tagged_fields!(Template {
@@ -128,6 +140,7 @@ tagged_fields!(Template {
         counted,
         excluded,
         direct_dir,
+        excluded_paths,
     ],
     ignorable: [
         allocation,
@@ -699,6 +712,7 @@ impl Template {
             &self.features,
             &self.policy.preferred,
             &self.excluded,
+            &self.excluded_paths,
         ];
         let texts = variables
             .chain(lists.into_iter().flatten())

@@ -3,6 +3,7 @@
 //! They are here because crates without IO need them too. They keep no state.
 
 pub mod csv;
+pub mod error_excerpt;
 pub mod escape;
 pub mod explanation_text;
 pub mod failure_text;

@@ -30,7 +30,7 @@ mod _core {
     #[pymodule_export]
     use super::options::{Options, parse_memory, parse_time_limit, shell_words};
     #[pymodule_export]
-    use super::outcome::{Outcome, Written, find_matches};
+    use super::outcome::{Outcome, Written, error_message, find_matches};
     #[pymodule_export]
     use super::pattern::Pattern;
     #[pymodule_export]

@@ -7,7 +7,9 @@ use muster_frontend::describe::command_files::{
     CommandFiles, Declarations, DeclaredOutputs, LocalEntries, NamedFile, SentFiles,
 };
 use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::receive::notes::{RelatedFiles, RunNotes, Syntax, TaskFacts, relative_words};
+use muster_frontend::receive::notes::{
+    RelatedFiles, RunNotes, SandboxNotice, Syntax, TaskFacts, relative_words,
+};
 use muster_proto::os_text;
 use pyo3::prelude::*;
 
@@ -125,6 +127,31 @@ impl MapFiles {
         let related = RelatedFiles::find(&shared, &self.sample, &is_declared);
         self.notes = RunNotes::new(Syntax::Python, related);
         self.files.take_warnings()
+    }
+
+    /// Says what the sandboxes get of the current directory. `results` are the directories of outputs.
+    fn sandbox_notice(
+        &self,
+        shared_inputs: Vec<PathBuf>,
+        results: Vec<PathBuf>,
+        excluded: Vec<String>,
+    ) -> Option<String> {
+        self.directory.as_ref()?;
+        let mut sent = self.shared_files();
+        sent.extend(self.sent.iter().flat_map(SentFiles::paths));
+        sent.extend(results.iter().map(|path| text_of(path)));
+        let named = self.shared.iter().map(|file| file.path.clone());
+        let shared = named
+            .chain(shared_inputs.iter().map(|path| text_of(path)))
+            .collect();
+        SandboxNotice {
+            syntax: Syntax::Python,
+            shared,
+            sent: &|| &sent,
+            outputs: &|| &self.outputs,
+            excluded: &excluded,
+        }
+        .describe()
     }
 
     /// Adds the outcome of the task at `at`, counted from 0, whose command begins with `program`.

@@ -258,3 +258,9 @@ fn read<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, 
         }
     }
 }
+
+/// Returns the error message in a program's standard error.
+#[pyfunction]
+pub fn error_message(stderr: &str) -> String {
+    muster_proto::text::error_excerpt::ErrorExcerpt::of(stderr).cause
+}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import runpy
+import shutil
 import signal
 import subprocess
 import sys
@@ -122,3 +123,43 @@ def packed_environment(place: Path) -> Path:
     (place / "env" / "bin" / "activate").write_text('VIRTUAL_ENV=$0; PATH=$0/bin:$PATH; export VIRTUAL_ENV PATH\n')
     subprocess.run(["tar", "-czf", place / "env.tar.gz", "-C", place / "env", "."], check=True)
     return place / "env.tar.gz"
+
+
+def shell(line, status=0, **options):
+    """Runs a line in which ``muster`` is the program under test, and checks its exit status."""
+    line = f'muster() {{ command "${{MUSTER_BIN:-muster}}" "$@"; }}; {line}'
+    done = subprocess.run(["bash", "-c", line], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=240, **options)
+    assert done.returncode == status, done.stderr
+    return done
+
+
+def require(*programs):
+    for program in programs:
+        if shutil.which(program) is None:
+            pytest.skip(f"{program} is not installed")
+
+
+@contextmanager
+def running_site(hidden=None):
+    """Runs the project ``lab`` with a foreman and a worker. The worker finds the directory ``hidden`` empty."""
+    binary, daemons, apart = os.environ.get("MUSTER_BIN", "muster"), [], []
+    if hidden is not None:
+        user = ["--map-root-user"] if os.geteuid() else []
+        apart = ["unshare", *user, "--mount", "sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', hidden]
+        if subprocess.run([*apart, "true"], check=False).returncode:
+            pytest.skip("mount namespaces are not allowed")
+
+    def listen(role, *words):
+        port = Path.home() / f"{role}.port"
+        daemons.append(subprocess.Popen([binary, role, *words, "--listen=127.0.0.1:0", "--port-file", port], cwd="/"))
+        until(f"the {role} listens", lambda: port.exists() and port.read_text())
+        return f"127.0.0.1:{port.read_text().strip()}"
+
+    try:
+        foreman = listen("foreman", "--site=campus", "--parent", listen("master", "--project=lab"))
+        daemons.append(subprocess.Popen([*apart, binary, "worker", foreman, "--site=campus", "--cores=2"], cwd="/"))
+        yield
+    finally:
+        for daemon in daemons:
+            daemon.kill()
+            daemon.wait()

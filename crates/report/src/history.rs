@@ -18,6 +18,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io::{self, BufRead};
 
+use muster_proto::logs::failure_groups::FailureGroups;
 use muster_proto::logs::load_history::LoadHistory;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::sort::IndexSort as _;
@@ -71,7 +72,7 @@ pub struct History {
     /// The work of each category.
     pub categories: BTreeMap<String, Work>,
     /// Equal failures, by what they have in common.
-    pub failures: BTreeMap<String, EqualFailures>,
+    pub failures: FailureGroups,
     /// The tasks that ran longest, the shortest of them first.
     slowest: BinaryHeap<Reverse<(u64, u64, String)>>,
     /// Lines that were no events.
@@ -99,15 +100,6 @@ pub struct Work {
     pub fast_abort_percent: Option<u32>,
     /// Workers that ran them, as many as are told apart.
     pub hosts: BTreeSet<String>,
-}
-
-/// Tasks that failed for the same reason.
-#[derive(Clone, Debug)]
-pub struct EqualFailures {
-    /// Their number.
-    pub count: u64,
-    /// The first of them.
-    pub first: TaskRecord,
 }
 
 /// A task that ran long.
@@ -159,6 +151,7 @@ impl History {
                 self.add_submitted(*count, *submitted_ms);
             }
             Event::TasksRetried { tasks, retried_ms } => {
+                self.failures.add_retries(tasks);
                 // Those that a command has submitted again are counted already.
                 let repeated = tasks.iter().filter(|(_, new)| new.0 >= self.next_task);
                 for (failed, new) in repeated.clone() {
@@ -243,9 +236,7 @@ impl History {
         let categories = bounded(&mut self.categories, record.category.clone(), GROUPS_MAX);
         categories.add(record, core_s);
         self.people.add_ended(record, core_s);
-        if record.state == TaskState::Failed {
-            self.add_failure(record);
-        }
+        self.failures.add_ended(record);
         let wall_ms = record.wall.0 / 1_000;
         let is_slow = |shortest: &Reverse<(u64, u64, String)>| shortest.0.0 < wall_ms;
         if self.slowest.len() < SLOWEST_MAX || self.slowest.peek().is_some_and(is_slow) {
@@ -259,16 +250,6 @@ impl History {
             if self.slowest.len() > SLOWEST_MAX {
                 self.slowest.pop();
             }
-        }
-    }
-
-    fn add_failure(&mut self, record: &TaskRecord) {
-        let key = record.failure_pattern();
-        if let Some(known) = self.failures.get_mut(&key) {
-            known.count += 1;
-        } else if self.failures.len() < GROUPS_MAX {
-            let first = record.clone();
-            self.failures.insert(key, EqualFailures { count: 1, first });
         }
     }
 
@@ -295,6 +276,18 @@ impl History {
             let tasks = if open == 1 { "task is" } else { "tasks are" };
             notes.push(format!(
                 "{open} {tasks} open: the curves include open tasks, the counts and tables do not."
+            ));
+        }
+        let repaired: u64 = self
+            .failures
+            .largest()
+            .iter()
+            .map(|(_, first)| first.repaired)
+            .sum();
+        if repaired > 0 {
+            notes.push(format!(
+                "Retries have repaired {repaired} of {}.",
+                counted(self.failed, "failed task")
             ));
         }
         if dropped > 0 {

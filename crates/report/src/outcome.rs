@@ -15,9 +15,14 @@ pub fn describe_group(first: &TaskRecord, tasks: u64) -> String {
         first.failure,
         Some(Failure::Dependency(_) | Failure::OutputGone(..))
     );
-    if names_a_task && tasks > 1 {
-        format!("for example: {why}")
+    let example = if names_a_task && tasks > 1 {
+        "for example: "
     } else {
-        why
+        ""
+    };
+    match first.repaired {
+        0 => format!("{example}{why}"),
+        all if all == tasks => format!("repaired by a retry: {example}{why}"),
+        some => format!("{some} repaired by a retry: {example}{why}"),
     }
 }

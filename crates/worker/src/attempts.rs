@@ -584,6 +584,7 @@ impl ActiveAttempt {
             streams: template.streams.clone(),
             software: software.map(|file| InputFile::clone(file)),
             in_place: template.in_place.clone(),
+            excluded_paths: template.excluded_paths.clone(),
         }
     }
 }

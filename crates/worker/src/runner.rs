@@ -93,6 +93,8 @@ pub struct StartRun {
     pub streams: Vec<String>,
     /// The user's directory in which it runs; none for a sandbox.
     pub in_place: Option<InPlace>,
+    /// The patterns of paths that `--output .` leaves out.
+    pub excluded_paths: Vec<String>,
 }
 
 /// The part of a run that concerns checkpoints.

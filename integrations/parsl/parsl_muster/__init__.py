@@ -1,8 +1,11 @@
 """Runs the apps of Parsl as calls at the workers of Muster."""
 
 import os
+import shutil
 import sys
+import tempfile
 import threading
+import uuid
 from concurrent.futures import Future
 from typing import Any, Callable
 
@@ -17,6 +20,7 @@ __all__ = ["MusterExecutor"]
 
 #: The keys of ``parsl_resource_specification``, each with the size of its unit.
 _UNITS = {"cores": 1, "memory": 10**6, "disk": 10**6, "gpus": 1, "priority": 1, "time_limit": 1}
+_append_lock = threading.Lock()
 
 
 class MusterExecutor(ParslExecutor, RepresentationMixin):
@@ -50,6 +54,7 @@ class MusterExecutor(ParslExecutor, RepresentationMixin):
         self._queue: muster.Queue | None = None
         self._executors: dict[frozenset[tuple[str, Any]], muster.Executor] = {}
         self._lock = threading.Lock()
+        self._streams = tempfile.TemporaryDirectory(prefix="muster-parsl-")
 
     def start(self) -> None:
         self._queue = muster.connect(self.project) if self.project else muster.Federation.local(sites=0, workers=1, cores=self.cores)
@@ -57,13 +62,16 @@ class MusterExecutor(ParslExecutor, RepresentationMixin):
     def submit(self, func: Callable[..., Any], resource_specification: dict[str, Any], *args: Any, **kwargs: Any) -> Future[Any]:
         executor = self._executor_for(resource_specification or {})
         inputs, outputs = ([], []) if self.shared_fs else _find_files(args, kwargs)
+        # A stream that is appended arrives in a temporary file.
+        appended = {name: f"{self._streams.name}/{uuid.uuid4().hex}" for name in _find_appended(kwargs) if name in outputs}
         if inputs or outputs:
-            executor = executor.with_files(inputs=inputs, outputs=outputs)
+            executor = executor.with_files(inputs=inputs, outputs={name: appended.get(name) for name in outputs})
+        places = {os.path.abspath(name): part for name, part in appended.items()}
         directory = os.getcwd() if self.shared_fs else "."
         modules = [os.path.abspath(path) for path in sys.path if not path.startswith((sys.prefix, sys.base_prefix))]
         result: Future[Any] = Future()
         call = executor.submit(_run_app, pack_apply_message(func, args, kwargs), directory, outputs, modules)
-        call.add_done_callback(lambda ended: _pass_on(ended, result))
+        call.add_done_callback(lambda ended: _pass_on(ended, result, places))
         return result
 
     def _executor_for(self, resources: dict[str, Any]) -> muster.Executor:
@@ -81,6 +89,7 @@ class MusterExecutor(ParslExecutor, RepresentationMixin):
             executor.kill_workers()
         if self._queue is not None:
             self._queue.close()
+        self._streams.cleanup()
         super().shutdown()
 
 
@@ -107,8 +116,10 @@ def _make_runner() -> Callable[[bytes, str, list[str], list[str]], Any]:
 _run_app = _make_runner()
 
 
-def _pass_on(call: Future[Any], result: Future[Any]) -> None:
+def _pass_on(call: Future[Any], result: Future[Any], appended: dict[str, str]) -> None:
     try:
+        for path, part in appended.items():
+            _append(part, path)
         value = deserialize(call.result())
     except BaseException as error:
         result.set_exception(error)
@@ -116,11 +127,27 @@ def _pass_on(call: Future[Any], result: Future[Any]) -> None:
         result.set_result(value)
 
 
+def _append(part: str, path: str) -> None:
+    """Appends what one app has written to a stream's file."""
+    if os.path.exists(part):
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        with _append_lock, open(part, "rb") as source, open(path, "ab") as target:
+            shutil.copyfileobj(source, target)
+        os.unlink(part)
+
+
+def _find_appended(kwargs: dict[str, Any]) -> list[str]:
+    """Returns the streams that Parsl opens for appending, which is its default."""
+    streams = [stream if isinstance(stream, tuple) else (stream, "a") for stream in map(kwargs.get, ("stdout", "stderr")) if stream]
+    return _relative({os.fspath(path) for path, mode in streams if "a" in mode})
+
+
 def _find_files(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[str], list[str]]:
     """Returns the inputs and the outputs of an app that have relative paths."""
     streams = [stream[0] if isinstance(stream, tuple) else stream for stream in map(kwargs.get, ("stdout", "stderr")) if stream]
     outputs = {os.fspath(path) for path in [*kwargs.get("outputs", ()), *streams]}
-    inputs = {os.fspath(value) for value in [*args, *kwargs.values(), *kwargs.get("inputs", ())] if isinstance(value, File)}
+    lists = [value if isinstance(value, (list, tuple)) else [value] for value in (*args, *kwargs.values())]
+    inputs = {os.fspath(value) for values in lists for value in values if isinstance(value, File)}
     return _relative(inputs - outputs), _relative(outputs)
 
 

@@ -205,6 +205,11 @@ impl Task {
         self.with("checkpoint", text(name.as_ref()))
     }
 
+    /// Leaves the paths that match a pattern out of input directories, and out of the output `.`.
+    pub fn exclude_input(self, pattern: impl AsRef<Path>) -> Task {
+        self.with("exclude_input", text(pattern.as_ref()))
+    }
+
     /// Accepts an output that existed before and that the task has not written.
     pub fn allow_unchanged(self) -> Task {
         self.with("allow_unchanged", OptionValue::Flag(true))
@@ -599,6 +604,7 @@ mod tests {
             (new().software("e.tar"), "software e.tar"),
             (new().url("file:///a", "b"), "url b=file:///a"),
             (new().piece("a", 2..=5, "b"), "piece a:2-5=b"),
+            (new().exclude_input("a"), "exclude-input a"),
             (new().output("a"), "output a"),
             (new().output_on_success("a"), "output-on-success a"),
             (new().output_on_failure("a"), "output-on-failure a"),

@@ -53,7 +53,9 @@ impl Collector<'_> {
     /// Notes an unchanged input in the directory `parent`, if `output` names that whole directory.
     pub(super) fn note_unchanged(&mut self, name: RelPath, parent: &str, output: &OutputFile) {
         if parent == output.name.as_str()
-            || !parent.is_empty() && PathPattern::new(output.name.as_str()).covers(parent)
+            || !parent.is_empty()
+                && !output.is_whole_directory()
+                && PathPattern::new(output.name.as_str()).covers(parent)
         {
             self.unchanged.push((name, output.location));
         }

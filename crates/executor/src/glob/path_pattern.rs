@@ -9,6 +9,7 @@ use std::path::Path;
 
 use muster_proto::limits::PATH_BYTES_MAX;
 use muster_proto::os_text;
+use muster_proto::task::WHOLE_DIRECTORY;
 use muster_proto::text::glob::matches_file_name;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
@@ -163,7 +164,8 @@ impl PathPattern {
             if part == ANY_DEPTH {
                 return (!name.starts_with(b".")).then_some(state);
             }
-            let is_match = *os_text::decode(part) == *name
+            let is_match = part == WHOLE_DIRECTORY
+                || *os_text::decode(part) == *name
                 || (is_pattern(part) && matches_file_name(part, &text));
             is_match.then_some(state + 1)
         }))

@@ -32,9 +32,9 @@ use muster_proto::task_set::TaskSet;
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use muster_executor::glob::declared_need;
+use muster_executor::glob::{ExcludedPaths, declared_need};
 use muster_proto::task::{
     Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
     TaskBody, Template,
@@ -96,6 +96,7 @@ pub struct Ensemble {
     /// The inputs that bypass the stores, if the workers belong to this command.
     direct_inputs: Option<Mutex<DirectInputs>>,
     inputs: Vec<InputOption>,
+    excluded_paths: Arc<ExcludedPaths>,
     /// The inputs that are declared for tasks in place. They are compared, and not sent.
     inputs_in_place: Vec<InputOption>,
     outputs: Vec<OutputOption>,
@@ -180,6 +181,7 @@ impl Ensemble {
             site_inputs: Mutex::default(),
             direct_inputs: None,
             inputs: input_options(spec, &sources),
+            excluded_paths: Arc::new(ExcludedPaths::new(&spec.settings.excluded_paths)),
             inputs_in_place: Vec::new(),
             outputs: output_options(spec, &sources),
             destinations: options::destination_options(spec, &sources),
@@ -422,7 +424,7 @@ impl Ensemble {
         input_files: &mut InputFiles,
     ) -> Result<Prepared<Template>, EnsembleError> {
         let row = Row::empty();
-        let mut sandbox_files = SandboxFiles::new(0);
+        let mut sandbox_files = SandboxFiles::new(0, &self.excluded_paths);
         for NamedFile { path, name } in &self.command_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
@@ -502,7 +504,7 @@ impl Ensemble {
     }
 
     fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
-        let mut sandbox_files = SandboxFiles::new(row.number);
+        let mut sandbox_files = SandboxFiles::new(row.number, &self.excluded_paths);
         let (sandbox_row, mut named) = name_arguments(row, self.files.entries())?;
         named.extend(self.find_own_files(row, &sandbox_row));
         for NamedFile { path, name } in &named {

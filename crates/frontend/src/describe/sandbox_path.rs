@@ -39,3 +39,8 @@ pub fn split_made_input(text: &str) -> (&str, &str) {
     let (output, name) = text.rsplit_once('=').unwrap_or((text, text));
     (output.trim_end_matches('/'), name.trim_end_matches('/'))
 }
+
+/// Returns whether a path is `.`, in any spelling.
+pub fn is_current_dir(text: &str) -> bool {
+    text.starts_with('.') && text.split('/').all(|part| matches!(part, "" | "."))
+}

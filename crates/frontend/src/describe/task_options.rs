@@ -31,6 +31,8 @@ pub use environment::{PassedVariables, select_variables};
 pub struct TaskOptions {
     /// Input files and directories, as `PATH[=NAME]`.
     pub input: Vec<String>,
+    /// Patterns of paths that input directories and the output `.` leave out.
+    pub exclude_input: Vec<String>,
     /// Archives that are unpacked in the sandbox, as `PATH[=DIR]`.
     pub unpack: Vec<String>,
     /// The packed environment or image in which the tasks run.
@@ -246,6 +248,11 @@ impl TaskOptions {
             // Successors may read the storage, so they wait for the outcome.
             side_effects: self.side_effects || !self.output_to.is_empty(),
             excluded: self.exclude.clone(),
+            excluded_paths: self
+                .exclude_input
+                .iter()
+                .map(|pattern| relative_pattern(pattern))
+                .collect(),
             ..Template::default()
         }
     }
@@ -328,6 +335,14 @@ impl TaskOptions {
             preferred: self.prefer.clone(),
         }
     }
+}
+
+/// Lets an absolute pattern below the current directory begin there, as the paths of inputs do.
+fn relative_pattern(pattern: &str) -> String {
+    let here = crate::records::run_record::text_of(std::env::current_dir().unwrap_or_default());
+    pattern
+        .strip_prefix(&format!("{here}/"))
+        .map_or_else(|| pattern.to_owned(), |rest| format!("./{rest}"))
 }
 
 /// Returns a template as digests and keys see it. The default shell is no part of a task's identity,

@@ -4,21 +4,24 @@ use std::io;
 use std::path::{self, PathBuf};
 use std::sync::Arc;
 
-use muster_executor::glob::PathPattern;
+use muster_executor::glob::{ExcludedPaths, PathPattern};
 use muster_proto::os_text;
-use muster_proto::task::{Command, FileRef, InputKind, OutputLocation, OutputNeed, Template};
+use muster_proto::task::{
+    Command, FileRef, InputKind, OutputLocation, OutputNeed, Template, WHOLE_DIRECTORY,
+};
 
 use super::{
     CallError, InputSource, NewInput, NewOutput, NewTask, check_template, default_template,
     parse_command,
 };
+use crate::describe::ensemble::directory_files::list_current_dir;
 use crate::describe::ensemble::generated_files::parse_piece;
 use crate::describe::ensemble::made_inputs::find_rival;
 use crate::describe::ensemble::{split_input, strip_archive_extension};
 use crate::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use crate::describe::input_pattern::{is_input_pattern, matching_paths};
 use crate::describe::sandbox_name::sandbox_name_of;
-use crate::describe::sandbox_path::{is_pattern, local_path};
+use crate::describe::sandbox_path::{is_current_dir, is_pattern, local_path};
 use crate::describe::task_options::{TaskHosts, TaskOptions, default_category};
 use crate::describe::url_inputs::parse_url;
 use muster_proto::RelPath;
@@ -93,7 +96,7 @@ impl CheckedOptions {
             return use_files_in_place(task);
         }
         self.add_inputs(task)?;
-        expand_patterns(task)?;
+        expand_patterns(task, &ExcludedPaths::new(&self.template.excluded_paths))?;
         check_made_inputs(task)
     }
 
@@ -164,7 +167,12 @@ impl CheckedOptions {
             }));
         let dir = self.options.output_dir.as_deref();
         let dir = dir.map_or_else(PathBuf::new, local_path);
+        task.outputs
+            .retain(|output| !(self.options.in_place && is_current_dir(&output.name)));
         for output in &mut task.outputs {
+            if is_current_dir(&output.name) && output.location == OutputLocation::Master {
+                WHOLE_DIRECTORY.clone_into(&mut output.name);
+            }
             if output.need == OutputNeed::Required {
                 output.need = self.options.output_need();
             }
@@ -181,13 +189,16 @@ impl CheckedOptions {
 /// # Errors
 /// The path makes no valid name.
 pub fn input_name(path: &str) -> Result<String, CallError> {
+    if is_current_dir(path) {
+        return Ok(".".to_owned());
+    }
     let path = parse_url(path).map_or(path, |url| url.rsplit('/').next().unwrap_or(url));
     let name = sandbox_name_of(path).map_err(|error| CallError::invalid(error.to_string()))?;
     Ok(name.as_str().to_owned())
 }
 
 /// Replaces each input that is a pattern by its matches. A name that was given is their directory.
-fn expand_patterns(task: &mut NewTask) -> Result<(), CallError> {
+fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), CallError> {
     for input in std::mem::take(&mut task.inputs) {
         let text = match &input.source {
             InputSource::Path(path) if input.kind.is_none() => {
@@ -199,6 +210,15 @@ fn expand_patterns(task: &mut NewTask) -> Result<(), CallError> {
             | InputSource::Piece(..)
             | InputSource::Software(_) => String::new(),
         };
+        if is_current_dir(&text) && is_current_dir(&input.name) {
+            let entries = list_current_dir(excluded)?.into_iter();
+            task.inputs.extend(entries.map(|name| NewInput {
+                source: InputSource::Named(local_path(&name)),
+                name,
+                kind: None,
+            }));
+            continue;
+        }
         if !is_input_pattern(&text) || parse_url(&text).is_some() {
             task.inputs.push(input);
             continue;
@@ -211,7 +231,10 @@ fn expand_patterns(task: &mut NewTask) -> Result<(), CallError> {
         })?;
         // A name that was not given is the pattern, or its last part.
         let name_base = PathPattern::new(&input.name).base();
-        for (path, rest) in matches {
+        for (path, rest) in matches
+            .into_iter()
+            .filter(|(path, _)| !excluded.covers(path))
+        {
             let dir = if is_pattern(&input.name) {
                 &name_base
             } else {

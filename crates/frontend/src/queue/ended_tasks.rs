@@ -1,6 +1,6 @@
 //! Turns outcomes into the ended tasks that a program takes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -26,6 +26,8 @@ pub(super) struct OutcomeReceiver {
     streams_dir: PathBuf,
     /// The task whose output was last written to each path: its number, and the time of that.
     written: Mutex<HashMap<PathBuf, (u64, u64)>>,
+    /// The paths of which a warning has said that tasks share them.
+    shared: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl OutcomeReceiver {
@@ -33,6 +35,7 @@ impl OutcomeReceiver {
         OutcomeReceiver {
             streams_dir,
             written: Mutex::default(),
+            shared: Mutex::default(),
         }
     }
 
@@ -79,6 +82,7 @@ impl OutcomeReceiver {
                     }
                 }
             }
+            state.notes.add(record.number, outcome);
             let mut task = EndedTask::with_outcome(record, outcome, files);
             if let Some(producer) = client.find_diverged(outcome.task, &task.record.producers) {
                 task.error.get_or_insert(TaskError::InputUnreadable(format!(
@@ -94,6 +98,9 @@ impl OutcomeReceiver {
                 .reduce(|all, next| all + "; " + &next);
             ended.push(task);
         }
+        if !state.has_open_tasks() {
+            state.notes.summarize(false);
+        }
         Ok(ended)
     }
 
@@ -101,7 +108,9 @@ impl OutcomeReceiver {
     /// open at the same time.
     fn note_written(&self, task: &EndedTask) -> Option<String> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
         if written.len() > WRITTEN_MAX {
+            shared.clear();
             written.clear();
         }
         let (record, mut warning) = (&task.record, None);
@@ -114,6 +123,7 @@ impl OutcomeReceiver {
             let other = written.insert(path.clone(), (record.number, record.finished_ms));
             if let Some((other, _)) =
                 other.filter(|it| it.0 != record.number && it.1 > record.submitted_ms)
+                && shared.insert(path.clone())
             {
                 warning.get_or_insert_with(|| {
                     format!(
@@ -137,7 +147,10 @@ fn list_files(
     let names = declared.iter().map(|wanted| &wanted.name);
     let special = ran.dropped_names(DropReason::Special);
     let mut files = DownloadedFiles {
-        unmatched: names.filter(|name| is_pattern(name)).cloned().collect(),
+        unmatched: names
+            .filter(|name| is_pattern(name) && *name != muster_proto::task::WHOLE_DIRECTORY)
+            .cloned()
+            .collect(),
         left_out: special.map(ToString::to_string).collect(),
         stdout: written.stdout,
         stderr: written.stderr,

@@ -7,6 +7,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_executor::glob::ExcludedPaths;
 use muster_proto::limits::{PREDECESSORS_MAX, SANDBOX_FILES_MAX};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
@@ -112,6 +113,7 @@ impl QueueHandle {
         let credentials = issue_user_credentials(&parts.keys, program).map_err(CallError::Keys)?;
         let inputs = TaskInputs::new(&parts.scratch)?;
         let state = Arc::new(QueueState::default());
+        state.notes.set_program(program);
         // A master in this process is never away.
         let patience = parts
             .master
@@ -252,6 +254,9 @@ impl QueueHandle {
         }
         self.check_own_workers(&options.template().excluded)?;
         options.add_files(&mut task)?;
+        self.state
+            .notes
+            .expect(number, options, &task, self.is_private);
         super::site_data::find_inputs(self, &mut task)?;
         let mut template = Arc::clone(options.template());
         if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {
@@ -295,7 +300,8 @@ impl QueueHandle {
         let (files, local) = if task.inputs.is_empty() {
             (TaskBody::default(), Vec::new())
         } else {
-            self.inputs.add(task.inputs)?
+            self.inputs
+                .add(task.inputs, &ExcludedPaths::new(&template.excluded_paths))?
         };
         let buffers = buffers(&local);
         let body = TaskBody {

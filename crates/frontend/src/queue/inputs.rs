@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use muster_executor::glob::ExcludedPaths;
 use muster_proto::task::{FileRef, InputKind};
 use muster_proto::{Digest, os_text};
 use muster_store::{DiskHashCache, HashCache, Stamp};
@@ -90,8 +91,12 @@ impl QueueInputs {
     ///
     /// # Errors
     /// Something cannot be read, or it is too large.
-    pub fn add_directory(&mut self, path: &Path) -> io::Result<Vec<(String, QueueInput)>> {
-        let DirectoryFiles { separate, archived } = list_directory(path)?;
+    pub fn add_directory(
+        &mut self,
+        path: &Path,
+        excluded: &ExcludedPaths,
+    ) -> io::Result<Vec<(String, QueueInput)>> {
+        let DirectoryFiles { separate, archived } = list_directory(path, excluded)?;
         let mut inputs = Vec::new();
         for file in separate {
             let name = os_text::encode_except(&file.name, char::is_control).into_owned();

@@ -1,4 +1,4 @@
-//! Serves a queue at its master, with four concurrent loops over one client.
+//! Serves a queue at its master, with concurrent loops over one client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
@@ -19,6 +19,7 @@ use super::batches::{Templates, has_same_template, into_batches, unique_files};
 use super::ended_tasks::OutcomeReceiver;
 use super::legacy_keys::{Earlier, LegacyKeys};
 use super::live_output::LiveOutputReader;
+use super::notes::tell;
 use super::submission_log::SubmissionLog;
 use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
 use super::unsent_tasks::{UnsentTasks, WhenFull};
@@ -26,6 +27,7 @@ use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, TaskError,
 };
 use crate::describe::url_inputs::UrlInputs;
+use crate::receive::obstacles::{watch_blocked, watch_pools};
 use crate::records::signer::Signer;
 use crate::submit::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, InputGroups};
 use crate::submit::send_inputs::send_inputs;
@@ -83,7 +85,9 @@ impl QueueSession<'_> {
             ended = self.receive_outcomes() => ended,
             ended = self.acknowledge_outcomes() => ended,
             ended = self.read_live_output() => ended,
+            never = self.tell_obstacles() => match never {},
         };
+        self.state.notes.summarize(true);
         ended?;
         let released = ReleaseKeys {
             tasks: position.keys.released(self.state.taken_tasks()),
@@ -551,6 +555,16 @@ impl QueueSession<'_> {
             if !arrivals.taken.is_empty() {
                 self.state.wake_waiters();
             }
+        }
+    }
+
+    /// Says why tasks cannot start, as the commands do.
+    async fn tell_obstacles(&self) -> std::convert::Infallible {
+        let is_waiting = || self.state.has_open_tasks();
+        let name = |task| Some(format!("task {}", self.state.number_of(task)?));
+        tokio::select! {
+            never = watch_blocked(&self.client, &is_waiting, &name, tell) => never,
+            never = watch_pools(&self.client, &is_waiting, tell) => never,
         }
     }
 

@@ -42,6 +42,7 @@ pub struct QueueState {
     pub tasks_registered: Notify,
     /// Signals that outputs are to be copied while their tasks run.
     pub outputs_watched: Notify,
+    pub(super) notes: super::notes::QueueNotes,
 }
 
 /// A request of the program.
@@ -494,6 +495,11 @@ impl QueueState {
     /// Removes and returns what running tasks have written since the last call.
     pub fn take_written(&self) -> Vec<WrittenPart> {
         std::mem::take(&mut self.lock().written)
+    }
+
+    /// Returns whether any task of this process has no outcome yet.
+    pub(super) fn has_open_tasks(&self) -> bool {
+        !self.lock().tasks.is_empty()
     }
 
     /// Returns whether a task is submitted and has no outcome here.

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_executor::glob::ExcludedPaths;
 use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX};
 use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody};
 use muster_proto::{Digest, HERE, RelPath};
@@ -45,6 +46,7 @@ impl TaskInputs {
     pub fn add(
         &self,
         mut task_inputs: Vec<NewInput>,
+        excluded: &ExcludedPaths,
     ) -> Result<(TaskBody, Vec<QueueInput>), CallError> {
         for NewInput { source, .. } in &mut task_inputs {
             if let InputSource::Path(path) | InputSource::Software(path) = source
@@ -65,7 +67,7 @@ impl TaskInputs {
                     source: InputSource::Path(path) | InputSource::Named(path),
                     kind: None,
                     ..
-                } if path.is_dir() => add_directory(&mut inputs, path, name_of(&input)?)?,
+                } if path.is_dir() => add_directory(&mut inputs, path, name_of(&input)?, excluded)?,
                 NewInput {
                     source: InputSource::Software(_),
                     ..
@@ -164,8 +166,9 @@ fn add_directory(
     inputs: &mut QueueInputs,
     path: &Path,
     top: RelPath,
+    excluded: &ExcludedPaths,
 ) -> Result<Vec<(InputFile, Option<QueueInput>)>, CallError> {
-    let found = inputs.add_directory(path);
+    let found = inputs.add_directory(path, excluded);
     let found = found.map_err(|error| FileError::new(path, error))?;
     let named = found.into_iter().map(|(below, input)| {
         let name = match below.as_str() {

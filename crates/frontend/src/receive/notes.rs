@@ -4,8 +4,10 @@
 //! shows the notes at the end. The commands and Python's `map` differ only in their [`Syntax`].
 
 mod dropped_files;
+mod expected_environment;
 mod missing_program;
 mod related_files;
+mod sandbox_notice;
 mod unsent_files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +24,11 @@ use muster_proto::{TaskId, os_text};
 use crate::StreamContents;
 use crate::describe::sandbox_path::local_path;
 use dropped_files::DroppedFiles;
+pub use dropped_files::warn_of_discarded;
+pub use expected_environment::ExpectedEnvironment;
 pub use missing_program::MissingProgram;
 pub use related_files::{RelatedFiles, relative_words};
+pub use sandbox_notice::SandboxNotice;
 use unsent_files::{UnsentFiles, complaints};
 
 /// What a front end knows of a task that has ended.
@@ -65,6 +70,7 @@ pub struct RunNotes {
     killed: Occurrences,
     /// Whether a task has failed for another cause than a missing program.
     has_failure: bool,
+    has_sandboxes: bool,
 }
 
 /// The number of tasks with something in common, and some names that belong to it.
@@ -101,6 +107,7 @@ impl RunNotes {
         let printed = complaints(&ran.stdout.tail);
         self.unsent.add(ran, &(printed + &stderr), task);
         self.dropped.add(ran);
+        self.has_sandboxes |= task.directory().is_some();
         let has_started = ran.measured.wall.0 > 0;
         if has_started && task.prefers_bash() && !ran.ran_in_bash {
             self.without_bash.add([ran.worker.clone()]);
@@ -153,7 +160,17 @@ impl RunNotes {
     /// Returns the notes that may mean a wrong result. Even a quiet command prints them.
     pub fn warnings(&self) -> Vec<String> {
         let programs = self.missing_programs.iter().map(|(name, workers)| {
-            let advice = missing_program::advice(name);
+            let mut advice = missing_program::advice(name);
+            if advice.is_empty()
+                && self.has_sandboxes
+                && name.contains('/')
+                && !name.starts_with('/')
+            {
+                advice = format!(
+                    " A task's sandbox has only the files that were sent: use {}",
+                    self.syntax.recipes()
+                );
+            }
             let (name, tasks) = (shown(name), workers.tasks());
             let numbers = match &Vec::from_iter(workers.numbers.ranges())[..] {
                 [] => String::new(),
@@ -227,6 +244,14 @@ impl Syntax {
         match self {
             Syntax::CommandLine => "--in-place",
             Syntax::Python => "in_place=True",
+        }
+    }
+
+    /// Returns the two ways to run tasks without naming their files.
+    pub(crate) fn recipes(self) -> &'static str {
+        match self {
+            Syntax::CommandLine => "--in-place, or --input . --output .",
+            Syntax::Python => r#"in_place=True, or input=".", output=".""#,
         }
     }
 

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_proto::{Digest, TaskId};
@@ -89,6 +89,8 @@ pub struct ResultNotes {
     pub apart: Vec<RenamedResult>,
     /// The number of files that results of programs or other computers have replaced, and the first.
     pub replaced: (usize, Vec<PathBuf>),
+    /// The number of results of `--output .` whose name another task had taken, and the first.
+    pub set_aside: Option<(u64, RenamedResult)>,
     /// Results that could not be placed.
     pub unplaced: Vec<UnplacedResult>,
     /// Sockets, pipes, devices, and links that lead out of a task's directory.
@@ -178,6 +180,42 @@ impl ResultPlaces {
     /// Removes and returns the paths of a task's results.
     pub fn take_files(&self, task: TaskId) -> Vec<PlacedFile> {
         self.lock().files.remove(&task).unwrap_or_default()
+    }
+
+    /// Moves the results of a task that have lost their names to other tasks below `dir`. With
+    /// `--output .` these are mostly by-products, such as `Rplots.pdf`. One that cannot be moved stays.
+    pub(crate) fn set_aside(&self, task: TaskId, dir: &Path) {
+        let Placed { notes, files, .. } = &mut *self.lock();
+        notes.apart.retain(|result| {
+            if result.task != task || !matches!(result.reason, ApartReason::SameName(_)) {
+                return true;
+            }
+            let names = result
+                .path
+                .components()
+                .filter(|part| matches!(part, Component::Normal(_)));
+            let path = dir.join(PathBuf::from_iter(names));
+            if move_file(&result.path, &path).is_err() {
+                return true;
+            }
+            files
+                .entry(task)
+                .or_default()
+                .retain(|file| file.path != result.path);
+            notes
+                .set_aside
+                .get_or_insert_with(|| {
+                    (
+                        0,
+                        RenamedResult {
+                            path,
+                            ..result.clone()
+                        },
+                    )
+                })
+                .0 += 1;
+            false
+        });
     }
 
     /// Notes a directory that a task has returned. Its digest is 0.
@@ -400,6 +438,16 @@ pub fn file_system_time(dir: &Path) -> FileTime {
 /// Returns whether the time of a file is after one in milliseconds since 1970.
 pub fn is_after(time: FileTime, ms: u64) -> bool {
     time.0 * 1_000 + time.1 / 1_000_000 > ms as i64
+}
+
+/// Moves a file, also to another file system.
+fn move_file(from: &Path, to: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(to.parent().unwrap_or(to))?;
+    std::fs::rename(from, to).or_else(|_| {
+        std::fs::copy(from, to)?;
+        File::open(to)?.sync_all()?;
+        std::fs::remove_file(from)
+    })
 }
 
 fn name_apart(name: &[u8], task: TaskId) -> Vec<u8> {

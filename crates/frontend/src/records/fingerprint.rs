@@ -9,6 +9,7 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use muster_executor::glob::is_tool_directory;
 use muster_proto::{Digest, os_text};
 use serde::{Deserialize, Serialize};
 
@@ -108,7 +109,11 @@ pub struct FilesBelow {
 
 /// Lists the files below a directory, those at the top first. It skips what git and Python keep for
 /// themselves, and does not enter links to directories.
-pub fn files_below(directory: &Path, entries_max: usize) -> FilesBelow {
+pub fn files_below(
+    directory: &Path,
+    entries_max: usize,
+    is_excluded: &dyn Fn(&str) -> bool,
+) -> FilesBelow {
     let (mut below, mut count) = (FilesBelow::default(), 0);
     let mut open = std::collections::VecDeque::from([(directory.to_owned(), String::new())]);
     while let Some((directory, prefix)) = open.pop_front() {
@@ -120,11 +125,14 @@ pub fn files_below(directory: &Path, entries_max: usize) -> FilesBelow {
             }
             let name = entry.file_name();
             let path = format!("{prefix}{}", os_text::encode(name.as_encoded_bytes()));
+            if is_excluded(&path) {
+                continue;
+            }
             if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 below
                     .files
                     .extend(fs::metadata(entry.path()).map(|found| (path, found)));
-            } else if name != ".git" && name != "__pycache__" {
+            } else if !name.to_str().is_some_and(is_tool_directory) {
                 open.push_back((entry.path(), path + "/"));
             }
         }

@@ -100,6 +100,12 @@ pub struct SubmitDescription {
     /// Whether it is a retry of tasks that this computer has not submitted.
     #[serde(default)]
     pub is_foreign_retry: bool,
+    /// Whether it has `--output .`.
+    #[serde(default)]
+    pub returns_whole_directory: bool,
+    /// The environment that was active, and that its tasks may lack.
+    #[serde(default)]
+    pub environment: crate::receive::notes::ExpectedEnvironment,
 }
 
 /// The outputs of a submit that have wildcards. They may have placeholders too.

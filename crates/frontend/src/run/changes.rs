@@ -205,8 +205,12 @@ impl<'a> Comparison<'a> {
                 .iter()
                 .filter(|run| run.start.is_in_place && run.ended_ms > ended_ms),
         );
-        for (path, found) in
-            fingerprint::files_below(&self.start.locate(""), fingerprint::NAMED_ENTRIES_MAX).files
+        for (path, found) in fingerprint::files_below(
+            &self.start.locate(""),
+            fingerprint::NAMED_ENTRIES_MAX,
+            &|_| false,
+        )
+        .files
         {
             let time = (found.mtime(), found.mtime_nsec());
             let is_known = || {

@@ -23,7 +23,7 @@ use crate::connect::client::write_files::path_of;
 use crate::describe::ensemble::EnsembleTask;
 use crate::receive::destinations::Destinations;
 use crate::receive::download::download;
-use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+use crate::receive::result_places::{PlacedFile, ResultPlaces, UnplacedResult};
 use crate::records::dirs;
 use crate::records::run_record::{KeptOutputs, text_of};
 use crate::submit::submit_ensemble::join_blocking;
@@ -36,6 +36,7 @@ pub(super) struct Delivery<'a> {
     client: &'a Client,
     places: Arc<ResultPlaces>,
     streams_dir: PathBuf,
+    started_ms: u64,
     origins: Origins,
     /// A blocking thread has it while it looks at files.
     recorder: Arc<Mutex<EndRecorder>>,
@@ -68,6 +69,7 @@ impl<'a> Delivery<'a> {
             origins: Origins::new(policy.output_dir.clone()),
             recorder: Arc::new(Mutex::new(EndRecorder::open(client.master_id())?)),
             places: Arc::new(places),
+            started_ms: wall_ms(),
             received: TaskSet::default(),
             unplaced: UnplacedResults::default(),
             policy,
@@ -140,7 +142,7 @@ impl<'a> Delivery<'a> {
                 listed: listed.get(&id),
                 submit: None,
             };
-            let files = self.places.take_files(id);
+            let files = self.take_files(&task, &mut recorder)?;
             if self.policy.master_use == MasterUse::Shared && self.unplaced.tasks.contains(id) {
                 left.extend(client.identify(id));
             } else {
@@ -168,6 +170,33 @@ impl<'a> Delivery<'a> {
         }
         client.mark_delivered(&acknowledged).await?;
         Ok(acknowledged.len())
+    }
+
+    /// Returns the files that were placed for a task.
+    fn take_files(
+        &self,
+        task: &DeliveredTask<'_>,
+        recorder: &mut EndRecorder,
+    ) -> Result<Vec<PlacedFile>, CommandError> {
+        let id = task.outcome.task;
+        let is_whole = match &task.row {
+            Some(row) => row.ensemble.returns_whole_directory(),
+            None => recorder
+                .records
+                .description(self.client, id)
+                .is_some_and(|(_, submit)| submit.returns_whole_directory),
+        };
+        if is_whole {
+            self.places.set_aside(id, &self.aside_dir()?);
+        }
+        Ok(self.places.take_files(id))
+    }
+
+    /// Returns the directory for results that cannot have their places.
+    fn aside_dir(&self) -> Result<PathBuf, CommandError> {
+        Ok(dirs::data()?
+            .join("results")
+            .join(self.started_ms.to_string()))
     }
 
     /// Finds where the outputs go, and asks the master about tasks that this command does not know.
@@ -251,10 +280,8 @@ impl<'a> Delivery<'a> {
     }
 
     async fn download_aside(&mut self, result: &UnplacedResult) -> Result<PathBuf, CommandError> {
-        let dir = self
-            .unplaced
-            .dir
-            .get_or_insert(dirs::data()?.join("results").join(wall_ms().to_string()));
+        let dir = self.aside_dir()?;
+        self.unplaced.dir = Some(dir.clone());
         let (dir, places) = (
             dir.join(result.task.to_string()),
             Arc::new(ResultPlaces::default()),

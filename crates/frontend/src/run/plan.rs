@@ -8,6 +8,8 @@ use muster_proto::diagnostic::CommandError;
 use super::adoption::Adoption;
 use crate::describe::arguments::PlaceholderText;
 use crate::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
+use crate::describe::sandbox_path::is_current_dir;
+use crate::receive::notes::ExpectedEnvironment;
 use crate::records::left_results::LeftResults;
 use crate::records::run_record::RunStart;
 use crate::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
@@ -66,6 +68,16 @@ impl RunPlan {
             prefers_bash: ensemble.prefers_bash(),
             files: Some(start.directory.clone()).zip(files.flatten()),
             is_foreign_retry: false,
+            returns_whole_directory: ensemble.returns_whole_directory(),
+            environment: if start.master.is_empty() {
+                ExpectedEnvironment::default()
+            } else {
+                ExpectedEnvironment::of(
+                    &spec.settings,
+                    spec.options.software.is_some(),
+                    &ensemble.command_of(0),
+                )
+            },
         });
         Ok(RunPlan {
             identities: TaskIdentities::new(spec, &ensemble),
@@ -107,6 +119,23 @@ impl RunPlan {
                 open.iter().map(|open| open.task),
             ))
         })
+    }
+
+    /// Says what the sandboxes get of the current directory.
+    pub fn sandbox_notice(&self, spec: &EnsembleSpec) -> Option<String> {
+        let results = (0..self.ensemble.task_count().min(RECORDED_FILES_MAX as u64))
+            .filter(|_| self.has_output_dir);
+        let results = results
+            .map(|at| self.ensemble.fill(&self.output_dir, at))
+            .filter(|dir| !is_current_dir(dir));
+        let own = self
+            .start
+            .own_files
+            .iter()
+            .chain(spec.argument_files())
+            .cloned();
+        self.ensemble
+            .sandbox_notice(&Vec::from_iter(own.chain(results)))
     }
 
     /// Returns the number of its tasks that no master has yet.

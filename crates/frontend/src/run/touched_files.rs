@@ -142,7 +142,7 @@ impl TouchFinder {
             match start.locate(&path).metadata() {
                 Ok(found) if found.is_dir() => {
                     for (name, found) in
-                        fingerprint::files_below(&start.locate(&path), usize::MAX).files
+                        fingerprint::files_below(&start.locate(&path), usize::MAX, &|_| false).files
                     {
                         self.add_once(search, fingerprint::join(&path, &name), &found);
                     }

@@ -206,15 +206,19 @@ impl View {
             [
                 record.task.0.to_string(),
                 place_of(record),
-                why,
-                record.last_error_line().to_owned(),
+                record
+                    .retried_as
+                    .map_or(why, |retry| format!("retried as {retry}")),
+                record.shown_command().join(" "),
+                record.error_message(),
             ]
         });
         let columns = [
             ("task", Length(8)),
             ("where", Length(18)),
             ("why", Length(24)),
-            ("last line", Min(20)),
+            ("command", Min(12)),
+            ("error message", Min(20)),
         ];
         self.draw_table(frame, area, columns, rows.collect());
     }

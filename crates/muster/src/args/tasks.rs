@@ -105,9 +105,15 @@ pub struct TaskArgs {
         help_heading = "Sources of arguments"
     )]
     arguments_per_task: Option<u16>,
-    /// Input file or directory, optionally under another name; a quoted pattern such as 'nt.*' names several
+    /// Input file or directory, optionally under another name; a quoted pattern such as 'nt.*' names several, and . sends this directory
     #[arg(long = "input", value_name = "PATH[=NAME]", value_parser = os_text_parser(), help_heading = "Files")]
     inputs: Vec<String>,
+    /// Leave matching paths out of input directories and out of `--output .`; may be repeated
+    ///
+    /// A pattern without a slash, such as .git or '*.tmp', matches at any depth. One with a slash, such as ./data or
+    /// data/raw, begins at the current directory. A file or directory that the command or --input names is still sent.
+    #[arg(long, value_name = "PATTERN", value_parser = os_text_parser(), help_heading = "Files")]
+    exclude_input: Vec<String>,
     /// Input archive, tar or tar.gz, that is unpacked into a directory [default: its name without .tar]
     #[arg(long, value_name = "PATH[=DIR]", value_parser = os_text_parser(), help_heading = "Files")]
     unpack: Vec<String>,
@@ -127,7 +133,7 @@ pub struct TaskArgs {
         help_heading = "Files"
     )]
     piece: Vec<String>,
-    /// Output file or directory that the task writes; * ? [] match several, ** any directories
+    /// Output file or directory that the task writes; * ? [] match several, ** any directories, and . every new or changed file
     #[arg(long = "output", value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     outputs: Vec<String>,
     /// Output file that is returned only if the task succeeds
@@ -178,8 +184,8 @@ pub struct TaskArgs {
     gpus: RowValue<GpuAmount>,
     /// Amount of a counted resource that each task occupies, such as a licence; may be repeated
     ///
-    /// `muster worker --resource` gives it to a worker, `muster master --resource` to the whole project. Workers on this
-    /// host for this command alone take every task.
+    /// `muster worker --resource` gives it to a worker, `muster master --resource` to the whole project. A local run
+    /// (without --on) ignores this option.
     #[arg(long, value_name = "NAME=N", value_parser = parse_resource, help_heading = "Resources")]
     resource: Vec<(String, u32)>,
     /// How much each task gets: what these options say (fixed); or what others of its category have used, the most of them (max),
@@ -206,8 +212,8 @@ pub struct TaskArgs {
     /// Minimum time between the starts of two tasks
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     delay: Option<Span>,
-    /// Run only on workers with this feature, given to them by `muster worker --feature`; may be repeated. Workers on this
-    /// host for this command alone take every task
+    /// Run only on workers with this feature, given to them by `muster worker --feature`; may be repeated. A local run
+    /// (without --on) ignores this option
     #[arg(long = "feature", value_name = "NAME", value_parser = parse_name, help_heading = "Scheduling")]
     features: Vec<String>,
     /// Keep the directories of failed tasks for this time, for `muster shell`
@@ -365,6 +371,7 @@ impl TaskArgs {
     fn options(&self) -> TaskOptions {
         TaskOptions {
             input: self.inputs.clone(),
+            exclude_input: self.exclude_input.clone(),
             unpack: self.unpack.clone(),
             software: self.software.clone(),
             url: self.url.clone(),
@@ -466,7 +473,7 @@ mod tests {
     #[test]
     fn the_libraries_read_each_option_as_the_command_line_does() {
         let lines = [
-            "input=a=b unpack=c software=d url=e=file:///f piece=g:1-2 output=h output-on-success=i \
+            "input=a=b exclude-input=z unpack=c software=d url=e=file:///f piece=g:1-2 output=h output-on-success=i \
              output-on-failure=j output-at-site=k output-to=m=nd:r/m checkpoint=l checkpoint-every=1h allow-unchanged cores=0.5 memory=4096 \
              disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
              feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \

@@ -32,6 +32,7 @@ use crate::task_list::TaskFilter;
 
 /// Print what a task has written so far, or all of it when it has ended
 ///
+/// If the task has failed, its standard error is printed too, to standard error.
 /// After its result was delivered, the record on this computer has the last 64 KiB of each stream.
 #[derive(Args, Debug)]
 pub struct LogsArgs {
@@ -115,7 +116,8 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Prints what the record of a run has of a task's stream, from byte `from` on.
+/// Prints what the record of a run has of a task's stream, from byte `from` on. The standard error
+/// of a failed task follows its standard output.
 fn print_recorded(
     task: TaskId,
     source: &OutputSource,
@@ -143,6 +145,7 @@ fn print_recorded(
              was removed to make room for later tasks"
         )));
     };
+    let errors = Some(&kept[1]).filter(|_| stream == 0 && end.failure.is_some());
     let (kept, written) = (&kept[stream], place.written[stream]);
     let start = written - kept.len() as u64;
     if start > from {
@@ -155,8 +158,10 @@ fn print_recorded(
     print(
         kept.get(from.saturating_sub(start) as usize..)
             .unwrap_or_default(),
-    )
-    .map(drop)
+    )?;
+    errors.map_or(Ok(()), |bytes| {
+        Ok(io::stderr().write_all(bytes).map_err(stdout_error)?)
+    })
 }
 
 fn not_one(text: &str) -> BadSelector {
@@ -284,14 +289,13 @@ impl Reader<'_> {
                 self.source_name()
             )));
         };
-        match written {
-            CompleteOutput::Inline(bytes) => {
-                let new = usize::try_from(self.from).ok();
-                let new = new.and_then(|from| bytes.get(from..)).unwrap_or_default();
-                Ok(io::stdout().lock().write_all(new).map_err(stdout_error)?)
-            }
-            CompleteOutput::File(file) => self.print_file(file).await,
+        self.print_complete(written, self.from, io::stdout())
+            .await?;
+        if ran.result.is_err() && self.source == OutputSource::Stdout {
+            self.print_complete(CompleteOutput::of(&ran.stderr), 0, io::stderr())
+                .await?;
         }
+        Ok(())
     }
 
     async fn outcome(&mut self) -> Result<Option<Outcome>, CommandError> {
@@ -308,16 +312,9 @@ impl Reader<'_> {
     }
 
     fn complete_output<'r>(&self, ran: &'r RunResult) -> Option<CompleteOutput<'r>> {
-        let stream = |stream: &'r CapturedStream| match stream.file {
-            None => CompleteOutput::Inline(&stream.tail),
-            Some(digest) => CompleteOutput::File(FileRef {
-                digest,
-                bytes: stream.bytes,
-            }),
-        };
         match &self.source {
-            OutputSource::Stdout => Some(stream(&ran.stdout)),
-            OutputSource::Stderr => Some(stream(&ran.stderr)),
+            OutputSource::Stdout => Some(CompleteOutput::of(&ran.stdout)),
+            OutputSource::Stderr => Some(CompleteOutput::of(&ran.stderr)),
             OutputSource::File(name) => {
                 let output = ran.outputs.iter().find(|output| output.name == *name);
                 output.map(|output| CompleteOutput::File(output.file))
@@ -325,8 +322,23 @@ impl Reader<'_> {
         }
     }
 
-    /// Fetches a file from the master and prints its new bytes.
-    async fn print_file(&self, file: FileRef) -> Result<(), CommandError> {
+    /// Prints an output from byte `from` on. A long one is fetched from the master.
+    async fn print_complete(
+        &self,
+        output: CompleteOutput<'_>,
+        from: u64,
+        mut out: impl Write,
+    ) -> Result<(), CommandError> {
+        let file = match output {
+            CompleteOutput::File(file) => file,
+            CompleteOutput::Inline(bytes) => {
+                let new = bytes.get(from as usize..).unwrap_or_default();
+                return Ok(out
+                    .write_all(new)
+                    .and_then(|()| out.flush())
+                    .map_err(stdout_error)?);
+            }
+        };
         let scratch = command_scratch(Cleanup::Remove)?;
         let name =
             RelPath::new("written").map_err(|error| stdout_error(io::Error::other(error)))?;
@@ -338,11 +350,11 @@ impl Reader<'_> {
         };
         self.client.get_files(scratch.path(), &[target]).await?;
         let opened = File::open(&path).and_then(|mut file| {
-            file.seek(SeekFrom::Start(self.from))?;
+            file.seek(SeekFrom::Start(from))?;
             Ok(file)
         });
         let mut file = opened.map_err(|source| FileError::new(&path, source))?;
-        io::copy(&mut file, &mut io::stdout().lock()).map_err(stdout_error)?;
+        io::copy(&mut file, &mut out).map_err(stdout_error)?;
         Ok(())
     }
 
@@ -390,6 +402,19 @@ enum CompleteOutput<'a> {
     Inline(&'a [u8]),
     /// In a file at the master.
     File(FileRef),
+}
+
+impl CompleteOutput<'_> {
+    fn of(stream: &CapturedStream) -> CompleteOutput<'_> {
+        stream
+            .file
+            .map_or(CompleteOutput::Inline(&stream.tail), |digest| {
+                CompleteOutput::File(FileRef {
+                    digest,
+                    bytes: stream.bytes,
+                })
+            })
+    }
 }
 
 /// Time between reads of a running task.

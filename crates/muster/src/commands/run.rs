@@ -23,6 +23,7 @@ use muster_frontend::records::run_record::RunStart;
 use muster_frontend::run::{KeptTasks, Run, RunPlan, RunPolicy, table_digest};
 use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::earlier_work::Resumed;
 use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
 use muster_transport::clock::Clock;
@@ -34,8 +35,8 @@ use crate::args::{
 };
 use crate::output::{
     PrintStyle, ProgressPrinter, RunPrinter, StreamFormat, Streams, UnreadPipe,
-    hint_at_expanded_input, print_warnings, report_kept, report_nothing_to_run, run_on_done,
-    warn_of_variables, write_page,
+    hint_at_expanded_input, print_note, print_warnings, report_kept, report_nothing_to_run,
+    run_on_done, warn_of_late_option, warn_of_variables, write_page,
 };
 use crate::runtime::{Interrupt, runtime};
 use failure_limit::{AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt};
@@ -160,6 +161,11 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         }
         return Ok(report_kept(&kept, ExitCode::Success));
     }
+    if !args.quiet
+        && let Some(notice) = plan.sandbox_notice(&spec)
+    {
+        print_note(&notice);
+    }
     if args.shuf {
         plan.ensemble_mut().shuffle();
     }
@@ -253,6 +259,20 @@ fn print_summary(args: &RunArgs, end: Completion, printer: &RunPrinter) {
         }
     };
     eprintln!("{stopped}{}", tally.summary(elapsed));
+    if end == Completion::Interrupted {
+        eprintln!(" to continue: {}", resuming_command(args));
+    }
+}
+
+/// Returns this command line, with `--resume` unless it has such an option.
+fn resuming_command(args: &RunArgs) -> String {
+    let mut words =
+        Vec::from_iter(std::env::args_os().map(|word| word.to_string_lossy().into_owned()));
+    if args.planning.resumed() == Resumed::Nothing {
+        let at = words.iter().position(|word| word == "run").unwrap_or(0);
+        words.insert(at + 1, "--resume".to_owned());
+    }
+    crate::output::shell_quote(&words)
 }
 
 impl From<RunArgs> for SubmitArgs {
@@ -323,6 +343,7 @@ impl RunArgs {
         );
         plan.start.table =
             (self.tasks.has_table() && !self.is_embedded()).then(|| table_digest(&plan.ensemble));
+        print_warnings(warn_of_late_option::<RunArgs>(spec));
         print_warnings(plan.ensemble.take_warnings());
         print_warnings(warn_of_variables(spec, &plan.ensemble).filter(|_| !self.is_embedded()));
         plan.ensemble.check_places(&plan.output_dir)?;

@@ -14,8 +14,8 @@ use serde_json::json;
 
 use crate::args::{RECONNECT_TIMEOUT, format_ranges};
 use crate::output::{
-    UnreadPipe, hint_at_expanded_input, print_warnings, report_kept, report_nothing_to_run,
-    stdout_error, warn_of_excluded, warn_of_variables,
+    UnreadPipe, hint_at_expanded_input, print_note, print_warnings, report_kept,
+    report_nothing_to_run, stdout_error, warn_of_excluded, warn_of_late_option, warn_of_variables,
 };
 use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
@@ -32,6 +32,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         .or_else(|error| planning.dry_run.then(String::new).ok_or(error))?;
     let context = args.context(&spec, &args.master, &name)?;
     let mut plan = args.plan(&spec, &name)?;
+    print_warnings(warn_of_late_option::<SubmitArgs>(&spec));
     print_warnings(plan.ensemble.take_warnings());
     print_warnings(warn_of_variables(&spec, &plan.ensemble));
     plan.ensemble_mut().wait_for(
@@ -52,6 +53,11 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     }
     if has_tasks && plan.ensemble.task_count() == 0 {
         report_nothing_to_run(&kept);
+    } else if has_tasks
+        && !args.receive.json
+        && let Some(notice) = plan.sandbox_notice(&spec)
+    {
+        print_note(&notice);
     }
     let (related, hint) = (
         plan.ensemble.related_files(),

@@ -163,7 +163,7 @@ fn write(text: &str) {
 fn erase(lines: usize) -> String {
     match lines {
         0 => String::new(),
-        lines => format!("\x1b[{lines}A\x1b[J"),
+        lines => format!("\r\x1b[{lines}A\x1b[J"),
     }
 }
 
@@ -171,7 +171,7 @@ fn erase(lines: usize) -> String {
 fn redraw(drawn: usize, lines: &[String]) -> String {
     let up = match drawn {
         0 => String::new(),
-        lines => format!("\x1b[{lines}A"),
+        lines => format!("\r\x1b[{lines}A"),
     };
     let lines: String = lines.iter().map(|line| format!("{line}\x1b[K\n")).collect();
     format!("{up}{lines}\x1b[J")
@@ -181,7 +181,8 @@ fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let name_width = tally.sites().map(|(name, _)| name.chars().count()).max();
     let name_width = name_width.unwrap_or(0).clamp(3, 20);
-    for (name, site) in tally.sites().take(SITES_SHOWN_MAX) {
+    let has_several = tally.sites().count() > 1;
+    for (name, site) in tally.sites().filter(|_| has_several).take(SITES_SHOWN_MAX) {
         let known = site.done + site.running;
         let bar = bar(site.done, known);
         lines.push(format!(
@@ -190,9 +191,13 @@ fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
             site.done
         ));
     }
+    let name = if has_several {
+        format!("{:name_width$}  ", "all")
+    } else {
+        String::new()
+    };
     lines.push(format!(
-        " {:name_width$}  {}  {}",
-        "all",
+        " {name}{}  {}",
         bar(tally.done(), tally.total),
         totals(tally, elapsed)
     ));
@@ -223,7 +228,9 @@ fn totals(tally: &Tally, elapsed: Span) -> String {
         let left = (tally.total - done) as f64 / rate;
         text += &format!("  {} left", format_remaining(left));
     }
-    text + &format!("  failed {}", tally.failed)
+    let (running, has_others) = tally.running;
+    let scope = if has_others { " in the project" } else { "" };
+    text + &format!("  failed {}  {running} running{scope}", tally.failed)
 }
 
 /// Formats a remaining time.

@@ -50,6 +50,18 @@ pub fn describe_unplaced(kept: &UnplacedResults, can_resume: bool) -> String {
     text
 }
 
+/// Describes the results of `--output .` that had the same name as another task's.
+pub fn describe_set_aside(notes: &ResultNotes) -> Option<String> {
+    let (count, first) = notes.set_aside.as_ref()?;
+    Some(format!(
+        "several tasks wrote {}, and this directory has only the first task's file. Kept elsewhere: \
+         {}, such as {}. If these are results, add --output-dir 'run{{#}}'",
+        shown(&first.wanted),
+        counted(count, "file"),
+        shown(&first.path)
+    ))
+}
+
 /// Describes the other notes, a line for each kind.
 pub fn describe_notes(notes: &ResultNotes) -> String {
     let mut text = String::new();

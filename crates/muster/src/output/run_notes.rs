@@ -8,6 +8,11 @@ use muster_proto::os_text;
 use muster_report::escape::escape_control;
 use rustix::fs::FileType;
 
+/// Prints a line to standard error.
+pub fn print_note(note: &str) {
+    eprintln!(" {note}");
+}
+
 /// Prints warnings to standard error.
 pub fn print_warnings(warnings: impl IntoIterator<Item = String>) {
     for warning in warnings {
@@ -28,6 +33,37 @@ pub fn hint_at_expanded_input(spec: &EnsembleSpec, ensemble: &Ensemble) -> Optio
              a pattern of --input, put the pattern in quotes"
         )
     })
+}
+
+/// Returns a warning if an option of this command stands among the arguments of the tasks.
+pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<String> {
+    let command = std::cell::LazyCell::new(|| Options::augment_args(clap::Command::new("muster")));
+    let is_option = |word: &&String| {
+        let name = word.split('=').next().unwrap_or(word);
+        match name.strip_prefix("--") {
+            Some(long) => command
+                .get_arguments()
+                .any(|option| option.get_long() == Some(long)),
+            None => name.strip_prefix('-').is_some_and(|short| {
+                let short = short
+                    .trim_end_matches(|digit: char| digit.is_ascii_digit())
+                    .parse::<char>();
+                short.is_ok_and(|short| {
+                    command
+                        .get_arguments()
+                        .any(|option| option.get_short() == Some(short))
+                })
+            }),
+        }
+    };
+    let word = spec
+        .command
+        .iter()
+        .skip_while(|word| !word.starts_with(":::"))
+        .find(is_option)?;
+    Some(format!(
+        "{word} follows :::, so it is an argument for a task; Muster's options go before the command"
+    ))
 }
 
 /// Returns a warning if a line for other hosts uses a variable of this process that tasks do not get.

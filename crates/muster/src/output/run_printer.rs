@@ -5,12 +5,13 @@ use std::io::{self, IsTerminal as _, Write as _};
 
 use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
 use muster_frontend::receive::download::TaskStreams;
-use muster_frontend::receive::notes::RunNotes;
+use muster_frontend::receive::notes::{RunNotes, Syntax, warn_of_discarded};
+use muster_frontend::records::submitted_tasks::SubmitDescription;
 use muster_frontend::run::{DeliveredTask, RunEvent, RunObserver, RunPlan, RunReport};
 use muster_frontend::{StreamContents, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::outcome::OutcomeKind;
+use muster_proto::outcome::{OutcomeKind, RunResult};
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_report::escape::escape_control;
 use muster_store::Durability;
@@ -19,7 +20,7 @@ use serde_json::json;
 
 use super::outcome_json::outcome_json;
 use super::print::store_printed;
-use super::result_notes::{describe_notes, describe_unplaced};
+use super::result_notes::{describe_notes, describe_set_aside, describe_unplaced};
 use super::streams::TaggedStreams;
 use super::unmatched_patterns::UnmatchedPatterns;
 use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote, stdout_error};
@@ -63,6 +64,10 @@ pub struct RunPrinter {
     patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
     /// The unsuccessful tasks whose retries are awaited, and those retries.
     superseded: [TaskSet; 2],
+    /// The description of this command's own submit.
+    own: Option<SubmitDescription>,
+    /// Whether the warnings about discarded files and another environment were printed.
+    has_warned: [bool; 2],
     /// Whether something else than a task has failed.
     has_fault: bool,
     /// The last byte that was printed since the last flush.
@@ -83,6 +88,8 @@ impl RunPrinter {
             watched: TaskSet::default(),
             patterns: BTreeMap::new(),
             superseded: Default::default(),
+            own: None,
+            has_warned: [false; 2],
             has_fault: false,
             last_byte: None,
             tally,
@@ -94,6 +101,7 @@ impl RunPrinter {
 
     /// Expects the tasks of a plan.
     pub fn expect(&mut self, plan: &RunPlan) {
+        self.own.clone_from(&plan.start.description);
         self.tally.total = plan.ensemble.task_count();
         self.patterns.extend(
             plan.start
@@ -140,6 +148,7 @@ impl RunPrinter {
         }
         self.patterns.values().for_each(UnmatchedPatterns::warn);
         print_warnings(self.notes.warnings());
+        print_warnings(describe_set_aside(&report.notes));
         if !is_quiet {
             self.notes
                 .summary()
@@ -266,12 +275,32 @@ impl RunPrinter {
         let (OutcomeKind::Ran { ran, .. }, false) = (&outcome.kind, is_silent) else {
             return false;
         };
+        self.warn_at_once(task, ran);
         self.notes
             .add_logs(ran, || task.output_dir.to_owned(), task.facts());
         let missing = self.notes.add(ran, &written.stderr, task.facts());
         missing
             .inspect(|missing| self.notes.name_task(missing, outcome.task))
             .is_some_and(|missing| missing.is_whole_failure)
+    }
+
+    /// Warns of what will spoil all further tasks too, while the user can still stop them.
+    fn warn_at_once(&mut self, task: &DeliveredTask<'_>, ran: &RunResult) {
+        let submit = task.submit.map(|(_, submit)| submit).or(self.own.as_ref());
+        let warnings = [
+            warn_of_discarded(
+                ran,
+                Syntax::CommandLine,
+                submit.is_some_and(|submit| submit.returns_whole_directory),
+            ),
+            submit.and_then(|submit| submit.environment.compare(ran, Syntax::CommandLine)),
+        ];
+        for (warning, has_warned) in warnings.into_iter().zip(&mut self.has_warned) {
+            if warning.is_some() && !std::mem::replace(has_warned, true) {
+                self.progress.clear();
+                print_warnings(warning);
+            }
+        }
     }
 
     fn format_streams(

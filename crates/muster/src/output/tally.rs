@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use muster_frontend::receive::failure_reports::FailureReports;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::text::explanation_text::describe_named_loss;
 use muster_proto::text::quantity::counted;
@@ -9,7 +10,7 @@ use muster_proto::wire::{LinkStatus, StatusReply};
 use muster_proto::{Role, Span, TaskId};
 use muster_report::escape::escape_control;
 
-use crate::output::{FailureReports, MissingPart};
+use crate::output::MissingPart;
 
 /// The outcomes so far.
 #[derive(Debug)]
@@ -30,6 +31,8 @@ pub struct Tally {
     missing: Option<MissingPart>,
     sites: BTreeMap<String, SiteTally>,
     losses: Vec<(String, u64)>,
+    /// The running tasks of the project, and whether some may belong to other commands.
+    pub running: (u64, bool),
     /// Tasks that no worker has.
     waiting: u64,
     /// The master's notes about tasks that wait.
@@ -58,6 +61,7 @@ impl Tally {
             missing: None,
             sites: BTreeMap::new(),
             losses: Vec::new(),
+            running: (0, false),
             waiting: 0,
             notes: Vec::new(),
         }
@@ -110,6 +114,11 @@ impl Tally {
                 Role::Master | Role::Catalog | Role::User | Role::Submitter | Role::Observer => {}
             }
         }
+        let phases = status.phases();
+        self.running = (
+            phases.running,
+            phases.open() > self.total.saturating_sub(self.done()),
+        );
         self.waiting = status.tasks.waiting;
         self.notes = status.notes.iter().map(ToString::to_string).collect();
         if !status
@@ -127,12 +136,9 @@ impl Tally {
         self.notes.insert(0, reason);
     }
 
-    /// Says how many tasks wait, and for what.
+    /// Says how many tasks wait and why, unless they only wait for their turn.
     pub fn waiting_note(&self) -> Option<String> {
-        let why = self
-            .notes
-            .first()
-            .map_or("every worker is busy", String::as_str);
+        let why = self.notes.first()?;
         (self.waiting > 0).then(|| {
             format!(
                 " {} waiting: {}",
@@ -224,6 +230,7 @@ pub(super) mod tests {
             moves: 0,
             kind_works_here: false,
             failed_in_user_namespace: false,
+            environment: [0; 3],
             stored_at: Default::default(),
             killed_processes: muster_proto::task::ThinVec::new(),
             dropped_files: muster_proto::task::ThinVec::new(),

@@ -153,6 +153,8 @@ impl EventLog {
                         .add(found.submitter.as_deref(), found.cores_milli, found.wall);
                     if found.state == Some(TaskState::Failed) {
                         self.summary.add_line(&line);
+                    } else if found.state == Some(TaskState::Done) {
+                        self.summary.failures.add_success(task);
                     }
                 }
                 (LOAD_SAMPLED, ..) => self.summary.add_line(&line),
@@ -167,7 +169,10 @@ impl EventLog {
                         self.pools.insert((site, pool), size);
                     }
                 }
-                (TASKS_RETRIED, ..) => self.index.add_retried(&found.tasks, found.retried_ms),
+                (TASKS_RETRIED, ..) => {
+                    self.index.add_retried(&found.tasks, found.retried_ms);
+                    self.summary.failures.add_retries(&found.tasks);
+                }
                 // Of a later release.
                 _ => {}
             }
@@ -230,6 +235,7 @@ impl EventLog {
                     },
                 );
                 self.index.add_retried(tasks, now_ms);
+                self.summary.failures.add_retries(tasks);
             }
             LogEvent::Slots { peer, slots } => {
                 let event = Event::SlotsChanged {
@@ -262,7 +268,7 @@ impl EventLog {
     ) {
         if self.logged_tasks.insert(ended.outcome.task) {
             let record = self.index.without_early_run(ended.record(now_ms));
-            self.summary.add_ended(&record);
+            self.summary.failures.add_ended(&record);
             let event = &Event::TaskEnded(Box::new(record));
             let work = Some(&ended.work).filter(|it| !it.is_empty());
             let line = self.append_line(&Line { event, work, lsn });

@@ -138,6 +138,7 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
     run.call.clone_from(&start.call);
     run.environment = attempt_variables(start);
     run.grace = start.grace;
+    run.excluded_paths.clone_from(&start.excluded_paths);
     run.streams.clone_from(&start.streams);
     run.in_place = start.in_place.clone().map(|place| {
         let TaskKey { master, task } = start.attempt.key;
@@ -315,6 +316,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         lower_limits: finished.lower_limits.into(),
         interruption: finished.interruption,
         ran_in_bash: finished.ran_in_bash,
+        environment: *crate::active_environment::CHECKSUMS,
         killed_processes: finished.killed_processes.into(),
         ..RunResult::without_run(String::new(), result)
     })))

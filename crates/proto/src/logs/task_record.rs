@@ -7,6 +7,7 @@ use crate::os_text;
 use crate::outcome::{Failure, Outcome, OutcomeKind};
 use crate::phase::Phase;
 use crate::task::Argv;
+use crate::text::error_excerpt::ErrorExcerpt;
 use crate::time::Span;
 
 /// The record of a task, with its place or its result.
@@ -58,6 +59,9 @@ pub struct TaskRecord {
     /// The number under which it runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<TaskId>,
+    /// If it stands for a group of equal failures: the number of them whose retries have succeeded.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub repaired: u64,
     /// An input of which other tasks have read other bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mixed_input: Option<crate::outcome::MixedInput>,
@@ -175,6 +179,7 @@ impl TaskRecord {
             ended_ms: None,
             run_ended_ms: None,
             retried_as: None,
+            repaired: 0,
             mixed_input: None,
             wall: Span::ZERO,
             cpu: Span::ZERO,
@@ -225,9 +230,7 @@ impl TaskRecord {
                 record.memory_bytes = ran.measured.rss_bytes_max;
                 record.failure = ran.result.clone().err();
                 if record.failure.is_some() {
-                    let tail = &ran.stderr.tail;
-                    let tail = &tail[tail.len().saturating_sub(STDERR_BYTES_MAX)..];
-                    record.stderr = String::from_utf8_lossy(tail).into_owned();
+                    record.stderr = shorten_stderr(&ran.stderr.tail);
                 }
             }
             OutcomeKind::GivenUp(failure) => record.failure = Some(failure.clone()),
@@ -252,10 +255,9 @@ impl TaskRecord {
         }
     }
 
-    /// Returns the last line of its standard error that is not blank.
-    pub fn last_error_line(&self) -> &str {
-        let last = self.stderr.lines().rfind(|line| !line.trim().is_empty());
-        last.unwrap_or_default()
+    /// Returns the error message in its standard error.
+    pub fn error_message(&self) -> String {
+        ErrorExcerpt::of(&self.stderr).cause
     }
 
     /// Returns a text that is equal for tasks that have failed with the same message. Numbers in it
@@ -265,7 +267,7 @@ impl TaskRecord {
         if !matches!(self.failure, Some(Failure::Exit(_) | Failure::Signal(_))) {
             cause = without_numbers(&cause);
         }
-        cause + &without_numbers(self.last_error_line())
+        cause + &without_numbers(&self.error_message())
     }
 
     /// Its exit code, if it has run to its end.
@@ -275,6 +277,28 @@ impl TaskRecord {
             (_, Some(Failure::Exit(code))) => Some(*code),
             (_, _) => None,
         }
+    }
+}
+
+/// Returns the end of an error output. An error message that stands earlier is kept too.
+fn shorten_stderr(stderr: &[u8]) -> String {
+    let end = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
+    let (cause, kept) = (
+        ErrorExcerpt::of(&end(usize::MAX)).cause,
+        end(STDERR_BYTES_MAX),
+    );
+    let half = end(STDERR_BYTES_MAX / 2);
+    match half.split_once('\n').filter(|(_, lines)| !lines.is_empty()) {
+        Some((_, lines)) if ErrorExcerpt::of(&kept).cause != cause => {
+            let start = cause
+                .char_indices()
+                .take_while(|(at, _)| *at < STDERR_BYTES_MAX / 3);
+            format!(
+                "{}\n  ... lines left out\n{lines}",
+                String::from_iter(start.map(|(_, letter)| letter))
+            )
+        }
+        Some(_) | None => kept.into_owned(),
     }
 }
 

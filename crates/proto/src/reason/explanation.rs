@@ -246,6 +246,11 @@ impl Sentence<Explanation> {
         }
     }
 
+    /// Whether it says that a site or worker has the task.
+    pub fn is_leased(&self) -> bool {
+        matches!(self, Sentence::Typed(line) if matches!(&**line, Explanation::State { state: CurrentState::Leased { .. }, .. }))
+    }
+
     /// Whether it says that no worker accepts a call, and no pool says that it starts none.
     pub fn is_refused_call(&self) -> bool {
         if let Sentence::Text(text) = self {

@@ -259,6 +259,7 @@ impl Bounded for Template {
                 .all(|job| job.len() <= BATCH_JOB_BYTES_MAX && text(job))
             && self.output_dir.as_deref().is_none_or(Bounded::within)
             && self.direct_dir.iter().all(text)
+            && self.excluded_paths.iter().all(text)
             && self.weight() <= TASK_BYTES_MAX
             && self.environment.len() <= ENVIRONMENT_MAX
             && self

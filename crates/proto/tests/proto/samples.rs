@@ -662,6 +662,7 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
         moves: 0,
         kind_works_here: false,
         failed_in_user_namespace: false,
+        environment: [0; 3],
         stored_at: Default::default(),
         dropped_files: muster_proto::task::ThinVec::new(),
         lower_limits: muster_proto::task::ThinVec::new(),

@@ -160,9 +160,11 @@ class CallContext:
     """Converts the directory and the environment of a call to an argument of its task.
 
     :param is_here: The calls run on this host, in the program's directory and environment; else in those of their worker.
+    :param in_place: They run in the program's directory on other hosts too.
     """
 
-    def __init__(self, is_here: bool) -> None:
+    def __init__(self, is_here: bool, in_place: bool = False) -> None:
+        self._in_place = in_place
         self._is_here = is_here
         self._before = self._last = _starters.call_context()
         self._word = ""
@@ -173,6 +175,8 @@ class CallContext:
         :param files: What the call has of its own, if it runs in a directory of its own.
         """
         own = {} if files is None else files.env
+        if not self._is_here and self._in_place and files is None:
+            return _base64(pickle.dumps((os.getcwd(), None, {}, {}, b"")))
         if not self._is_here:
             return ELSEWHERE if not own else _base64(pickle.dumps((None, None, {}, own, b"")))
         now = _starters.call_context()

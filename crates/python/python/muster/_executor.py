@@ -69,6 +69,8 @@ class Executor(concurrent.futures.Executor):
     :param time_limit: Seconds, or a text such as ``"5 min"``, after which a call is ended as failed.
     :param software: The environment of the workers' Python, packed by conda-pack or venv-pack, or an image of Apptainer; see
         :class:`muster.Task`.
+    :param in_place: At a queue, run calls in the current directory and with the variables of this process, as calls on this host do.
+        Only workers that see the directory get them. By default a call at a queue runs in an empty directory, and its files are discarded.
     :param feature: As for :class:`muster.Task`, like ``resource``, ``allocation``, ``delay``, ``fast_abort``, ``speculate``, ``algorithm``,
         ``prefer``, ``exclude`` and ``env_all``. On this host such calls run in a federation. ``max_workers`` takes the place of ``jobs``.
     """
@@ -104,6 +106,7 @@ class Executor(concurrent.futures.Executor):
         prefer: str | Sequence[str] = (),
         exclude: str | Sequence[str] = (),
         env_all: bool = False,
+        in_place: bool = False,
     ) -> None:
         if isinstance(queue, SupportsIndex):
             max_workers, queue = operator.index(queue), None
@@ -157,6 +160,7 @@ class Executor(concurrent.futures.Executor):
                 time_limit=time_limit,
                 category=category,
                 env_all=env_all,
+                in_place=in_place,
                 **scheduling,
             )
         # Submitted calls are completed although the executor is no longer referenced.

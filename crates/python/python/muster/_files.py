@@ -145,11 +145,12 @@ def from_predecessors(pairs: list[tuple[Source, str]], after: Iterable[Task]) ->
     """Returns inputs, with the output of a predecessor in place of each file that it has yet to deliver."""
     paths = {source: os.path.abspath(source) for source, _ in pairs if isinstance(source, str)}
     coming = {
-        os.path.abspath(os.path.join(task.output_dir or "", name if path is None else path)): TaskOutput(task, name)
+        os.path.abspath(os.path.join(directory, name if path is None else path)): TaskOutput(task, name)
         for task in (after if paths else ())
         if task.result is None and not task.in_place
+        for directory in (task.output_dir or "", *([task._newest_dir.path] if task._newest_dir else []))
         for name, path in task.outputs.items()
-        if not is_pattern(name)
+        if not is_pattern(name) and name != "."
     }
     return [(coming.get(paths[source], source) if isinstance(source, str) else source, name) for source, name in pairs]
 

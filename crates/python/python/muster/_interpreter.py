@@ -61,6 +61,13 @@ def refusing_runner(interpreter: str, preferred: str | None = None) -> tuple[str
     return (*_shell(_FIND, interpreter, preferred), "-u", "-c", _after(_CHECK), _pickler())
 
 
+def if_visible(marker: str, server: tuple[str, ...], probe: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Returns the two commands for calls in place. At a worker that does not own ``marker``, the first refuses and the second fails."""
+    check = '[ -O "$0" ] && exec "$@"; echo "in_place=True needs a worker of yours that sees the directory ${0%/*}" >&2; '
+    refuse = r"printf '\0\0\0\0\0\0\0\0\2' >&0; while read -r _; do :; done"
+    return ("/bin/sh", "-c", check + refuse, marker, *server), ("/bin/sh", "-c", check + "exit 1", marker, *probe)
+
+
 def _shell(script: str, interpreter: str, preferred: str | None) -> tuple[str, ...]:
     """Returns the command that runs a script with the chosen interpreter in ``$python``."""
     if preferred:

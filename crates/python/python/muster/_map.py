@@ -7,12 +7,15 @@ import itertools
 import math
 import os
 import re
+import sys
+import time
 import warnings
 from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, Sequence
 
 from . import _files, _options
 from ._core import MapFiles, Pattern, find_matches, goes_along
 from ._formats import find_formats, format_values
+from ._newest_outputs import CALLS_DIR, NEWEST_DIR, NewestDir, new_call_dir
 from ._progress import track
 from ._task import Result, Task, TaskFailed, meant, task_list
 
@@ -35,8 +38,8 @@ _FILLED = (
     "checkpoint", "unpack", "piece", "env",
 )  # fmt: skip
 
-#: The directory of outputs whose names are the same for all tasks.
-_OUTPUT_DIR = "muster-run/{#}"
+#: The notices about sandboxes that were printed. A loop of equal calls gets only one.
+_notices: set[str] = set()
 
 
 class Ensemble:
@@ -57,13 +60,14 @@ class Ensemble:
         task for each combination of values, also of parameters that the command does not name, such as ``run=[1, 2, 3]``; with ``link=True`` for the first values of all, the second ones and so on.
         ``cases`` is a list of mappings (or a data frame) to be used instead. A value that is the path of a file goes
         along as an input. Outputs go below ``output_dir``: by default where their names say if they hold a
-        placeholder, else below ``muster-run/{#}``. With ``after_each``, each task waits for the task with the same place in
+        placeholder or are ``"."``. Otherwise each call has its own directory in ``muster-results``, to which its results point, and
+        ``muster-run/{#}`` has hard links to the newest files. With ``after_each``, each task waits for the task with the same place in
         another ensemble or list.
 
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``output_to``, ``allocation``, ``jobs``, ``delay``, ``feature``,
     ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``shell``, ``after_each``, ``after_end``,
-    ``after_failure``, ``exclude`` and ``input_from``. Such a keyword
+    ``after_failure``, ``exclude``, ``exclude_input`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
 
@@ -92,10 +96,12 @@ class Ensemble:
         formats = find_formats([*_texts([command]), *texts], rows)
         pattern = Pattern(_text(command), names, formats, common.get("shell"))
         _check_names(command, names, common, output_dir)
+        _warn_of_unused(command, given, texts)
         _warn(pattern.check(list(_texts([common.get(name) for name in _FILLED] + [output_dir]))))
         filled = [_Row(pattern, number, row, formats) for number, row in enumerate(rows, 1)]
+        call_dir = new_call_dir()
         #: The tasks, in the order of the parameters.
-        self.tasks: list[Task] = [_task(pattern, row, common, output_dir, len(rows)) for row in filled]
+        self.tasks: list[Task] = [_task(pattern, row, common, output_dir, len(rows), call_dir) for row in filled]
         self._files: MapFiles | None = _add_named_files(pattern, self.tasks, filled, common)
         if after_each is not None:
             _wait_for_each(self.tasks, task_list(after_each))
@@ -132,6 +138,12 @@ class Ensemble:
         by_number = {result.id: result for result in self._queue.as_completed(self.tasks, timeout)}
         self._warn_of_results()
         return [by_number.get(task.id or 0) or _known(task) for task in self.tasks]
+
+    def _results_with_progress(self) -> list[Result]:
+        for _ in track(self._queue.as_completed(self.tasks), len(self.tasks)):
+            pass
+        self._warn_of_results()
+        return [_known(task) for task in self.tasks]
 
     def check(self) -> list[Result]:
         """All results, in the order of the tasks.
@@ -181,7 +193,7 @@ def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = N
     """Runs ``command`` for every value of its parameters and returns the results in order.
 
     The tasks run on a federation of their own on this host. With ``on="lab"`` or ``project="lab"`` they run at the master of that
-    project instead, unless the command has a placeholder of that name.
+    project instead, unless the command has a placeholder of that name. A terminal or notebook shows the progress.
 
     :param sites: As for :meth:`muster.Federation.local`, like ``workers``.
     :param fields: As for :class:`muster.Ensemble`.
@@ -198,7 +210,7 @@ def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = N
         with connect(projects.pop()) as queue:
             ensemble._submit(queue)
             try:
-                return ensemble.results()
+                return ensemble._results_with_progress()
             except KeyboardInterrupt:
                 ensemble.cancel()
                 raise
@@ -207,7 +219,7 @@ def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = N
     default = (os.cpu_count() or 1) // workers if workers else 1
     with Federation.local(sites=sites, workers=workers, cores=cores if cores > max(default, 1) else None) as federation:
         ensemble._submit(federation)
-        return ensemble.results()
+        return ensemble._results_with_progress()
 
 
 def to_pandas(results: Iterable[Result]) -> Any:
@@ -367,6 +379,14 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
             warnings.warn(f"{name!r} is a parameter that no placeholder uses: did you mean the option {field!r}?", stacklevel=5)
 
 
+def _warn_of_unused(command: str | Sequence[str], parameters: Mapping[str, Any], texts: list[str]) -> None:
+    """Warns of each keyword with one value that is no option, and that no placeholder uses."""
+    names = list(parameters)
+    single = [name for name in names if not _is_list(parameters[name]) and not _is_file(parameters[name]) and name not in ("on", "project")]
+    unused = [name for name in single if not _is_used(name, names, command, texts) and meant(name, _SHARED) is None]
+    _warn(f"{name}= has no effect on the tasks: it is not an option of map(), and no placeholder {{{name}}} uses it" for name in unused)
+
+
 def _texts(value: Any) -> Iterator[str]:
     """Yields the texts in lists and mappings."""
     if isinstance(value, (str, os.PathLike)):
@@ -411,7 +431,7 @@ class _Row:
         return value
 
 
-def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: str | None, count: int) -> Task:
+def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: str | None, count: int, call_dir: str) -> Task:
     fields = {name: row.fill(value) for name, value in common.items()}
     inputs = _files.inputs(fields.pop("input", None)) + _files.inputs(fields.pop("inputs", None))
     known = {name for _, name in inputs}
@@ -422,9 +442,10 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
     outputs = _files.outputs(fields.pop("outputs"))
     returned = [path or name for name, path in common["outputs"].items()] + list(_options.repeated(common.get("output_on_success")))
     places = returned or [*_options.repeated(common.get("output_on_failure")), *_options.repeated(common.get("checkpoint"))]
-    holes = all(pattern.fills(os.fspath(place)) for place in places)
+    holes = all(pattern.fills(os.fspath(place)) or os.path.normpath(place) == "." for place in places)
+    has_own_dir = output_dir is None and count > 1 and not holes
     if output_dir is None:
-        output_dir = _OUTPUT_DIR if count > 1 and not holes else "."
+        output_dir = call_dir + "/{#}" if has_own_dir else "."
     elif count > 1 and returned and not holes and not pattern.fills(output_dir):
         raise ValueError(
             "all tasks would return the same files and overwrite each other's; "
@@ -437,6 +458,8 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
     outputs = {name: os.path.join(os.getcwd(), path) if path and path != _files.AT_SITE else path or None for name, path in outputs.items()}
     task = Task(command, output=outputs, output_dir=base if places else None, **fields)
     task.inputs += inputs
+    if has_own_dir:
+        task._newest_dir = NewestDir(os.path.abspath(base), os.path.abspath(f"{NEWEST_DIR}/{row.number}"), time.monotonic_ns())
     return task
 
 
@@ -450,7 +473,15 @@ def _add_named_files(pattern: Pattern, tasks: Sequence[Task], rows: Sequence[_Ro
         named = dict.fromkeys(files.add_task(row.given, row.inside, given))
         task.inputs += [(_files.NamedPath(path), name) for path, name in named]
     inputs = _files.inputs(common.get("input")) + _files.inputs(common.get("inputs"))
-    _warn(files.finish_tasks([source for source, _ in inputs if isinstance(source, str) and not pattern.fills(source)]))
+    shared = [source for source, _ in inputs if isinstance(source, str) and not pattern.fills(source)]
+    _warn(files.finish_tasks(shared))
+    results = {os.path.normpath(task.output_dir or ".") for task in tasks} - {"."}
+    program = getattr(sys.modules.get("__main__"), "__file__", None)
+    known = [*results, CALLS_DIR, NEWEST_DIR, *([os.path.relpath(program)] if program else [])]
+    notice = files.sandbox_notice(shared, known, [os.fspath(each) for each in _options.repeated(common.get("exclude_input"))])
+    if tasks and notice is not None and notice not in _notices and sys.stderr is not None:
+        _notices.add(notice)
+        print(f"muster: {notice}", file=sys.stderr)
     return files
 
 

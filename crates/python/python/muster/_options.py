@@ -21,7 +21,7 @@ Amounts = Union[str, Sequence[str], Mapping[str, int]]
 REPEATED = (
     "unpack", "url", "piece", "output_on_success", "output_on_failure", "output_at_site", "output_to",
     "checkpoint", "feature", "prefer", "exclude",
-    "resource",
+    "resource", "exclude_input",
 )  # fmt: skip
 _SWITCHES = ("allow_unchanged", "in_place", "env_all", "side_effects")
 #: The options that the core reads, except ``env``.

@@ -24,6 +24,8 @@ def track(items: Iterable[Item], total: int | None = None, label: str = "tasks")
     show = _display()
     begun, shown, count, failed = time.monotonic(), 0.0, 0, 0
     try:
+        if show is not None:
+            show.update(_line(0, 0, total, label, 0))
         for item in items:
             count += 1
             failed += isinstance(item, Result) and not item.ok

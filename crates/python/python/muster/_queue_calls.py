@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 import math
@@ -20,7 +21,7 @@ from ._calls import Call
 from ._core import MusterError, Outcome
 from ._files import CallFiles
 from ._handles import Handle
-from ._interpreter import VERSION, refusing_runner, runner
+from ._interpreter import VERSION, if_visible, refusing_runner, runner
 from ._own_modules import OwnModules
 from ._printed_text import PrintedText
 from ._task import environment
@@ -57,6 +58,7 @@ class QueueCalls:
         python: str | None,
         software: _files.PathLike | None,
         env: Mapping[str, str],
+        in_place: bool = False,
         **fields: Any,
     ) -> None:
         self._is_local = queue is None or queue.is_local
@@ -72,10 +74,19 @@ class QueueCalls:
             # Children can import and start what this process can.
             variables = {**environment(), "MUSTER_BIN": _binary.find(), **variables}
         variables["MUSTER_EXECUTOR"] = uuid.uuid4().hex
-        self._call_context = CallContext(is_here)
-        self._options = _options.for_server(refusing_runner(self._interpreter, preferred), variables, fields)
+        self._call_context = CallContext(is_here, in_place)
+        server, probe = refusing_runner(self._interpreter, preferred), runner(self._interpreter, preferred)
+        #: A worker that sees this file has the program's directory, and not just one of the same path.
+        self._marker = None
+        if in_place and not is_here:
+            if software is not None:
+                raise ValueError("in_place cannot be used with software")
+            self._marker = tempfile.NamedTemporaryFile(prefix=".muster-calls-", dir=os.getcwd())  # noqa: SIM115
+            server, probe = if_visible(self._marker.name, server, probe)
+            fields["env_all"] = True
+        self._options = _options.for_server(server, variables, fields)
         #: The options of a call that asks a worker for its version of Python.
-        self._probe_options = functools.partial(_options.for_server, runner(self._interpreter, preferred), variables, fields)
+        self._probe_options = functools.partial(_options.for_server, probe, variables, fields)
         self._own = queue is None
         self._queue: Queue = _federation(limit, self._options.cores) if queue is None else queue
         self._limit = None if queue is None else limit
@@ -325,6 +336,9 @@ class QueueCalls:
             self._is_open = False
             probe, self._probe = self._probe, None
         self._has_ended.set()
+        if self._marker is not None:
+            with contextlib.suppress(FileNotFoundError):
+                self._marker.close()
         if probe is not None:
             # The reply is not awaited, because it needs a worker.
             self._cancel([probe])

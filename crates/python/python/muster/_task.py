@@ -15,13 +15,14 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Callable, Iterable, Mapping, Sequence, TypeVar
 
 from . import _files, _options
-from ._core import shell_words
+from ._core import error_message, shell_words
 
 if TYPE_CHECKING:
     from ._amounts import Seconds, Size
     from ._core import Options, Outcome
     from ._files import Inputs, MadeInput, Outputs, PathLike
     from ._map import Ensemble
+    from ._newest_outputs import NewestDir
     from ._options import Amounts, Names, Sources
 
 Call = TypeVar("Call", bound=Callable[..., None])
@@ -78,7 +79,8 @@ class Task(_files.Maker):
     :param shell: Another shell for a command line, such as ``"sh"`` or ``"bash -o pipefail"``.
     :param input: Files and directories that go along, also tasks and their outputs (:meth:`output`): paths (a relative one keeps its name, an absolute one is known
         by its base name), pairs ``(path, name)``, or a mapping of names to paths or bytes. In place of a path a URL will do;
-        it is fetched once, by ``curl``.
+        it is fetched once, by ``curl``. ``"."`` sends the current directory.
+    :param exclude_input: Patterns such as ``".git"`` or ``"*.tmp"``, whose matches input directories and ``output="."`` leave out.
     :param unpack: Archives, tar or tar.gz, that are unpacked in the sandbox: paths, or a mapping of directories to paths.
     :param software: What the program runs in: an environment packed by conda-pack or venv-pack, or an image of Apptainer. Each worker
         unpacks it once.
@@ -86,6 +88,7 @@ class Task(_files.Maker):
     :param piece: Parts of files, such as ``"data:0-1023"``, or a mapping of names to such texts. Both ends are included.
     :param output: Files, directories or patterns that come back: names, which are placed under the same name below the
         working directory, or a mapping of names to paths. :data:`AT_SITE` in place of a path is ``output_at_site``.
+        ``"."`` brings back every new or changed file.
     :param output_on_success: Names of outputs that come back only if the task succeeds.
     :param output_on_failure: Names of outputs that come back only if it fails, such as a log.
     :param output_to: A mapping of names of outputs to places in sites' storage, such as ``{"out.bam": "nd:results/s1.bam"}``.
@@ -140,6 +143,9 @@ class Task(_files.Maker):
 
     #: Tasks that an earlier release has pickled have none.
     shell: str | None = None
+    exclude_input: tuple[Any, ...] = ()
+    #: The directory that also shows its outputs until a later ``map`` takes it.
+    _newest_dir: NewestDir | None = None
 
     @_known_fields
     def __init__(
@@ -147,6 +153,7 @@ class Task(_files.Maker):
         command: str | Sequence[str],
         *,
         input: Inputs | None = None,
+        exclude_input: Names = (),
         unpack: Sources = (),
         software: PathLike | None = None,
         url: Sources = (),
@@ -198,6 +205,7 @@ class Task(_files.Maker):
         self.shell = shell
         self.words = _words(command, shell)
         self.inputs = _files.inputs(input) + _files.inputs(inputs) + _files.made_inputs(input_from)
+        self.exclude_input = _options.repeated(exclude_input)
         self.unpack = _options.repeated(unpack)
         self.software = software
         self.url = _options.repeated(url)
@@ -308,6 +316,8 @@ class Result:
             if earlier is not None and earlier._outcome is not outcome:
                 earlier._replaced += tuple(name for name, other in earlier.outputs.items() if other == path)
             _writers[os.path.abspath(path)] = self
+        if task is not None and task._newest_dir is not None:
+            task._newest_dir.show()
         if task is not None and task.in_place and self.ok:
             self.outputs = {name: Path(name) for name in task.outputs if not _files.is_pattern(name)}
         #: The outputs that stay at their site, by their names in the sandbox: each is an input of other tasks,
@@ -461,7 +471,7 @@ class TaskFailed(Exception):
 
     def __init__(self, result: Result) -> None:
         self.result = result
-        end = result.stderr.strip().splitlines()[-1:] if result.stderr else []
+        end = [error_message(result.stderr)] if result.stderr.strip() else []
         super().__init__(": ".join([f"task {result.id} {result.error}", *end]))
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::sort::IndexSort as _;
 use muster_proto::text::explanation_text::describe_named_loss;
 
 use super::prediction::Prediction;
@@ -175,17 +174,14 @@ pub fn failures(history: &History) -> Table {
             "last line of standard error",
         ],
     );
-    let mut groups: Vec<_> = history.failures.iter().collect();
-    groups.index_sort_by_key(|(_, group)| std::cmp::Reverse(group.count));
-    for (_, group) in groups {
-        let first = &group.first;
+    for (tasks, first) in &history.failures.largest() {
         table.push([
-            describe_group(first, group.count),
-            count(group.count),
+            describe_group(first, *tasks),
+            count(*tasks),
             first.task.0.to_string(),
             format!("{}/{}", first.site, first.host),
             cut(&first.shown_command().join(" ")),
-            cut(first.last_error_line()),
+            cut(&first.error_message()),
         ]);
     }
     table

@@ -45,7 +45,12 @@ fn a_log_is_folded_into_counts_times_and_groups() {
     assert_eq!(running, 91_000, "what tasks ran, spread over the time");
     let times = &history.sites["a"].run_times;
     assert_eq!((times.mean(), times.percentile(0.5)), (10.0, 10.0));
-    let groups: Vec<_> = history.failures.keys().collect();
+    let groups: Vec<_> = history
+        .failures
+        .largest()
+        .iter()
+        .map(|(_, first)| first.failure_pattern())
+        .collect();
     assert!(groups[0].ends_with("no file #"), "{groups:?}");
 }
 

@@ -244,7 +244,7 @@ pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
         (
             Phase::Queued,
             phases.queued.saturating_sub(in_queues),
-            "prefetched by a site or worker, or in a queue that is not listed",
+            "waiting for a free core at a site or worker",
         ),
         (
             Phase::Waiting,

@@ -13,11 +13,19 @@ pub struct DeclaredOutputs {
     names: HashSet<String>,
     /// The patterns, by their text before the first wildcard.
     patterns: HashMap<String, Vec<String>>,
+    /// The directories above the outputs, and whether one of them has a wildcard.
+    directories: HashSet<String>,
+    has_pattern_directory: bool,
 }
 
 impl DeclaredOutputs {
     /// Adds a name or a pattern.
     pub fn add(&mut self, text: &str) {
+        if let Some((directory, _)) = normalize(text).rsplit_once('/') {
+            self.has_pattern_directory |= is_pattern(directory);
+            self.directories
+                .extend(with_directories(directory).map(str::to_owned));
+        }
         if !is_pattern(text) {
             self.names.insert(normalize(text));
             return;
@@ -34,6 +42,11 @@ impl DeclaredOutputs {
     /// Whether an output has exactly this name.
     pub fn has_name(&self, path: &str) -> bool {
         self.names.contains(&normalize(path))
+    }
+
+    /// Returns whether an output may lie below a directory.
+    pub(crate) fn may_be_below(&self, directory: &str) -> bool {
+        self.directories.contains(directory) || self.has_pattern_directory
     }
 
     /// Whether an output names or matches `path`. A pattern that takes everything says nothing about it.

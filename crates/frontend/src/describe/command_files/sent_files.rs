@@ -32,6 +32,11 @@ impl SentFiles {
             .cloned()
     }
 
+    /// Iterates over the paths.
+    pub fn paths(&self) -> impl Iterator<Item = &String> {
+        self.0.iter()
+    }
+
     /// Returns the number of paths.
     pub fn count(&self) -> usize {
         self.0.len()

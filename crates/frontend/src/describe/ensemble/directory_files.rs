@@ -7,7 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use muster_executor::glob::ExcludedPaths;
 use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX, SANDBOX_FILES_MAX};
+use muster_proto::os_text;
 use muster_proto::sort::IndexSort as _;
 use muster_proto::task::FileAttributes;
 
@@ -74,9 +76,27 @@ pub(crate) fn attributes_of(found: &Metadata) -> FileAttributes {
     }
 }
 
+/// Returns the names of the files and directories that the input `.` stands for.
+pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(".")? {
+        let path = entry?.file_name();
+        let name = os_text::encode(path.as_bytes());
+        // A link that leads nowhere is left out, as below a directory.
+        if !excluded.covers(&name)
+            && fs::metadata(&path).is_ok_and(|found| found.is_file() || found.is_dir())
+        {
+            names.push(name.into_owned());
+        }
+    }
+    names.index_sort();
+    Ok(names)
+}
+
 /// Lists all that is below the directory `path`. Links that stay in it are links in the sandbox, others are followed; those
 /// that lead nowhere are left out, and so are sockets, pipes and devices.
-pub(crate) fn list_directory(path: &Path) -> io::Result<DirectoryFiles> {
+pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Result<DirectoryFiles> {
+    let top = os_text::encode(path.as_os_str().as_bytes());
     let mut files = Vec::new();
     let mut others = vec![ArchiveEntry::top(path)?];
     let mut pending = vec![(path.to_owned(), Vec::new())];
@@ -89,6 +109,9 @@ pub(crate) fn list_directory(path: &Path) -> io::Result<DirectoryFiles> {
                 b"" => base.as_bytes().to_vec(),
                 above => [above, b"/", base.as_bytes()].concat(),
             };
+            if excluded.leaves_out(&top, &os_text::encode(&name)) {
+                continue;
+            }
             let found = fs::symlink_metadata(&path)?;
             if found.is_symlink() {
                 let target = fs::read_link(&path)?.as_os_str().as_bytes().to_vec();

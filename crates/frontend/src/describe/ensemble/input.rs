@@ -4,13 +4,12 @@ use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::normalize;
 use muster_executor::glob::PathPattern;
 use muster_proto::task::Dependency;
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_proto::os_text;
 use muster_proto::task::{FileRef, InputFile, InputKind};
 
+use super::directory_files::list_current_dir;
 use super::generated_files::parse_piece;
 use super::sandbox_files::SandboxFiles;
 use super::{EnsembleError, InputFiles, PlannedInput, escape_pattern};
@@ -268,6 +267,9 @@ impl SplitInput {
             source,
         })?;
         for (path, rest) in paths {
+            if sandbox_files.excluded.covers(&path) {
+                continue;
+            }
             let name = name.as_ref().map(|dir| format!("{dir}/{rest}"));
             add_local(sandbox_files, input_files, &path, name.as_deref())?;
         }
@@ -373,15 +375,8 @@ fn add_current_dir(
 ) -> Result<(), EnsembleError> {
     let here = Path::new(".");
     let failed = |source| EnsembleError::file(here, source);
-    for entry in fs::read_dir(here).map_err(failed)? {
-        let name = entry.map_err(failed)?.file_name();
-        let text = os_text::encode(name.as_encoded_bytes());
-        // A link that leads nowhere is left out, as below a directory.
-        if let Ok(found) = fs::metadata(&name)
-            && (found.is_file() || found.is_dir())
-        {
-            sandbox_files.add_path(input_files, &parse_name(&text)?, Path::new(&name))?;
-        }
+    for name in list_current_dir(&sandbox_files.excluded).map_err(failed)? {
+        sandbox_files.add_path(input_files, &parse_name(&name)?, &local_path(&name))?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_executor::glob::ExcludedPaths;
 use muster_proto::task::{FileAttributes, FileRef, InputKind};
 use muster_proto::{Digest, SourceUrl};
 use muster_store::{DiskHashCache, Stamp};
@@ -148,14 +149,18 @@ impl InputFiles {
     }
 
     /// Adds the archives of a directory. It is listed and packed when the first task names it.
-    pub(super) fn add_directory(&mut self, path: &Path) -> io::Result<Arc<PackedDirectory>> {
+    pub(super) fn add_directory(
+        &mut self,
+        path: &Path,
+        excluded: &ExcludedPaths,
+    ) -> io::Result<Arc<PackedDirectory>> {
         if let Some(known) = self.directories.get(path).cloned() {
             for (file, path) in known.archives.iter().zip(&known.archive_paths) {
                 self.hand_out(*file, path);
             }
             return Ok(known);
         }
-        let listed = list_directory(path)?;
+        let listed = list_directory(path, excluded)?;
         let paths = (listed.archived.iter()).map(|group| self.generated.write_archive(group));
         let archive_paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
         let archives = archive_paths.iter().map(|path| self.add_generated(path));

@@ -1,10 +1,13 @@
 //! Parses the options of an ensemble that have placeholders: its variables, inputs and outputs.
 
+use muster_proto::task::{OutputLocation, WHOLE_DIRECTORY};
+
 use super::input::{InputOption, InputOptionKind};
 use super::{EnsembleError, EnsembleSpec, OutputOption};
 use crate::describe::arguments::{
     ArgumentSources, CommandPattern, InvalidArguments, PlaceholderText, check_notation,
 };
+use crate::describe::sandbox_path::is_current_dir;
 
 /// Returns the variables whose values have placeholders, or those without.
 pub(super) fn own_variables(
@@ -73,8 +76,19 @@ pub(super) fn input_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> V
 }
 
 pub(super) fn output_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<OutputOption> {
-    let outputs = spec.options.outputs().map(|output| OutputOption {
-        name: PlaceholderText::new(output.name, sources),
+    let outputs = spec
+        .options
+        .outputs()
+        .filter(|output| !(is_current_dir(output.name) && spec.settings.in_place.is_some()));
+    let outputs = outputs.map(|output| OutputOption {
+        name: PlaceholderText::new(
+            if is_current_dir(output.name) && output.location == OutputLocation::Master {
+                WHOLE_DIRECTORY
+            } else {
+                output.name
+            },
+            sources,
+        ),
         need: spec.options.output_need(),
         when: output.when,
         location: output.location,

@@ -8,7 +8,7 @@ use muster_proto::sort::IndexSort as _;
 use super::{Ensemble, escape_pattern, name_arguments};
 use crate::describe::arguments::{CommandPattern, Row};
 use crate::describe::command_files::{Declarations, DeclaredOutputs, NamedFile, SentFiles};
-use crate::receive::notes::{RelatedFiles, TaskFacts, relative_words};
+use crate::receive::notes::{RelatedFiles, SandboxNotice, Syntax, TaskFacts, relative_words};
 
 /// An input as a user would describe it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +59,40 @@ impl Ensemble {
         let mut files = self.inputs_of_all();
         files.extend(self.surveyed_rows().flat_map(|row| self.output_names(&row)));
         (files.count() <= count_max).then_some(files)
+    }
+
+    /// Returns whether it has `--output .`.
+    pub fn returns_whole_directory(&self) -> bool {
+        self.outputs.iter().any(|output| {
+            !output.name.has_placeholders()
+                && output.name.fill(&Row::empty()) == muster_proto::task::WHOLE_DIRECTORY
+        })
+    }
+
+    /// Says what the sandboxes get of the current directory. `own_files` are those that the command
+    /// writes itself, such as a job log.
+    pub fn sandbox_notice(&self, own_files: &[String]) -> Option<String> {
+        if self.in_place().is_some() {
+            return None;
+        }
+        let all = OnceCell::new();
+        let with_own = || {
+            let mut files = self.inputs_of_all();
+            files.extend(own_files.iter().filter(|path| !path.is_empty()));
+            files
+        };
+        let notice = SandboxNotice {
+            syntax: Syntax::CommandLine,
+            shared: self
+                .shared_plan()
+                .into_iter()
+                .map(|input| input.name)
+                .collect(),
+            sent: &|| all.get_or_init(with_own),
+            outputs: &|| self.declared_outputs(),
+            excluded: &self.settings.excluded_paths,
+        };
+        notice.describe()
     }
 
     /// Finds the files beside the inputs that programs may open, and that do not go along.

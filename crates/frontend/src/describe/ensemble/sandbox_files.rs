@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use muster_executor::glob::ExcludedPaths;
 use muster_proto::task::{FileRef, InputFile, InputKind};
 use muster_proto::{HERE, RelPath, os_text};
 
@@ -14,6 +16,8 @@ use super::{EnsembleError, InputFiles};
 /// The input files of one task by their names.
 pub(super) struct SandboxFiles {
     number: u64,
+    /// What input directories and patterns leave out.
+    pub excluded: Arc<ExcludedPaths>,
     files: BTreeMap<RelPath, SandboxFile>,
     /// The names of whole files and directories in the order in which they were added.
     added: Vec<RelPath>,
@@ -48,8 +52,9 @@ impl SandboxFile {
 }
 
 impl SandboxFiles {
-    pub(super) fn new(number: u64) -> SandboxFiles {
+    pub(super) fn new(number: u64, excluded: &Arc<ExcludedPaths>) -> SandboxFiles {
         SandboxFiles {
+            excluded: Arc::clone(excluded),
             number,
             files: BTreeMap::new(),
             added: Vec::new(),
@@ -122,7 +127,9 @@ impl SandboxFiles {
             self.added.push(name.clone());
             return self.add_file(input_files, name.clone(), path);
         }
-        let packed = input_files.add_directory(path).map_err(failed)?;
+        let packed = input_files
+            .add_directory(path, &self.excluded)
+            .map_err(failed)?;
         for file in &packed.separate {
             let below = os_text::encode_except(&file.name, char::is_control);
             let name = format!("{name}/{below}");

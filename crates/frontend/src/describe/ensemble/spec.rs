@@ -47,3 +47,14 @@ pub struct EnsembleSpec {
     /// Whether the command has neither arguments nor placeholders, whatever its words look like.
     pub is_verbatim: bool,
 }
+
+impl EnsembleSpec {
+    /// Iterates over the files from which arguments are read.
+    pub(crate) fn argument_files(&self) -> impl Iterator<Item = &String> {
+        let sources = self.command.chunk_by(|_, word| !word.starts_with(":::"));
+        let lists = sources
+            .filter(|words| words[0].starts_with("::::"))
+            .flat_map(|words| &words[1..]);
+        lists.chain(&self.each_line).chain(&self.from_csv)
+    }
+}

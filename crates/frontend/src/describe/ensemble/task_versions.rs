@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
 
+use muster_executor::glob::ExcludedPaths;
 use muster_proto::task::OutputLocation;
 
 use super::task_identities::short_digest;
@@ -92,7 +93,7 @@ impl TaskVersions {
             }
         }
         for input in set.inputs.values_mut() {
-            input.fingerprint = self.fingerprint(input);
+            input.fingerprint = self.fingerprint(input, &ensemble.excluded_paths);
         }
         for (name, value) in at
             .is_none()
@@ -182,7 +183,7 @@ impl TaskVersions {
                 .is_ok_and(|path| inside.iter().any(|inner| inner.starts_with(&path)))
     }
 
-    fn fingerprint(&mut self, input: &InputState) -> u64 {
+    fn fingerprint(&mut self, input: &InputState, excluded: &ExcludedPaths) -> u64 {
         if let Some(known) = self.known.get(&input.path) {
             return *known;
         }
@@ -190,7 +191,7 @@ impl TaskVersions {
         let fingerprint = match path.metadata() {
             // A URL, or a file that is not here yet.
             Err(_) => short_digest(&input.path),
-            Ok(found) if found.is_dir() => self.read_directory(input),
+            Ok(found) if found.is_dir() => self.read_directory(input, excluded),
             Ok(found) => fingerprint::of_file(&path, &found, None),
         };
         if self.known.len() >= KNOWN_MAX {
@@ -200,7 +201,7 @@ impl TaskVersions {
         fingerprint
     }
 
-    fn read_directory(&mut self, input: &InputState) -> u64 {
+    fn read_directory(&mut self, input: &InputState, excluded: &ExcludedPaths) -> u64 {
         let path = self.start.locate(&input.path);
         let is_only_named = input.is_in_place && !input.is_declared;
         let below = fingerprint::files_below(
@@ -210,6 +211,7 @@ impl TaskVersions {
             } else {
                 usize::MAX
             },
+            &|name| excluded.leaves_out(&input.path, name),
         );
         if below.is_cut {
             return fingerprint::UNCOMPARED;

@@ -63,6 +63,7 @@ impl TaskOptions {
     fn set_field(&mut self, name: &str, value: &OptionValue) -> Result<(), Refusal> {
         match name {
             "input" => self.input.push(value.path_and_name()?),
+            "exclude_input" => self.exclude_input.push(value.text()?),
             "unpack" => self.unpack.push(value.path_and_name()?),
             "software" => self.software = Some(value.text()?),
             "url" => self.url.push(value.named_url()?),

@@ -16,6 +16,28 @@ pub(super) struct DroppedFiles {
     has_same_name: bool,
 }
 
+/// Returns the warning for the first task whose files were discarded. `is_whole` says that it had
+/// the output `.`, so that these files are excluded ones.
+pub fn warn_of_discarded(ran: &RunResult, syntax: Syntax, is_whole: bool) -> Option<String> {
+    let names = Vec::from_iter(
+        ran.dropped_names(DropReason::Unnamed)
+            .map(|name| name.as_str().to_owned()),
+    );
+    let top = names.first()?.split('/').next()?.to_owned();
+    let remedy = match syntax {
+        _ if is_whole => format!(
+            "Their paths are excluded; to keep them, name them, as in {}",
+            syntax.option("output", &[top])
+        ),
+        Syntax::CommandLine => "To keep all files, use --in-place or --output .".to_owned(),
+        Syntax::Python => r#"To keep all files, use in_place=True or output=".""#.to_owned(),
+    };
+    Some(format!(
+        "files that a task wrote in its sandbox were discarded: {}. {remedy}",
+        super::list(&names)
+    ))
+}
+
 impl DroppedFiles {
     pub(super) fn add(&mut self, ran: &RunResult) {
         let unnamed = ran.dropped_names(DropReason::Unnamed);
@@ -68,7 +90,7 @@ impl DroppedFiles {
         let is_apart = self.has_same_name && syntax == Syntax::CommandLine;
         (self.files.tasks > 0).then(|| {
             format!(
-                "{} wrote files that no {} names: {}; add {}{} or {}",
+                "{} wrote files that no {} names: {}; add {}{} or {} (they were discarded)",
                 self.files.tasks(),
                 if syntax == Syntax::Python {
                     "output"

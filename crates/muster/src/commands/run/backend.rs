@@ -53,13 +53,6 @@ impl RunArgs {
             / tasks.ensemble.resources().cores_milli.max(1);
         // Several workers hold tasks in advance, so these do not start exactly in order.
         tasks.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
-        if !self.quiet {
-            eprintln!(
-                " embedded federation: 1 master, {}, {}",
-                counted(plan.sites, "foreman", "foremen"),
-                counted(plan.workers, "worker", "workers")
-            );
-        }
         let plan = FederationPlan {
             dir: scratch.path().join("federation"),
             ..plan
@@ -78,7 +71,7 @@ impl RunArgs {
         match workers.wait_for_start(federation.client(), ensemble).await {
             Ok(_) if self.quiet => {}
             Ok(count) => eprintln!(
-                " embedded federation: 1 master, 1 foreman, workers on {}",
+                " workers on {}",
                 counted(u32::try_from(count).unwrap_or(u32::MAX), "node", "nodes")
             ),
             Err(error) => {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use muster_frontend::receive::obstacles::{find_blocked, watch_pools};
 use muster_frontend::run::{Run, RunEvent, RunObserver, RunPlan};
 use muster_frontend::{Client, ClientError, MasterUse};
 use muster_proto::Span;
@@ -14,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use super::failure_limit::{AtFailureLimit, HaltCondition};
 use super::job_log::JobLog;
 use super::result_files::ResultFiles;
-use crate::output::{ProgressPrinter, RunPrinter, find_blocked, print_pool_notes};
+use crate::output::{ProgressPrinter, RunPrinter, print_note};
 use crate::runtime::Interrupt;
 
 /// A run with the conditions under which it ends early.
@@ -129,7 +130,7 @@ impl<'a> Supervisor<'a> {
             interval(SLOTS_INTERVAL),
         );
         count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pool_notes = std::pin::pin!(print_pool_notes(self.client));
+        let mut pool_notes = std::pin::pin!(watch_pools(self.client, &|| true, print_note));
         let is_shared = self.master_use == MasterUse::Shared;
         while !self.run.is_complete() {
             let needs_slots = is_shared && self.run.is_held_back();
@@ -246,6 +247,9 @@ impl<'a> Supervisor<'a> {
         {
             let mut lost = history.iter().rev();
             let why = lost.find_map(|line| line.loss_text());
+            if why.is_none() && line.is_leased() {
+                return;
+            }
             let before = why.map(|why| format!("; an earlier attempt was lost: {why}"));
             let before = before.unwrap_or_default();
             self.output.printer.progress.clear();

@@ -128,16 +128,26 @@ fn describe_failures(live: &LiveProject) -> Vec<String> {
                 describe_group(first, *tasks)
             );
             let message: String = first
-                .last_error_line()
+                .error_message()
                 .chars()
                 .take(MESSAGE_CHARS_MAX)
                 .collect();
+            let command = String::from_iter(
+                crate::output::shell_quote(&first.shown_command())
+                    .chars()
+                    .take(MESSAGE_CHARS_MAX),
+            );
+            let command = if command.is_empty() {
+                command
+            } else {
+                format!(" [{command}]")
+            };
             match first.command.first() {
-                _ if !message.is_empty() => format!("{line}: {message}"),
+                _ if !message.is_empty() => format!("{line}: {message}{command}"),
                 Some(program) if first.failure == Some(Failure::NotFound) => {
                     format!("{line}: {program} on {}", first.host)
                 }
-                Some(_) | None => line,
+                Some(_) | None => line + &command,
             }
         });
     lines.collect()

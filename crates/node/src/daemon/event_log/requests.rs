@@ -125,7 +125,7 @@ fn answer(log: Option<&EventLog>, question: LogQuestion) -> io::Result<Answer> {
             let groups = log.summary.largest_failures().into_iter();
             Answer::Failures(
                 groups
-                    .map(|(count, first)| (*count, to_json(first)))
+                    .map(|(count, first)| (count, to_json(&first)))
                     .collect(),
             )
         }

@@ -1,57 +1,31 @@
 //! What views get from the event log without a read: the load over time, and the failures by message.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::logs::event::Event;
+use muster_proto::logs::failure_groups::FailureGroups;
 use muster_proto::logs::load_history::{LoadHistory, LoadSample};
-use muster_proto::logs::task_record::{TaskRecord, TaskState};
-use muster_proto::sort::IndexSort as _;
+use muster_proto::logs::task_record::TaskRecord;
 
-/// A fold of the log, of bounded size.
+/// A fold of the log.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     pub history: LoadHistory,
-    /// The size and the first task of each group, by its pattern.
-    failures: BTreeMap<String, (u64, TaskRecord)>,
+    pub failures: FailureGroups,
 }
 
 impl Summary {
     /// Adds a line of the log.
     pub fn add_line(&mut self, line: &[u8]) {
         match serde_json::from_slice(line) {
-            Ok(Event::TaskEnded(record)) => self.add_ended(&record),
+            Ok(Event::TaskEnded(record)) => self.failures.add_ended(&record),
             Ok(Event::LoadSampled(sample)) => self.history.add(sample),
             Ok(_) | Err(_) => {}
         }
     }
 
-    /// Adds a task that has ended. When there are too many groups, a new one replaces the smallest.
-    pub fn add_ended(&mut self, record: &TaskRecord) {
-        if record.state != TaskState::Failed {
-            return;
-        }
-        let pattern = record.failure_pattern();
-        if self.failures.len() == GROUPS_MAX && !self.failures.contains_key(&pattern) {
-            let smallest = self
-                .failures
-                .iter()
-                .min_by_key(|(_, (count, first))| (*count, first.task));
-            if let Some(pattern) = smallest.map(|(pattern, _)| pattern.clone()) {
-                self.failures.remove(&pattern);
-            }
-        }
-        self.failures
-            .entry(pattern)
-            .or_insert_with(|| (0, record.clone()))
-            .0 += 1;
-    }
-
     /// Returns the largest groups of failures, the largest first.
-    pub fn largest_failures(&self) -> Vec<&(u64, TaskRecord)> {
-        let mut groups = Vec::from_iter(self.failures.values());
-        groups.index_sort_by_key(|(count, first)| (Reverse(*count), first.task));
+    pub fn largest_failures(&self) -> Vec<(u64, TaskRecord)> {
+        let mut groups = self.failures.largest();
         groups.truncate(GROUPS_LISTED_MAX);
         groups
     }
@@ -73,7 +47,5 @@ impl Summary {
     }
 }
 
-/// Groups of failures that are counted.
-const GROUPS_MAX: usize = 200;
 /// Groups in an answer.
 const GROUPS_LISTED_MAX: usize = 20;

@@ -111,7 +111,7 @@ fn over_time(project: &LiveProject, window: &str) -> Markup {
 }
 
 fn failures(project: &LiveProject) -> Markup {
-    let columns = ["why", "tasks", "first", "last line of standard error"];
+    let columns = ["why", "tasks", "first", "command", "error message"];
     let mut table = Table::new("Failed tasks, grouped by message", columns);
     for (row, (tasks, first)) in project.failures.iter().enumerate() {
         let id = first.task.0.to_string();
@@ -119,7 +119,8 @@ fn failures(project: &LiveProject) -> Markup {
             cut(&describe_group(first, *tasks)),
             count(*tasks),
             id.clone(),
-            cut(first.last_error_line()),
+            cut(&first.shown_command().join(" ")),
+            cut(&first.error_message()),
         ]);
         table.link(
             row,
@@ -138,6 +139,7 @@ fn failures(project: &LiveProject) -> Markup {
         table.push([
             "other or older failures".to_owned(),
             count(further),
+            String::new(),
             String::new(),
             String::new(),
         ]);

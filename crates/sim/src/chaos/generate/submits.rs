@@ -221,6 +221,7 @@ pub(super) fn draw_template(
             .permille(200)
             .then(|| Span::millis(*rng.pick(&[16, 400, 2_000]))),
         checkpoint,
+        excluded_paths: Vec::new(),
         checkpoint_interval: (checkpoint && !is_batch_job && rng.permille(400))
             .then(|| Span(slow / rng.between(2, 5))),
         software: in_sandbox(rng, 250).then(|| draw_software(rng)),

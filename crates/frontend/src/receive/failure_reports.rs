@@ -8,11 +8,11 @@ use std::path::Path;
 use muster_proto::TaskId;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
 use muster_proto::task_set::{TaskSet, describe_tasks};
+use muster_proto::text::error_excerpt::ErrorExcerpt;
+use muster_proto::text::escape::escape_control;
+use muster_proto::text::failure_text::describe_outcome;
 use muster_proto::text::quantity::counted;
-use muster_report::escape::escape_control;
-use muster_report::outcome::describe_outcome;
-
-use crate::output::shell_quote;
+use muster_proto::text::shell::quote_line;
 
 /// The tasks of one command that did not succeed.
 #[derive(Debug, Default)]
@@ -67,10 +67,7 @@ impl FailureReports {
                 Ok(()) => return,
                 // What a cancelled task wrote last is no cause.
                 Err(Failure::Cancelled) => (Cause::of(&Failure::Cancelled), String::new()),
-                Err(failure) => (
-                    Cause::of(failure),
-                    last_lines(&ran.stderr.tail, STDERR_LINES_MAX, "   | "),
-                ),
+                Err(failure) => (Cause::of(failure), excerpt(&ran.stderr.tail)),
             },
             OutcomeKind::GivenUp(failure) => (Cause::of(failure), String::new()),
             OutcomeKind::Cancelled => (Cause::of(&Failure::Cancelled), String::new()),
@@ -228,7 +225,7 @@ fn describe_command(words: &[String]) -> String {
     if words.is_empty() {
         return String::new();
     }
-    let mut command = shell_quote(words);
+    let mut command = quote_line(words);
     if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
         command.truncate(end);
         command += " ...";
@@ -236,29 +233,32 @@ fn describe_command(words: &[String]) -> String {
     format!(": {}", escape_control(&command))
 }
 
-/// Returns the last non-empty lines of a stream, escaped and indented.
-fn last_lines(bytes: &[u8], lines_max: usize, indent: &str) -> String {
+/// Returns the lines of a stream that explain a failure, escaped and indented.
+fn excerpt(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
-    let lines: Vec<&str> = text
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .collect();
-    let last = &lines[lines.len().saturating_sub(lines_max)..];
-    last.iter()
-        .map(|line| format!("{indent}{}\n", escape_control(line)))
+    let lines = ErrorExcerpt::of(&text).lines.into_iter();
+    lines
+        .map(|line| format!("   | {}\n", escape_control(line)))
         .collect()
 }
 
 /// Returns the text by which failures with one cause differ: the `shown` lines, and without their
-/// digits the lines before them, because a traceback may begin with its message. A program that
-/// writes nothing to standard error may have printed its error.
+/// numbers the lines before them. A program that writes nothing to standard error may have printed
+/// its error.
 fn compared_lines(outcome: &Outcome, shown: &str) -> String {
-    let mut earlier = match &outcome.kind {
-        OutcomeKind::Ran { ran, .. } if ran.result == Err(Failure::Cancelled) => String::new(),
-        OutcomeKind::Ran { ran, .. } if shown.is_empty() => last_lines(&ran.stdout.tail, 1, ""),
-        OutcomeKind::Ran { ran, .. } => last_lines(&ran.stderr.tail, COMPARED_LINES_MAX, ""),
-        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => String::new(),
+    let (stream, count): (&[u8], _) = match &outcome.kind {
+        OutcomeKind::Ran { ran, .. } if ran.result == Err(Failure::Cancelled) => (&[], 0),
+        OutcomeKind::Ran { ran, .. } if shown.is_empty() => (&ran.stdout.tail, 1),
+        OutcomeKind::Ran { ran, .. } => (&ran.stderr.tail, COMPARED_LINES_MAX),
+        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => (&[], 0),
     };
+    let text = String::from_utf8_lossy(stream);
+    // The addresses in a backtrace differ from process to process.
+    let lines = text
+        .split_inclusive('\n')
+        .rev()
+        .filter(|line| !line.trim().is_empty() && !line.contains(" 0x"));
+    let mut earlier = String::from_iter(lines.take(count));
     earlier.retain(|letter| !letter.is_ascii_digit());
     without_directories(&(earlier + shown))
 }
@@ -278,14 +278,37 @@ fn without_directories(text: &str) -> String {
 const GROUPS_MAX: usize = 20;
 /// Commands that a group lists besides its first.
 const COMMANDS_SHOWN_MAX: usize = 9;
-const STDERR_LINES_MAX: usize = 3;
 const COMPARED_LINES_MAX: usize = 30;
 const COMMAND_CHARS_MAX: usize = 160;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::tally::tests::{outcome, ran};
+    use muster_proto::outcome::RunResult;
+    use muster_proto::{AttemptNo, Epoch};
+
+    fn outcome(task: u64, kind: OutcomeKind, attempts: u32) -> Outcome {
+        Outcome {
+            task: TaskId(task),
+            kind,
+            attempts,
+            site: "site-a".into(),
+            output_dir: None,
+            mixed_input: None,
+        }
+    }
+
+    fn ran(result: Result<(), Failure>, stderr: &str) -> OutcomeKind {
+        let mut ran = RunResult::without_run("w1".to_owned(), result);
+        ran.stderr.tail = stderr.into();
+        OutcomeKind::Ran {
+            attempt_no: AttemptNo {
+                epoch: Epoch(1),
+                n: 1,
+            },
+            ran: ran.into(),
+        }
+    }
 
     fn describe(failures: impl IntoIterator<Item = (Failure, String)>) -> String {
         let mut reports = FailureReports::default();
@@ -369,10 +392,10 @@ mod tests {
     #[test]
     fn the_end_of_a_stream_is_shown_without_blank_lines() {
         assert_eq!(
-            last_lines(b"1\n2\n\n3\x07\n\n", 2, "  "),
-            "  2\n  3\\u{7}\n"
+            excerpt(b"0\n1\n2\n\n3\x07\n\n"),
+            "   | 1\n   | 2\n   | 3\\u{7}\n"
         );
-        assert_eq!(last_lines(b"", 2, "  "), "");
-        assert_eq!(last_lines(b"\xff", 2, ""), "\u{fffd}\n");
+        assert_eq!(excerpt(b""), "");
+        assert_eq!(excerpt(b"\xff"), "   | \u{fffd}\n");
     }
 }

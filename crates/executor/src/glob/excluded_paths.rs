@@ -1,0 +1,82 @@
+//! The paths that `--exclude-input` keeps out of input directories and out of `--output .`.
+
+use super::PathPattern;
+
+/// Patterns as in a `.gitignore`: one with a slash before its end begins at the current directory,
+/// and any other matches a name at any depth.
+#[derive(Clone, Debug, Default)]
+pub struct ExcludedPaths(Vec<Exclusion>);
+
+#[derive(Clone, Debug)]
+struct Exclusion {
+    pattern: PathPattern,
+    is_anchored: bool,
+}
+
+impl Exclusion {
+    fn covers(&self, path: &str) -> bool {
+        let mut names = path
+            .split('/')
+            .filter(|name| !matches!(*name, "" | "." | ".."));
+        if self.is_anchored {
+            self.pattern.covers(path)
+        } else {
+            names.any(|name| self.pattern.covers(name))
+        }
+    }
+}
+
+impl ExcludedPaths {
+    /// Parses patterns.
+    pub fn new(patterns: &[String]) -> ExcludedPaths {
+        let parse = |text: &String| Exclusion {
+            pattern: PathPattern::new(text),
+            is_anchored: text.trim_end_matches('/').contains('/'),
+        };
+        ExcludedPaths(patterns.iter().map(parse).collect())
+    }
+
+    /// Returns whether a path or a directory above it is excluded.
+    pub fn covers(&self, path: &str) -> bool {
+        self.0.iter().any(|exclusion| exclusion.covers(path))
+    }
+
+    /// Returns whether `name` is left out of an input directory. A directory that the user has named
+    /// is sent even if a pattern matches the directory itself.
+    pub fn leaves_out(&self, directory: &str, name: &str) -> bool {
+        self.0.iter().any(|exclusion| {
+            if exclusion.is_anchored {
+                !exclusion.covers(directory) && exclusion.covers(&format!("{directory}/{name}"))
+            } else {
+                exclusion.covers(name)
+            }
+        })
+    }
+}
+
+/// Returns whether git or Python keeps a directory of this name for itself. Its files are no results.
+pub fn is_tool_directory(name: &str) -> bool {
+    matches!(
+        name,
+        ".git" | "__pycache__" | ".pytest_cache" | ".mypy_cache" | ".ipynb_checkpoints"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_matches_at_any_depth_and_a_path_from_the_top() {
+        let excluded = ExcludedPaths::new(&["*.tmp", "venv/", "./data", "a/b"].map(str::to_owned));
+
+        for path in ["x.tmp", ".a/b/x.tmp", "sub/venv/bin", "data/1", "./a/b/c"] {
+            assert!(excluded.covers(path), "{path}");
+        }
+        for path in ["x.tmpl", "sub/data", "c/a/b", "a"] {
+            assert!(!excluded.covers(path), "{path}");
+        }
+        assert!(excluded.leaves_out("data/1", "x.tmp") && excluded.leaves_out("a", "b"));
+        assert!(!excluded.leaves_out("data/1", "deck") && !excluded.leaves_out("venv", "bin"));
+    }
+}

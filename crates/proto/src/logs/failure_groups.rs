@@ -1,0 +1,94 @@
+//! Groups the failed tasks of an event log by their error messages, and finds the repaired ones.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::task_record::{TaskRecord, TaskState};
+use crate::TaskId;
+use crate::sort::IndexSort as _;
+use crate::task_set::TaskSet;
+
+/// The failures of a project.
+#[derive(Clone, Debug, Default)]
+pub struct FailureGroups {
+    groups: BTreeMap<String, Group>,
+    retries: BTreeMap<TaskId, TaskId>,
+    succeeded: TaskSet,
+}
+
+#[derive(Clone, Debug)]
+struct Group {
+    count: u64,
+    tasks: TaskSet,
+    first: TaskRecord,
+}
+
+impl FailureGroups {
+    /// Adds a task that has ended. When there are too many groups, a new one replaces the smallest.
+    pub fn add_ended(&mut self, record: &TaskRecord) {
+        if record.state == TaskState::Done {
+            self.add_success(record.task);
+        }
+        if record.state != TaskState::Failed {
+            return;
+        }
+        let pattern = record.failure_pattern();
+        if self.groups.len() == GROUPS_MAX && !self.groups.contains_key(&pattern) {
+            let smallest = self
+                .groups
+                .values()
+                .map(|group| (group.count, group.first.task))
+                .min();
+            self.groups
+                .retain(|_, group| Some((group.count, group.first.task)) != smallest);
+        }
+        let group = self.groups.entry(pattern).or_insert_with(|| Group {
+            count: 0,
+            tasks: TaskSet::default(),
+            first: record.clone(),
+        });
+        group.count += 1;
+        group.tasks.insert(record.task);
+    }
+
+    /// Adds a task that has succeeded.
+    pub fn add_success(&mut self, task: TaskId) {
+        // A retry cannot end before the first failure.
+        if !self.groups.is_empty() {
+            self.succeeded.insert(task);
+        }
+    }
+
+    /// Adds failed tasks, each with the number of its retry.
+    pub fn add_retries(&mut self, tasks: &[(TaskId, TaskId)]) {
+        self.retries.extend(tasks.iter().copied());
+    }
+
+    /// Returns the size and the first task of each group. Those with most unrepaired tasks come first.
+    pub fn largest(&self) -> Vec<(u64, TaskRecord)> {
+        let mut repaired = TaskSet::default();
+        for (failed, retry) in self.retries.iter().rev() {
+            if self.succeeded.contains(*retry) || repaired.contains(*retry) {
+                repaired.insert(*failed);
+            }
+        }
+        let mut groups = Vec::from_iter(self.groups.values().map(|group| {
+            let ranges = group
+                .tasks
+                .ranges()
+                .flat_map(|range| repaired.present_in(range));
+            let repaired = ranges.map(|(first, last)| last.0 - first.0 + 1).sum();
+            (
+                group.count,
+                TaskRecord {
+                    repaired,
+                    ..group.first.clone()
+                },
+            )
+        }));
+        groups.index_sort_by_key(|(count, first)| (Reverse(count - first.repaired), first.task));
+        groups
+    }
+}
+
+const GROUPS_MAX: usize = 200;

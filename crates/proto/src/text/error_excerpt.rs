@@ -1,0 +1,138 @@
+//! Finds the lines of a failed program's standard error that say what went wrong.
+//!
+//! The last line is often of no use: R ends with "Execution halted", and Fortran and Java end with a
+//! backtrace. Every view of failures therefore uses [`ErrorExcerpt`].
+
+/// The part of an error output that people need.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ErrorExcerpt<'a> {
+    /// The error message in one line. It is empty if nothing was written.
+    pub cause: String,
+    /// A few lines in their original order: those of the cause, and the last ones.
+    pub lines: Vec<&'a str>,
+}
+
+impl ErrorExcerpt<'_> {
+    /// Takes the last line that announces an error, or else the last line that says anything.
+    pub fn of(stderr: &str) -> ErrorExcerpt<'_> {
+        let written = || stderr.lines().filter(|line| !line.trim().is_empty());
+        let mut lines = Vec::from_iter(written().filter(|line| !is_filler(line)));
+        if lines.is_empty() {
+            lines.extend(written());
+        }
+        let Some(last) = lines.len().checked_sub(1) else {
+            return ErrorExcerpt::default();
+        };
+        let start = lines
+            .iter()
+            .rposition(|line| announces_error(line))
+            .max(end_of_traceback(&lines))
+            .unwrap_or(last);
+        // R and Rust put a long message on the next line.
+        let end = last.min(start + usize::from(lines[start].trim_end().ends_with(':')));
+        let cause = Vec::from_iter(lines[start..=end].iter().map(|line| line.trim())).join(" ");
+        let shown = (0..=last).filter(|at| (start..=end).contains(at) || at + LAST_LINES > last);
+        ErrorExcerpt {
+            cause,
+            lines: shown.map(|at| lines[at]).collect(),
+        }
+    }
+}
+
+/// Returns the line with the exception of Python's last traceback, whatever its class is called.
+fn end_of_traceback(lines: &[&str]) -> Option<usize> {
+    let frame = lines
+        .iter()
+        .rposition(|line| line.starts_with("  File \""))?;
+    (frame..lines.len()).find(|at| !lines[*at].starts_with(' '))
+}
+
+/// Returns whether a line is a stack frame, or is the same whatever went wrong.
+fn is_filler(line: &str) -> bool {
+    const STARTS: [&str; 10] = [
+        "Execution halted",
+        "Calls: ",
+        "In addition: Warning",
+        "Backtrace",
+        "Error termination",
+        "Could not print backtrace",
+        "Note: The following floating-point",
+        "note: run with `RUST_BACKTRACE",
+        "srun: error: ",
+        "make: *** [",
+    ];
+    let text = line.trim();
+    let is_indented = line.starts_with([' ', '\t']);
+    let stop_code = text.trim_start_matches("ERROR ").strip_prefix("STOP");
+    STARTS.iter().any(|start| text.starts_with(start))
+        || text.starts_with('#')
+            && text
+                .split_whitespace()
+                .nth(1)
+                .is_some_and(|word| word.starts_with("0x"))
+        || is_indented && (text.starts_with("at ") || text.starts_with("... "))
+        || stop_code.is_some_and(|code| code.trim().chars().all(|digit| digit.is_ascii_digit()))
+}
+
+/// Returns whether a line begins an error message. A measured value, as in `L2 error: 0.03`, does not.
+fn announces_error(line: &str) -> bool {
+    const STARTS: [&str; 7] = [
+        "Error in ",
+        "ERROR",
+        "FATAL",
+        "Exception in thread",
+        "Caused by: ",
+        "Program received signal",
+        "forrtl: ",
+    ];
+    const PARTS: [&str; 3] = [": Assertion ", " panicked at ", "  what(): "];
+    let lower = line.to_lowercase();
+    let has_message = |label: &&str| {
+        lower.split_once(label).is_some_and(|(before, message)| {
+            !before.contains("warning") && message.trim().parse::<f64>().is_err()
+        })
+    };
+    STARTS.iter().any(|start| line.starts_with(start))
+        || PARTS.iter().any(|part| line.contains(part))
+        || !line.starts_with("  ") && ["error:", "exception:", "fatal:"].iter().any(has_message)
+}
+
+const LAST_LINES: usize = 3;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_is_the_last_error_message_or_else_the_last_line_with_content() {
+        for (stderr, cause) in [
+            ("", ""),
+            ("Execution halted\n", "Execution halted"),
+            (
+                "L2 error: 0.03\nthe solver has diverged\n",
+                "the solver has diverged",
+            ),
+            (
+                "dt is too large\nERROR STOP 3\n\nError termination. Backtrace:\n#0  0x7f in ???\n",
+                "dt is too large",
+            ),
+            (
+                "Error in f(x) : \n  no column\nCalls: g -> f\nExecution halted\n",
+                "Error in f(x) : no column",
+            ),
+            (
+                "error: retrying\nTraceback (most recent call last):\n  File \"a\", line 1\n    f()\nDiverged: at 3\nbye\n",
+                "Diverged: at 3",
+            ),
+        ] {
+            assert_eq!(ErrorExcerpt::of(stderr).cause, cause);
+        }
+    }
+
+    #[test]
+    fn the_lines_are_the_cause_and_the_end() {
+        let excerpt = ErrorExcerpt::of("start\nerror: no mesh\na\nb\nc\nd\n");
+
+        assert_eq!(excerpt.lines, ["error: no mesh", "b", "c", "d"]);
+    }
+}

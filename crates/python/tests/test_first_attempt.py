@@ -1,0 +1,214 @@
+"""Four ordinary jobs leave the files that GNU parallel leaves, by both recipes and at the first attempt."""
+
+import contextlib
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import muster
+import pytest
+from conftest import python, require, running_site, shell, until
+
+PYTHON = {
+    "run.py": "import sys, model\nopen(f'results/{sys.argv[1]}.txt', 'w').write(str(model.solve(int(sys.argv[1]))))\n",
+    "model/__init__.py": """import configparser
+def solve(x):
+    config = configparser.ConfigParser()
+    config.read("config.ini")
+    return x * config.getfloat("model", "gamma", fallback=0.1) * int(open("data/base").read())
+""",
+    "config.ini": "[model]\ngamma = 0.25\n",
+    "data/base": "7",
+}
+R = {
+    "fit.R": 'source("R/tools.R"); n <- commandArgs(TRUE); dir.create("out", FALSE); cat(scaled(n), file=file.path("out", n))\n',
+    "R/tools.R": 'scaled <- function(n) as.numeric(n) * getOption("scale", 1)\n',
+    ".Rprofile": "options(scale=25)\n",
+}
+FORTRAN = {
+    "heat.f90": "open(1, file='deck'); read(1, *) x; write(7, *) 2 * x; end\n",
+    **{f"cases/{name}/deck": f"25{name}\n" for name in "123"},
+}
+IMAGES = {f"photos/{name}.pgm": f"P2 2 1 99 25 {len(name)}\n" for name in ("a", "b c")}
+#: The needed program, the files, their preparation, the command, its arguments, and an input with a 25 in it.
+JOBS = {
+    "python": ("python3", PYTHON, "mkdir results", "python3 run.py {}", ["1", "2", "3"], "config.ini"),
+    "r": ("Rscript", R, "true", "Rscript fit.R {}", ["1", "2", "3"], ".Rprofile"),
+    "fortran": ("gfortran", FORTRAN, "gfortran -o heat heat.f90", "cd {} && ../../heat", ["cases/1", "cases/2", "cases/3"], "cases/2/deck"),
+    "images": ("convert", IMAGES, "true", "convert {} -negate {.}.bmp", list(IMAGES), "photos/a.pgm"),
+}
+WHOLE = "--input . --output ."
+KEYWORDS = {"--in-place": {"in_place": True}, WHOLE: {"input": ".", "output": "."}}
+
+
+def write(files):
+    for name, text in files.items():
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+
+
+def files_of(directory):
+    paths = [path for path in Path(directory).rglob("*") if path.is_file()]
+    paths = [path for path in paths if path.suffix != ".pyc" and not any(part.startswith(".muster") for part in path.parts)]
+    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
+
+
+class Job:
+    def __init__(self, name):
+        program, files, prepare, self.command, self.arguments, self.input = JOBS[name]
+        require(program, "parallel")
+        write(files)
+        shell(prepare)
+        shutil.copytree(".", "../reference")
+        self.line = shlex.join([self.command, ":::", *self.arguments])
+
+    def edit(self):
+        for path in Path(self.input), Path("../reference", self.input):
+            path.write_text(path.read_text().replace("25", "31"))
+
+    def check(self):
+        shell(f"parallel {self.line}", cwd="../reference")
+        assert files_of(".") == files_of("../reference")
+
+
+@pytest.mark.parametrize("front_end", ["command", "python"])
+@pytest.mark.parametrize("project", [None, "lab"])
+@pytest.mark.parametrize("recipe", KEYWORDS)
+@pytest.mark.parametrize("name", JOBS)
+def test_each_recipe_is_right_at_the_first_attempt(name, recipe, project, front_end):
+    job = Job(name)
+    line = f"muster run {recipe} {'--on lab' if project else ''} {job.line}"
+    if front_end == "python":
+        script = f"import muster; muster.map({job.command!r}, on={project!r}, x={job.arguments}, **{KEYWORDS[recipe]})"
+        line = shlex.join([sys.executable, "-c", script.replace("{}", "{x}").replace("{.}", "{x.}")])
+
+    with running_site(os.getcwd() if recipe == WHOLE else None) if project else contextlib.nullcontext():
+        said = shell(line).stderr
+
+    job.check()
+    assert len([line for line in said.splitlines() if "running" not in line]) <= 3 and "arning" not in said, said
+
+
+@pytest.mark.parametrize("name", JOBS)
+def test_without_options_the_first_message_leads_to_a_right_second_attempt(name):
+    job = Job(name)
+
+    first = shell(f"muster run {job.line} || true").stderr.splitlines()[0]
+    shell(f"muster run {re.search(r'(--input . )?--output .$', first)[0]} {job.line}")
+
+    job.check()
+
+
+@pytest.mark.parametrize("name", JOBS)
+def test_the_whole_directory_survives_a_rerun_and_an_edit(name):
+    job = Job(name)
+    resume = f"muster run {WHOLE} --resume-changed {job.line}"
+
+    for _ in range(2):
+        shell(f"muster run {WHOLE} {job.line}")
+        assert re.fullmatch(r".*all tasks are done.*\n", shell(resume).stderr)
+    job.edit()
+    shell(resume)
+
+    job.check()
+    assert "all tasks are done" in shell(resume).stderr
+
+
+def test_the_notice_lists_neither_inputs_nor_outputs_of_other_tasks():
+    write({"a.in": "", "b.in": "", "out/a": "", "go.sh": "cp $1 $2"})
+    line = "--output out/{.} sh go.sh {} out/{.} ::: a.in b.in"
+    assert "sandbox" not in shell(f"muster run {line}").stderr
+    write({"config.ini": "", "model/x": "", **{f"{number}.jpg": "" for number in range(30)}})
+
+    assert "with go.sh. Not sent: *.jpg (30), config.ini, model/. If" in shell(f"muster run {line}").stderr
+    assert shell(f"muster run -q {line}").stderr == ""
+    assert shell("muster run -q touch ::: x y").stderr.count("discarded") == 1
+
+
+def test_private_parts_are_named_and_excluded_paths_are_neither_sent_nor_written():
+    write({".git/HEAD": "mine", ".env": "secret", "env/pyvenv.cfg": "", "a/x.tmp": "mine"})
+    said = shell(f"muster run {WHOLE} true").stderr
+    assert "4 files, 14 bytes" in said
+    options = f"{WHOLE} {re.search('--exclude-input.*', said)[0]} --exclude-input '*.tmp'"
+    line = "'find . -type f; mkdir .git; for f in .git/HEA .en a/x.tm .ne; do echo task | tee ${f}D ${f}v ${f}p; done >/dev/null'"
+
+    done = shell(f"muster run {options} {line.replace('${f}', '$(echo $f)')}")
+
+    assert done.stdout == "" and "discarded: a/x.tmp" in done.stderr
+    assert [Path(name).read_text() for name in (".git/HEAD", ".env", "a/x.tmp", ".nev")] == ["mine", "secret", "mine", "task\n"]
+    shell(f"muster run {WHOLE} 'echo task > .git/HEAD'")
+    assert Path(".git/HEAD").read_text() == "mine"
+
+
+def test_by_products_of_one_name_leave_no_copies_and_are_not_lost():
+    line = f"{WHOLE} 'echo {{}} > Rplots.pdf' ::: 1 2"
+
+    said = shell(f"muster run -q {line}").stderr
+
+    assert os.listdir() == ["Rplots.pdf"]
+    assert {Path(path).read_text() for path in ("Rplots.pdf", re.search(r"such as (\S+)\. ", said)[1])} == {"1\n", "2\n"}
+    assert "all tasks are done" in shell(f"muster run --resume-changed {line}").stderr
+
+
+@pytest.mark.parametrize("variable", ["VIRTUAL_ENV", "CONDA_PREFIX", "LOADEDMODULES"])
+def test_another_environment_is_named_once(variable, monkeypatch):
+    monkeypatch.setenv(variable, "/old")
+    library = shlex.join([sys.executable, "-c", "import muster; muster.map('true {x}', x=[1, 2], on='lab')"])
+    with running_site():
+        assert shell("muster run -q --on lab true ::: 1 2").stderr == ""
+        for line in "muster run -q --on lab true ::: 1 2", "muster submit true ::: 1 2; muster wait here", library:
+            assert shell(f"{variable}=/new {line}").stderr.count("/new") == 1
+        assert shell(f"{variable}=/new muster run -q --on lab --env-all true").stderr == ""
+
+
+def test_calls_run_in_place_or_name_their_discarded_files(capfd):
+    with running_site(), muster.connect("lab") as queue:
+        for name, in_place in ("gone", False), ("kept", True):
+            with queue.executor(in_place=in_place) as executor:
+                executor.submit(Path(name).write_text, "x").result()
+
+    assert os.listdir() == ["kept"] and "discarded: gone" in capfd.readouterr().err
+
+
+def test_calls_in_place_fail_if_no_worker_sees_the_directory():
+    with running_site(os.getcwd()), muster.connect("lab") as queue, queue.executor(in_place=True) as executor:
+        assert "sees the directory" in str(executor.submit(abs, 1).exception())
+
+
+def test_a_library_says_why_its_task_cannot_start():
+    with running_site(), python("import muster; q = muster.connect('lab'); q.submit('true', cores=8); q.wait(100)") as program:
+        said = next((line for line in program.stderr if "8 cores" in line), "")
+        program.kill()
+
+    assert said.startswith("muster: task 1 waits")
+
+
+def test_results_of_map_keep_their_files_and_an_idle_keyword_is_named():
+    first = muster.map("echo {t} > out", t=[1, 2], output="out")
+    with pytest.warns(UserWarning, match="progress= has no effect"):
+        muster.map("echo {t} > out", t=[30, 40], output="out", progress=True)
+
+    assert (first[0].outputs["out"].read_text(), Path("muster-run/1/out").read_text()) == ("1\n", "30\n")
+
+
+def test_an_interrupt_prints_the_command_that_resumes():
+    line = "echo {} >> log; test {} = 1 -o -e go || { touch go; sleep 100; }"
+    words = [os.environ.get("MUSTER_BIN", "muster"), "run", "--in-place", "-j1", line, ":::", "1", "2"]
+    with subprocess.Popen(words, stderr=subprocess.PIPE, text=True, preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL)) as run:
+        until("the second task runs", Path("go").exists)
+        run.send_signal(signal.SIGINT)
+        said = run.stderr.read()
+
+    shell(re.search("to continue: (.*)", said)[1])
+
+    assert Path("log").read_text().split() == ["1", "2", "2"]
+
+
+def test_an_option_among_the_arguments_is_named():
+    assert "--resume follows :::" in shell("muster run --dry-run echo ::: 1 --resume").stderr
+    assert shell("muster run --dry-run echo --resume ::: -1 -0.5 --fast").stderr == ""
