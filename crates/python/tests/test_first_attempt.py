@@ -135,12 +135,12 @@ def test_private_parts_are_named_and_excluded_paths_are_neither_sent_nor_written
     said = shell(f"muster run {WHOLE} true").stderr
     assert "4 files, 14 bytes" in said
     options = f"{WHOLE} {re.search('--exclude-input.*', said)[0]} --exclude-input '*.tmp'"
-    line = "'find . -type f; mkdir .git; for f in .git/HEA .en a/x.tm .ne; do echo task | tee ${f}D ${f}v ${f}p; done >/dev/null'"
+    write({"go": "find . -type f; mkdir .git; echo task | tee .git/HEAD .env a/x.tmp > .new"})
 
-    done = shell(f"muster run {options} {line.replace('${f}', '$(echo $f)')}")
+    done = shell(f"muster run {options} sh go")
 
-    assert done.stdout == "" and "discarded: a/x.tmp" in done.stderr
-    assert [Path(name).read_text() for name in (".git/HEAD", ".env", "a/x.tmp", ".nev")] == ["mine", "secret", "mine", "task\n"]
+    assert done.stdout == "./go\n" and "discarded: a/x.tmp" in done.stderr
+    assert [Path(name).read_text() for name in (".git/HEAD", ".env", "a/x.tmp", ".new")] == ["mine", "secret", "mine", "task\n"]
     shell(f"muster run {WHOLE} 'echo task > .git/HEAD'")
     assert Path(".git/HEAD").read_text() == "mine"
 
@@ -182,7 +182,7 @@ def test_calls_in_place_fail_if_no_worker_sees_the_directory():
 
 def test_a_library_says_why_its_task_cannot_start():
     with running_site(), python("import muster; q = muster.connect('lab'); q.submit('true', cores=8); q.wait(100)") as program:
-        said = next((line for line in program.stderr if "8 cores" in line), "")
+        said = next((line for line in program.stderr if "large enough" in line), "")
         program.kill()
 
     assert said.startswith("muster: task 1 waits")
