@@ -24,3 +24,4 @@ pub mod running_runs;
 pub mod signer;
 pub mod stream_store;
 pub mod submitted_tasks;
+pub mod superseded;

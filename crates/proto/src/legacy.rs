@@ -57,8 +57,12 @@ pub fn capabilities_of(version: u16) -> Capabilities {
                 | Capabilities::DEPENDENCIES
         }
         TAGGED_VERSION => Capabilities::ALL.without(
-            Capabilities::EXCLUDE | Capabilities::LARGE_TASKS | Capabilities::DESTINATIONS,
+            Capabilities::EXCLUDE
+                | Capabilities::LARGE_TASKS
+                | Capabilities::DESTINATIONS
+                | Capabilities::WHOLE_DIRECTORY,
         ),
+        crate::wire::TENTH_VERSION => Capabilities::ALL.without(Capabilities::WHOLE_DIRECTORY),
         _ => Capabilities::ALL,
     }
 }

@@ -87,10 +87,13 @@ use crate::peer::Role;
 /// The versions of the protocol this release speaks, oldest and newest.
 ///
 /// Versions 1 and 8 are in [`crate::legacy`]. The newest gains fields by [`crate::tagged`].
-pub const VERSIONS: (u16, u16) = (1, 10);
+pub const VERSIONS: (u16, u16) = (1, 11);
 
 /// The first version with keys of tasks, several templates in a submit, and [`RetryChanged`].
-pub const KEYS_VERSION: u16 = 10;
+pub const KEYS_VERSION: u16 = TENTH_VERSION;
+
+/// The wire version of release 0.4, which has added many kinds of frames.
+pub const TENTH_VERSION: u16 = 10;
 
 /// The reason why a link is closed; the numbers are a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use muster_frontend::StreamContents;
 use muster_frontend::queue::{EndedTask, OutputDestination, TaskError, WrittenPart};
+use muster_proto::text::error_excerpt::ErrorExcerpt;
 use muster_proto::wire::OutputSource;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -259,8 +260,13 @@ fn read<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, 
     }
 }
 
-/// Returns the error message in a program's standard error.
+/// Returns the error message of a failed program.
 #[pyfunction]
-pub fn error_message(stderr: &str) -> String {
-    muster_proto::text::error_excerpt::ErrorExcerpt::of(stderr).cause
+pub fn error_message(stderr: &str, stdout: &str) -> String {
+    let excerpt = ErrorExcerpt::of(stderr);
+    if excerpt.lacks_message && !stdout.trim().is_empty() {
+        ErrorExcerpt::of(stdout).cause
+    } else {
+        excerpt.cause
+    }
 }

@@ -17,6 +17,7 @@ PROGRAMS = {
     "r-long": ("a.R", f"f <- function(x) stop('no mesh in this case'); f('{'x' * 45}')", "Rscript a.R", "no mesh"),
     "fortran": ("a.f90", "open(1, file='deck', status='old'); end", "gfortran -g a.f90 && ./a.out", "Cannot open file"),
     "fortran-crash": ("a.f90", "real, pointer :: p => null(); p = 1; end", "gfortran a.f90 && ./a.out", "received signal SIGSEGV"),
+    "fortran-stop": ("a.f90", "print *, 'dt is too large'; error stop 1; end", "gfortran a.f90 && ./a.out", "dt is too large"),
     "c": ("a.c", "#include <assert.h>\nint main(int n) { assert(n == 3); }", "gcc a.c && ./a.out; exit $?", "Assertion"),
     "java": ("A.java", JAVA, "javac A.java && java A", "IllegalStateException: no mesh"),
 }
@@ -38,7 +39,7 @@ def test_each_view_shows_the_cause(language, capfd):
     summary = "".join(line for line in said.splitlines() if line.startswith("   | "))
     for view in summary, status, Path("report.html").read_text(), capfd.readouterr().err:
         assert cause in view and "Execution halted" not in view and "in ???" not in view
-    assert line in status and cause in logs.stderr and logs.stdout == ""
+    assert line in status and cause in (logs.stdout if language == "fortran-stop" else logs.stderr)
 
 
 def test_a_failure_is_repaired_only_when_a_retry_has_succeeded():
@@ -49,4 +50,12 @@ def test_a_failure_is_repaired_only_when_a_retry_has_succeeded():
 
         shell("touch a; muster retry failed; muster wait", 1)
 
-        assert "2 repaired by a retry" in shell(report).stdout
+        assert "2 repaired" in shell(report).stdout
+
+
+def test_status_shows_a_failure_that_a_resume_has_repaired():
+    with running_site():
+        shell("muster run --on lab --in-place test -e ::: a", 1)
+        assert "repaired" not in shell("muster status").stdout
+
+        assert "repaired" in shell("touch a; muster run --on lab --in-place --resume-failed test -e ::: a; muster status").stdout

@@ -212,3 +212,18 @@ def test_an_interrupt_prints_the_command_that_resumes():
 def test_an_option_among_the_arguments_is_named():
     assert "--resume follows :::" in shell("muster run --dry-run echo ::: 1 --resume").stderr
     assert shell("muster run --dry-run echo --resume ::: -1 -0.5 --fast").stderr == ""
+
+
+@pytest.mark.parametrize("output", ["out", ".", "o*"])
+def test_a_result_keeps_its_file_when_a_later_map_takes_the_path(output):
+    first, second = (muster.map("echo {t} > out", t=[t], output=output)[0] for t in (1, 2))
+
+    assert [path.read_text() for path in (first.outputs["out"], second.outputs["out"], Path("out"))] == ["1\n", "2\n", "2\n"]
+
+
+def test_an_edited_file_that_an_earlier_run_has_generated_is_an_input():
+    line = f"{WHOLE} '[ -f cfg ] || echo 1 > cfg; cat cfg > o{{}}' ::: 1 2"
+
+    shell(f"muster run {line}; muster run {line}; echo 7 > cfg; muster run --resume-changed {line}")
+
+    assert Path("o1").read_text() == Path("o2").read_text() == "7\n"

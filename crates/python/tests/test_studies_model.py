@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import python, until
+from conftest import python, shell, until
 
 MUSTER = os.environ.get("MUSTER_BIN", "muster")
 FRONT_ENDS = ["run", "run --on lab", "submit --wait", "submit"]
@@ -258,3 +258,24 @@ with muster.connect("lab") as queue:
     (tmp_path / "go").touch()
     assert [program.communicate(timeout=300)[1] for program in programs] == ["", ""]
     assert [Path(name, "out").read_text() for name in "AB"] == ["A", "B"]
+
+
+def test_an_output_in_place_that_was_deleted_before_the_wait_is_computed_again(project):
+    line = "--in-place --output out 'echo 1 > out'"
+    shell(f"muster submit {line}; muster logs --follow 1; rm out; muster wait here")
+
+    assert shell(f"muster run --on lab --resume-changed {line}; cat out").stdout == "1\n"
+
+
+def test_an_edit_of_a_file_that_appeared_during_the_task_reruns_it():
+    line = "muster run --resume-changed --in-place --output c/r 'cd {}; test -e late || echo 1 > late; cp late r' ::: c"
+
+    assert shell(f"mkdir c; {line}; echo 2 > c/late; {line}; cat c/r").stdout == "2\n"
+
+
+def test_an_edited_output_is_saved_before_its_task_runs_again(home):
+    line = "muster run --resume-changed --output out cp in out"
+
+    shell(f"echo 1 > in; {line}; echo mine > out; echo 2 > in; {line}")
+
+    assert [path.read_text() for path in (*home.rglob("*-edited/out"), Path("out"))] == ["mine\n", "2\n"]

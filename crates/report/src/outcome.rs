@@ -22,7 +22,7 @@ pub fn describe_group(first: &TaskRecord, tasks: u64) -> String {
     };
     match first.repaired {
         0 => format!("{example}{why}"),
-        all if all == tasks => format!("repaired by a retry: {example}{why}"),
-        some => format!("{some} repaired by a retry: {example}{why}"),
+        all if all == tasks => format!("repaired: {example}{why}"),
+        some => format!("{some} repaired: {example}{why}"),
     }
 }

@@ -128,7 +128,7 @@ impl OutcomeReceiver {
                 warning.get_or_insert_with(|| {
                     format!(
                         "its output {} has replaced that of task {other}; give each task its \
-                         own output directory",
+                         own output directory (output_dir), or only the last file of this name is kept",
                         path.display()
                     )
                 });

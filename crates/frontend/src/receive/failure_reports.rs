@@ -6,7 +6,7 @@ use std::mem::{Discriminant, discriminant};
 use std::path::Path;
 
 use muster_proto::TaskId;
-use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource, RunResult};
 use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::error_excerpt::ErrorExcerpt;
 use muster_proto::text::escape::escape_control;
@@ -67,7 +67,7 @@ impl FailureReports {
                 Ok(()) => return,
                 // What a cancelled task wrote last is no cause.
                 Err(Failure::Cancelled) => (Cause::of(&Failure::Cancelled), String::new()),
-                Err(failure) => (Cause::of(failure), excerpt(&ran.stderr.tail)),
+                Err(failure) => (Cause::of(failure), explaining_lines(ran)),
             },
             OutcomeKind::GivenUp(failure) => (Cause::of(failure), String::new()),
             OutcomeKind::Cancelled => (Cause::of(&Failure::Cancelled), String::new()),
@@ -233,12 +233,19 @@ fn describe_command(words: &[String]) -> String {
     format!(": {}", escape_control(&command))
 }
 
+/// Returns the excerpt of standard error. If that has no message, the program has probably printed
+/// one to standard output, as Fortran programs do before `stop 1`.
+fn explaining_lines(ran: &RunResult) -> String {
+    let lacks_message = ErrorExcerpt::of(&String::from_utf8_lossy(&ran.stderr.tail)).lacks_message;
+    excerpt(if lacks_message { &ran.stdout.tail } else { &[] }) + &excerpt(&ran.stderr.tail)
+}
+
 /// Returns the lines of a stream that explain a failure, escaped and indented.
 fn excerpt(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let lines = ErrorExcerpt::of(&text).lines.into_iter();
     lines
-        .map(|line| format!("   | {}\n", escape_control(line)))
+        .map(|line| format!("   | {}\n", escape_control(&line.replace('\t', " "))))
         .collect()
 }
 
@@ -284,7 +291,6 @@ const COMMAND_CHARS_MAX: usize = 160;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use muster_proto::outcome::RunResult;
     use muster_proto::{AttemptNo, Epoch};
 
     fn outcome(task: u64, kind: OutcomeKind, attempts: u32) -> Outcome {

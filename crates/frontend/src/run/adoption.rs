@@ -84,7 +84,7 @@ pub(super) async fn adopt(
     let adoption = &mut plan.adoption;
     if !adoption.outdated.is_empty() {
         observer.observe(RunEvent::Note(format!(
-            "{} of the interrupted run: cancelled, because this run has another command, or other files, options or variables",
+            "{} of an earlier command: cancelled, because this run has another command, or other files, options or variables",
             describe_tasks(&Vec::from_iter(adoption.outdated.ranges()))
         )))?;
         client.discard(&adoption.outdated).await?;

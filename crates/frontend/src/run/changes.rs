@@ -31,6 +31,8 @@ pub struct KeptTasks {
     pub failed: u64,
     /// Successes of which an input has changed.
     pub with_older_input: u64,
+    /// The first input that was found to have changed.
+    pub changed_input: Option<String>,
     /// Successes of which an output is gone, or was replaced by another run.
     pub with_lost_output: u64,
     /// Successes that only a job log knows, so that their inputs are unknown.
@@ -176,7 +178,13 @@ impl<'a> Comparison<'a> {
                 || changes
                     .iter()
                     .flat_map(|list| list.iter())
-                    .any(|change| self.counts(task, change)))
+                    .find(|change| self.counts(task, change))
+                    .inspect(|change| {
+                        self.kept
+                            .changed_input
+                            .get_or_insert_with(|| change.input.path.clone());
+                    })
+                    .is_some())
         {
             state = EarlierTask::OlderInput;
         }
@@ -288,6 +296,8 @@ impl<'a> Comparison<'a> {
             None if writes.iter().any(|write| self.is_predecessor(task, write)) => {
                 EarlierTask::OlderInput
             }
+            // It is no declared output, so the user may have added it while the task ran.
+            None if is_by_product => EarlierTask::OlderInput,
             None => return None,
         })
     }
@@ -313,15 +323,16 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns whether a changed file makes a task outdated.
-    fn counts(
-        &mut self,
-        task: Subject<'_>,
-        Change {
+    fn counts(&mut self, task: Subject<'_>, change: &Change) -> bool {
+        let Change {
             input,
             may_be_created,
-        }: &Change,
-    ) -> bool {
+        } = change;
         let (path, writes) = (&input.path, self.earlier.writes_to(&input.path));
+        if self.is_edited_and_sent(change) {
+            // If the task's run has only read it, it is an input, such as a generated configuration.
+            return task.end.is_some() && writes.iter().all(|write| write.run < task.submitted.run);
+        }
         let mut current = writes
             .iter()
             .filter(|write| [input.fingerprint, UNCOMPARED].contains(&write.fingerprint));
@@ -391,6 +402,30 @@ impl<'a> Comparison<'a> {
         with_directories(path).any(|above| !above.is_empty() && self.own_files.contains(above))
     }
 
+    fn may_count(&self, change: &Change) -> bool {
+        !self.is_written_by_command(&change.input.path) || self.is_edited_and_sent(change)
+    }
+
+    /// Returns whether tasks were sent an earlier result of this command, and it was edited since.
+    fn is_edited_and_sent(
+        &self,
+        Change {
+            input,
+            may_be_created,
+        }: &Change,
+    ) -> bool {
+        !(input.is_in_place
+            || *may_be_created
+            || input.fingerprint == MISSING
+            || self.is_own_file(&input.path))
+            && self.is_written_by_command(&input.path)
+            && self
+                .earlier
+                .writes_to(&input.path)
+                .iter()
+                .all(|write| write.fingerprint != input.fingerprint)
+    }
+
     fn is_written_by_command(&self, path: &str) -> bool {
         self.is_own_file(path)
             || self
@@ -433,7 +468,7 @@ impl<'a> Comparison<'a> {
                 &Rc::clone(&self.shared),
                 &is_newer,
             );
-            changes.retain(|change| !self.is_written_by_command(&change.input.path));
+            changes.retain(|change| self.may_count(change));
             self.shared_changes.insert(key, changes.into());
         }
         [
@@ -532,9 +567,7 @@ impl<'a> Comparison<'a> {
             },
             may_be_created: !before.contains_key(name),
         });
-        let changes: Rc<[_]> = changes
-            .filter(|change| !self.is_written_by_command(&change.input.path))
-            .collect();
+        let changes: Rc<[_]> = changes.filter(|change| self.may_count(change)).collect();
         self.directory_changes.insert(key, Rc::clone(&changes));
         changes
     }

@@ -434,6 +434,7 @@ impl Decision<'_> {
         } else if has_other_options
             || self.has_newer_predecessor(number, task)
             || self.is_outdated(at, submitted)
+|| known == KnownState::Done && resume.resumed == Resumed::Unchanged && self.plan.start.is_in_place && ensemble.lacks_output(at, &self.plan.output_dir)
         {
             EarlierTask::OpenOutdated
         } else if known == KnownState::Failed {
@@ -542,6 +543,12 @@ impl Decision<'_> {
             (None, _) => EarlierTask::Absent,
             (Some(false), _) => EarlierTask::Failed,
             (Some(true), Some((end, _))) if resume.stored.lost.contains(&end.identity) => {
+                EarlierTask::LostOutput
+            }
+            // In place, an output may have been deleted before the task's end was recorded.
+            (Some(true), Some(_))
+                if plan.start.is_in_place && plan.ensemble.lacks_output(at, &plan.output_dir) =>
+            {
                 EarlierTask::LostOutput
             }
             (Some(true), Some((end, submitted))) => {

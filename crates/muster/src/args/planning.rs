@@ -14,7 +14,7 @@ use muster_transport::tasks::spawn_blocking;
 
 use super::{AfterArgs, MasterAddressArgs};
 use crate::error::SystemError;
-use crate::output::{dry_run, print_warnings, warn_of_overwritten};
+use crate::output::{dry_run, print_warnings, save_overwritten};
 
 /// The options that resume earlier work, and `--dry-run`.
 #[derive(Args, Debug)]
@@ -70,7 +70,18 @@ impl PlanningArgs {
                 self.resume(plan, master)?.decide(plan, logged)
             }
         };
-        warn_of_overwritten(&kept);
+        save_overwritten(&kept, self.dry_run)?;
+        // Any file of the directory may be the cause, such as the log of `tee`.
+        if let Some(path) = kept
+            .changed_input
+            .as_ref()
+            .filter(|_| self.resume_changed && plan.ensemble.returns_whole_directory())
+        {
+            eprintln!(
+                " tasks run again because {} has changed",
+                muster_report::escape::escape_control(path)
+            );
+        }
         if plan.ensemble.task_count() == 0 {
             return Ok(kept);
         }

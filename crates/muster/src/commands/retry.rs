@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 
 use clap::Args;
+use muster_frontend::records::superseded::find_superseded;
 use muster_frontend::describe::task_options::values::{parse_memory, parse_time};
 use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::legacy;
@@ -42,7 +43,7 @@ use crate::receive::{People, WaitSelection, Waiter, store_kept_outputs};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 use read_again::Reading;
-use selection::{RetrySelection, find_superseded, prevented_by};
+use selection::{RetrySelection, prevented_by};
 
 /// Submit tasks again, such as those that have failed
 ///

@@ -260,7 +260,13 @@ fn print_summary(args: &RunArgs, end: Completion, printer: &RunPrinter) {
     };
     eprintln!("{stopped}{}", tally.summary(elapsed));
     if end == Completion::Interrupted {
-        eprintln!(" to continue: {}", resuming_command(args));
+        let reads_stdin = std::env::args_os().any(|word| word == "-");
+        let condition = if reads_stdin {
+            ", with the same standard input"
+        } else {
+            ""
+        };
+        eprintln!(" to continue{condition}: {}", resuming_command(args));
     }
 }
 

@@ -10,6 +10,8 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::Client;
 use muster_frontend::connect::status_json;
+use muster_frontend::records::superseded::find_superseded;
+use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::running_runs::running_runs;
 use muster_proto::TaskId;
 use muster_proto::certificates::PEOPLE;
@@ -108,9 +110,13 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     }
     live.failures = match live.status.failed {
         0 => Vec::new(),
-        failed if failed == phases.failed => client.failures().await?.unwrap_or_default(),
         // The master's groups include the failures that a retry has repeated.
-        _ => group_unretried(client).await?,
+        failed => match group_unretried(client).await? {
+            groups if groups.is_empty() && failed == phases.failed => {
+                client.failures().await?.unwrap_or_default()
+            }
+            groups => groups,
+        },
     };
     Ok(())
 }
@@ -119,6 +125,7 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
 /// the largest first. It reads at most [`FAILURE_PAGES_MAX`] pages of failed tasks.
 async fn group_unretried(client: &Client) -> Result<Vec<(u64, TaskRecord)>, CommandError> {
     let (mut groups, mut next) = (BTreeMap::new(), TaskId(1));
+    let mut records = RecordedTasks::open(client.numbering().await?.master).ok();
     for _ in 0..FAILURE_PAGES_MAX {
         let page = client
             .list_phase((next, TaskId(u64::MAX)), Phase::Failed)
@@ -127,17 +134,28 @@ async fn group_unretried(client: &Client) -> Result<Vec<(u64, TaskRecord)>, Comm
         let Some(last) = page.last() else {
             let mut groups = Vec::from_iter(groups.into_values());
             groups.index_sort_by_key(|(count, first): &(u64, TaskRecord)| {
-                (Reverse(*count), first.task)
+                (Reverse(count - first.repaired), first.task)
             });
             return Ok(groups);
         };
         next = TaskId(last.task.0.saturating_add(1));
+        // Only this computer's records know that a resume has repeated a task.
+        let failed = page
+            .iter()
+            .map(|record| (record.task, record.task))
+            .collect();
+        let repaired = records
+            .as_mut()
+            .and_then(|records| find_superseded(client, &failed, records).ok())
+            .unwrap_or_default();
         for record in page {
             if record.state == TaskState::Failed && record.retried_as.is_none() {
-                groups
-                    .entry(record.failure_pattern())
-                    .or_insert((0, record))
-                    .0 += 1;
+                let is_repaired = repaired.contains(record.task);
+                let (count, first) = groups
+                    .entry((is_repaired, record.failure_pattern()))
+                    .or_insert((0, record));
+                *count += 1;
+                first.repaired += u64::from(is_repaired);
             }
         }
     }

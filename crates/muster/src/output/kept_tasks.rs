@@ -1,10 +1,16 @@
 //! Tells the user about the tasks that a resume does not run.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Component, PathBuf};
 
+use muster_frontend::FileError;
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::records::dirs;
 use muster_frontend::run::KeptTasks;
-use muster_proto::diagnostic::ExitCode;
+use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
+use muster_transport::clock::wall_ms;
 
 use super::print_warnings;
 use super::result_notes::list;
@@ -45,12 +51,35 @@ pub fn report_nothing_to_run(kept: &KeptTasks) {
     }
 }
 
-/// Warns of edited outputs whose tasks are about to run again.
-pub fn warn_of_overwritten(kept: &KeptTasks) {
-    print_warnings(about_files(
-        &kept.overwritten,
-        "edited outside Muster, and will be replaced because the task has to run again",
-    ));
+/// Copies the edited outputs whose tasks are about to run again, and says where the copies are.
+///
+/// # Errors
+/// A file cannot be copied. Nothing has replaced it then.
+pub fn save_overwritten(kept: &KeptTasks, is_dry_run: bool) -> Result<(), CommandError> {
+    let mut text =
+        "edited outside Muster, and will be replaced because the task has to run again".to_owned();
+    if !is_dry_run && !kept.overwritten.is_empty() {
+        let dir = dirs::data()?
+            .join("results")
+            .join(format!("{}-edited", wall_ms()));
+        for path in kept
+            .overwritten
+            .iter()
+            .map(|name| local_path(name))
+            .filter(|path| path.is_file())
+        {
+            let names = path
+                .components()
+                .filter(|part| matches!(part, Component::Normal(_)));
+            let copy = dir.join(PathBuf::from_iter(names));
+            fs::create_dir_all(copy.parent().unwrap_or(&dir))
+                .and_then(|()| fs::copy(&path, &copy))
+                .map_err(|source| FileError::new(&copy, source))?;
+        }
+        text += &format!("; your version is kept in {}", dir.display());
+    }
+    print_warnings(about_files(&kept.overwritten, &text));
+    Ok(())
 }
 
 fn warnings(kept: &KeptTasks) -> Vec<String> {
@@ -71,7 +100,7 @@ fn warnings(kept: &KeptTasks) -> Vec<String> {
     let files = [
         (
             &kept.edited,
-            "changed outside Muster after the task had written it, and kept; to compute it again, remove it and use --resume-changed",
+            "changed outside Muster after the task had written it, and kept; to compute it again, remove it and use --resume-changed. If tasks read it, run them without a resume option",
         ),
         (
             &kept.unclear,

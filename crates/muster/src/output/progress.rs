@@ -201,7 +201,8 @@ fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
         bar(tally.done(), tally.total),
         totals(tally, elapsed)
     ));
-    lines.extend(tally.waiting_note());
+    // Workers take a moment to connect.
+    lines.extend(tally.waiting_note().filter(|_| elapsed >= Span::secs(3)));
     let cut = |line: String| line.chars().take(width.saturating_sub(1)).collect();
     lines.into_iter().map(cut).collect()
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use muster_catalog::{CatalogReplica, ReplicaInput};
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{Member, NodeId};
-use muster_proto::wire::{CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello, VERSIONS};
+use muster_proto::wire::{CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello, TENTH_VERSION};
 use muster_proto::{Peer, Role, Span, Time};
 use quinn::SendStream;
 use tokio::sync::mpsc;
@@ -216,7 +216,7 @@ impl ReplicaLinks {
             |(node, ActiveLink { link, .. }): (&NodeId, &ActiveLink)| ReplicaInput::LinkMeasured {
                 node: *node,
                 round_trip: super::connection::to_span(link.link.statistics().rtt),
-                takes_forwarded: link.outbox.version() >= VERSIONS.1,
+                takes_forwarded: link.outbox.version() >= TENTH_VERSION,
             };
         self.links.iter().map(measure).collect()
     }

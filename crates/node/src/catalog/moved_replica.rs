@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{CatalogCommand, Member, NodeId, Refusal};
-use muster_proto::wire::VERSIONS;
+use muster_proto::wire::TENTH_VERSION;
 use muster_transport::identity::Credentials;
 use tokio::time::sleep;
 
@@ -62,7 +62,7 @@ async fn update(
     let moved = client.command(command.clone(), TIMEOUT).await;
     if moved == Err(CatalogError::Refused(Refusal::NeedsUpgrade)) {
         for member in &others {
-            if wire_version_of(member, credentials).await < Some(VERSIONS.1) {
+            if wire_version_of(member, credentials).await < Some(TENTH_VERSION) {
                 return moved.map(drop);
             }
         }

@@ -19,7 +19,7 @@ use muster_proto::limits::INPUTS_PER_TURN_MAX;
 use muster_proto::machine::{Gate, Machine as _, Record as _};
 use muster_proto::wire::{
     Addresses, CatalogOperation, CatalogRequest, CatalogResponse, CloseCode, Frame, RaftMessage,
-    VERSIONS,
+    TENTH_VERSION,
 };
 use muster_proto::{Lsn, Peer, Span, Time};
 use tokio::sync::{mpsc, oneshot};
@@ -369,7 +369,7 @@ impl Replica {
         if self.clients.len() >= CLIENTS_MAX {
             return client.outbox.close(CloseCode::Full);
         }
-        if client.outbox.version() >= VERSIONS.1 {
+        if client.outbox.version() >= TENTH_VERSION {
             let told = Addresses {
                 seen_from: address.ip().to_canonical().to_string(),
                 catalog: Vec::new(),

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use muster_proto::limits::ADDRESSES_MAX;
 use muster_proto::reason::NoteKind;
-use muster_proto::wire::{Addresses, Frame, VERSIONS};
+use muster_proto::wire::{Addresses, Frame, TENTH_VERSION};
 use muster_transport::endpoint::Link;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::KnownReplicas;
@@ -68,7 +68,7 @@ impl AddressBook {
     /// Tells the peer of an accepted link the addresses, now and after each change. Never completes.
     pub(super) async fn tell(&self, link: &Link, outbox: &LinkOutbox) {
         let mut catalog = self.catalog.subscribe();
-        while outbox.version() >= VERSIONS.1 {
+        while outbox.version() >= TENTH_VERSION {
             let ip = link.remote_address().ip().to_canonical();
             let mut replicas = catalog.borrow_and_update().clone();
             if !ip.is_loopback() {

@@ -83,6 +83,9 @@ pub struct TaskRecord {
     /// The last that a failed task wrote to standard error.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub stderr: String,
+    /// The error message on its standard output, if standard error has only a backtrace or a stop code.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub printed_error: Option<String>,
     /// The names of a failed task's inputs, as many as there is room for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<String>,
@@ -192,6 +195,7 @@ impl TaskRecord {
             attempts: 0,
             command: begin_of(argv),
             stderr: String::new(),
+            printed_error: None,
             category: String::new(),
             inputs: Vec::new(),
             is_partial: false,
@@ -231,6 +235,11 @@ impl TaskRecord {
                 record.failure = ran.result.clone().err();
                 if record.failure.is_some() {
                     record.stderr = shorten_stderr(&ran.stderr.tail);
+                    let printed = || ErrorExcerpt::of(&shorten_stderr(&ran.stdout.tail)).cause;
+                    record.printed_error = ErrorExcerpt::of(&record.stderr)
+                        .lacks_message
+                        .then(printed)
+                        .filter(|cause| !cause.is_empty());
                 }
             }
             OutcomeKind::GivenUp(failure) => record.failure = Some(failure.clone()),
@@ -257,7 +266,9 @@ impl TaskRecord {
 
     /// Returns the error message in its standard error.
     pub fn error_message(&self) -> String {
-        ErrorExcerpt::of(&self.stderr).cause
+        self.printed_error
+            .clone()
+            .unwrap_or_else(|| ErrorExcerpt::of(&self.stderr).cause)
     }
 
     /// Returns a text that is equal for tasks that have failed with the same message. Numbers in it

@@ -8,6 +8,8 @@
 pub struct ErrorExcerpt<'a> {
     /// The error message in one line. It is empty if nothing was written.
     pub cause: String,
+    /// Whether the program wrote only a backtrace or a line such as `ERROR STOP 1`.
+    pub lacks_message: bool,
     /// A few lines in their original order: those of the cause, and the last ones.
     pub lines: Vec<&'a str>,
 }
@@ -17,8 +19,13 @@ impl ErrorExcerpt<'_> {
     pub fn of(stderr: &str) -> ErrorExcerpt<'_> {
         let written = || stderr.lines().filter(|line| !line.trim().is_empty());
         let mut lines = Vec::from_iter(written().filter(|line| !is_filler(line)));
-        if lines.is_empty() {
-            lines.extend(written());
+        let lacks_message = lines.is_empty();
+        if lacks_message {
+            lines.extend(
+                written()
+                    .find(|line| announces_error(line))
+                    .or_else(|| written().next()),
+            );
         }
         let Some(last) = lines.len().checked_sub(1) else {
             return ErrorExcerpt::default();
@@ -34,6 +41,7 @@ impl ErrorExcerpt<'_> {
         let shown = (0..=last).filter(|at| (start..=end).contains(at) || at + LAST_LINES > last);
         ErrorExcerpt {
             cause,
+            lacks_message,
             lines: shown.map(|at| lines[at]).collect(),
         }
     }

@@ -55,7 +55,10 @@ fn a_peer_of_version_9_gets_a_failure_that_it_knows() {
 pub fn as_released(mut frame: Frame) -> Frame {
     if let Frame::Offer(offer) = &mut frame {
         offer.capabilities = offer.capabilities.without(
-            Capabilities::EXCLUDE | Capabilities::LARGE_TASKS | Capabilities::DESTINATIONS,
+            Capabilities::EXCLUDE
+                | Capabilities::LARGE_TASKS
+                | Capabilities::DESTINATIONS
+                | Capabilities::WHOLE_DIRECTORY,
         );
     }
     frame

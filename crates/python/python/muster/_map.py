@@ -17,7 +17,7 @@ from ._core import MapFiles, Pattern, find_matches, goes_along
 from ._formats import find_formats, format_values
 from ._newest_outputs import CALLS_DIR, NEWEST_DIR, NewestDir, new_call_dir
 from ._progress import track
-from ._task import Result, Task, TaskFailed, meant, task_list
+from ._task import Result, Task, TaskFailed, meant, protect_earlier_results, task_list
 
 if TYPE_CHECKING:
     from ._queue import Queue
@@ -116,6 +116,7 @@ class Ensemble:
 
     def _submit(self, queue: Queue) -> None:
         self._queue = queue
+        protect_earlier_results(self.tasks)
         for task in self.tasks:
             queue.submit(task)
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import time
 import uuid
 import warnings
+import weakref
+from pathlib import Path
 from typing import NamedTuple
 
 #: Has a directory for each call. Results point there, so a later call cannot change their files.
@@ -42,6 +45,34 @@ class NewestDir(NamedTuple):
             warnings.warn(f"the outputs in {self.source} could not be linked to {NEWEST_DIR}: {error}", stacklevel=2)
 
 
+def link_aside(owner: object, path: str) -> Path | None:
+    """Gives a file that a later call may replace a second name, which lasts as long as ``owner``."""
+    kept = Path(".muster-earlier", uuid.uuid4().hex, os.path.basename(path)).absolute()
+    weakref.finalize(owner, _remove, kept, os.getpid())
+    try:
+        kept.parent.mkdir(parents=True)
+        _link(path, str(kept))
+    except OSError:
+        # The user has removed the file.
+        return None
+    return kept
+
+
+def _remove(path: Path, pid: int) -> None:
+    if pid == os.getpid():
+        shutil.rmtree(path.parent, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            path.parent.parent.rmdir()
+
+
+def _link(source: str, target: str) -> None:
+    try:
+        os.link(source, target, follow_symlinks=False)
+    except OSError:
+        # Some file systems have no hard links.
+        shutil.copy2(source, target, follow_symlinks=False)
+
+
 def _link_tree(source: str, target: str) -> None:
     os.makedirs(target, exist_ok=True)
     for entry in list(os.scandir(source)):
@@ -54,8 +85,4 @@ def _link_tree(source: str, target: str) -> None:
             continue
         if os.path.lexists(place):
             os.unlink(place)
-        try:
-            os.link(entry.path, place, follow_symlinks=False)
-        except OSError:
-            # Some file systems have no hard links.
-            shutil.copy2(entry.path, place, follow_symlinks=False)
+        _link(entry.path, place)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Callable, Iterable, Mapping, Sequence, Ty
 
 from . import _files, _options
 from ._core import error_message, shell_words
+from ._newest_outputs import link_aside
 
 if TYPE_CHECKING:
     from ._amounts import Seconds, Size
@@ -286,10 +287,23 @@ def task_list(given: Task | Iterable[Task] | Ensemble) -> list[Task]:
 _writers: weakref.WeakValueDictionary[str, Result] = weakref.WeakValueDictionary()
 
 
+def protect_earlier_results(tasks: Iterable[Task]) -> None:
+    """Lets the results that the program still holds keep their files, even if these tasks return files of the same names."""
+    places = set()
+    for task in tasks if _writers else ():
+        for name in () if task.in_place else (*task.outputs, *task.output_on_success):
+            # A pattern stands for its directory.
+            place = re.sub(r"[^/]*[*?[].*", "", task.outputs.get(name) or os.fspath(name))
+            places.add(Path(os.path.abspath(os.path.join(task.output_dir or "", place))))
+    for path, result in list(_writers.items()) if places else ():
+        if path not in result._aside and not places.isdisjoint((Path(path), *Path(path).parents)):
+            result._aside[path] = link_aside(result, path)
+
+
 class Result:
     """The result of a task, which has exactly one."""
 
-    __slots__ = ("task", "id", "_outcome", "outputs", "staying", "_replaced", "__weakref__")
+    __slots__ = ("task", "id", "_outcome", "outputs", "staying", "_replaced", "_aside", "__weakref__")
 
     def __init__(self, task: Task | None, outcome: Outcome) -> None:
         #: The task, if it was submitted by this process.
@@ -311,10 +325,16 @@ class Result:
         }
         #: The outputs whose files a later result has replaced.
         self._replaced: tuple[str, ...] = ()
+        #: Second names of outputs that a later ``map`` may replace, by their paths.
+        self._aside: dict[str, Path | None] = {}
         for path in self.outputs.values():
             earlier = _writers.get(os.path.abspath(path))
             if earlier is not None and earlier._outcome is not outcome:
-                earlier._replaced += tuple(name for name, other in earlier.outputs.items() if other == path)
+                names, aside = tuple(name for name, other in earlier.outputs.items() if other == path), earlier._aside.get(os.path.abspath(path))
+                if aside is None:
+                    earlier._replaced += names
+                else:
+                    earlier.outputs.update(dict.fromkeys(names, aside))
             _writers[os.path.abspath(path)] = self
         if task is not None and task._newest_dir is not None:
             task._newest_dir.show()
@@ -471,7 +491,7 @@ class TaskFailed(Exception):
 
     def __init__(self, result: Result) -> None:
         self.result = result
-        end = [error_message(result.stderr)] if result.stderr.strip() else []
+        end = [error_message(result.stderr, result.stdout)] if result.stderr.strip() else []
         super().__init__(": ".join([f"task {result.id} {result.error}", *end]))
 
     def __reduce__(self) -> tuple[Any, ...]:

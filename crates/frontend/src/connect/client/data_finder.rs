@@ -6,7 +6,7 @@ use std::io;
 use muster_proto::MasterId;
 use muster_proto::task::{DataPlace, FileRef, InputKind, SiteDestination};
 use muster_proto::wire::{
-    DataUnavailable, FindData, Frame, StorageCheck, VERSIONS, WriteData, WriteFailure,
+    DataUnavailable, FindData, Frame, StorageCheck, TENTH_VERSION, WriteData, WriteFailure,
 };
 use muster_proto::{Peer, RelPath};
 use tokio::sync::{mpsc, oneshot};
@@ -97,7 +97,7 @@ impl super::Client {
                 format!("{}:{}", place.site, place.storage()),
             );
             // An earlier master is refused at the submit.
-            if writable.contains(&storage) || self.identity.version() < VERSIONS.1 {
+            if writable.contains(&storage) || self.identity.version() < TENTH_VERSION {
                 continue;
             }
             if let Err(why) = self.check_storage(place, StorageCheck::Access).await? {
@@ -117,7 +117,7 @@ impl super::Client {
         place: &DataPlace,
         check: StorageCheck,
     ) -> Result<Result<(), WriteFailure>, ClientError> {
-        if self.identity.version() < VERSIONS.1 {
+        if self.identity.version() < TENTH_VERSION {
             return Ok(Err(WriteFailure::NotWritable));
         }
         let ask = RandomState::new().hash_one(0);

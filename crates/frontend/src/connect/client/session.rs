@@ -14,7 +14,7 @@ use muster_proto::wire::{
     Answer, CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow,
     ExplainSubject, ForgetSite, FoundData, Frame, InspectReply, KeyedTasks, Outcomes, OutputChunk,
     OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange, Status, StatusReply,
-    SubmitRecord, SubmitRefusal, Submitted, VERSIONS,
+    SubmitRecord, SubmitRefusal, Submitted, TENTH_VERSION, VERSIONS,
 };
 use muster_proto::{Role, TaskId};
 use quinn::SendStream;
@@ -335,7 +335,7 @@ impl Session {
                 });
             }
             SessionRequest::Pools(_) if self.version == FIRST_VERSION => {}
-            SessionRequest::ForgetSite(_) if self.version < VERSIONS.1 => {}
+            SessionRequest::ForgetSite(_) if self.version < TENTH_VERSION => {}
             SessionRequest::ForgetSite(frame) => Frame::from(frame).encode(bytes),
             SessionRequest::Pools(pools) => Frame::from(pools).encode(bytes),
             SessionRequest::Delivered(delivered) => {

@@ -195,7 +195,7 @@ impl Client {
 
     /// Refuses tasks that a master of an earlier release would not run correctly.
     fn check_release(&self, template: &Template, tasks: &[TaskBody]) -> Result<(), ClientError> {
-        if self.identity.version() >= muster_proto::wire::VERSIONS.1 {
+        if self.identity.version() >= muster_proto::wire::TENTH_VERSION {
             return Ok(());
         }
         // A worker matches such patterns, or fails the task. Checkpoints are those of that release.

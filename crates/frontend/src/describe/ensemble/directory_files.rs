@@ -76,7 +76,8 @@ pub(crate) fn attributes_of(found: &Metadata) -> FileAttributes {
     }
 }
 
-/// Returns the names of the files and directories that the input `.` stands for.
+/// Returns the names of the files and directories that the input `.` stands for. The directory in
+/// which Python keeps the files of earlier results is not among them.
 pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(".")? {
@@ -84,6 +85,7 @@ pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<Strin
         let name = os_text::encode(path.as_bytes());
         // A link that leads nowhere is left out, as below a directory.
         if !excluded.covers(&name)
+            && name != ".muster-earlier"
             && fs::metadata(&path).is_ok_and(|found| found.is_file() || found.is_dir())
         {
             names.push(name.into_owned());

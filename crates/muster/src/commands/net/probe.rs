@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::select_ok;
 use muster_node::catalog::addresses::resolve;
 use muster_proto::Role;
-use muster_proto::wire::{CatalogCancel, CloseCode, Frame, VERSIONS};
+use muster_proto::wire::{CatalogCancel, CloseCode, Frame, TENTH_VERSION, VERSIONS};
 use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::{Carrier, CloseReason, LinkKind, dial};
 use muster_transport::frames::{LinkSide, exchange_hello};
@@ -101,7 +101,7 @@ impl Probe {
                 .map_err(ProbeFailure::other)?;
         }
         let mut told = None;
-        while version >= VERSIONS.1 && told.is_none() {
+        while version >= TENTH_VERSION && told.is_none() {
             if let Frame::Addresses(it) = frames.next(role).await.map_err(ProbeFailure::other)? {
                 told = Some(it);
             }

@@ -1,6 +1,7 @@
 //! Selects the tasks of a retry. The master's journal says which there are, whatever its event log
 //! has dropped.
 
+use muster_frontend::records::superseded::find_superseded;
 use muster_proto::task_set::tasks_of;
 use std::collections::BTreeSet;
 
@@ -192,51 +193,7 @@ fn leave_out_superseded(
     Ok(())
 }
 
-/// Returns those of `tasks` whose identity or output has a success in a later run, or whose
-/// delivered result the user has edited.
-///
-/// # Errors
-/// A record cannot be read.
-pub fn find_superseded(
-    client: &Client,
-    tasks: &TaskSet,
-    records: &mut RecordedTasks,
-) -> Result<TaskSet, CommandError> {
-    let mut superseded = TaskSet::default();
-    let runs = records.submitted.samples_of_runs(tasks).into_iter();
-    let Some((first_run, _)) = runs
-        .filter_map(|task| records.submitted.place_in_run(client, task))
-        .min()
-    else {
-        return Ok(superseded);
-    };
-    let later = Deliveries::read(records.state(), |record| record.number > first_run.run)?;
-    for task in tasks.ranges().flat_map(tasks_of) {
-        if records
-            .find(client, task)?
-            .is_some_and(|found| is_superseded(found, &later) || found.has_edited_output())
-        {
-            superseded.insert(task);
-        }
-    }
-    Ok(superseded)
-}
 
-fn is_superseded(found: TaskInRun<'_>, later: &Deliveries) -> bool {
-    let (run, Some(planned)) = (found.run, found.planned) else {
-        return false;
-    };
-    let place = run.start.locate(&planned.place);
-    let outputs = planned
-        .outputs
-        .iter()
-        .map(|name| place.join(muster_frontend::describe::sandbox_path::local_path(name)));
-    let of_identity = later.last_success_of(&run.start.directory, planned.identity);
-    let mut successes = outputs
-        .map(|path| later.last_success_at(&path))
-        .chain([of_identity]);
-    successes.any(|it| it > Some(run.number))
-}
 
 /// Replaces each task whose last retry has failed too by that retry, which its followers wait for.
 async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), CommandError> {

@@ -1,0 +1,59 @@
+//! Finds the failed tasks that a later run of this computer has repaired.
+
+use muster_proto::task_set::tasks_of;
+use std::collections::BTreeSet;
+use crate::records::deliveries::Deliveries;
+use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use crate::{Client, to_ranges};
+use muster_proto::diagnostic::CommandError;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::outcome::Failure;
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::KnownState;
+use muster_proto::{Role, TaskId};
+
+/// Returns those of `tasks` whose identity or output has a success in a later run, or whose
+/// delivered result the user has edited.
+///
+/// # Errors
+/// A record cannot be read.
+pub fn find_superseded(
+    client: &Client,
+    tasks: &TaskSet,
+    records: &mut RecordedTasks,
+) -> Result<TaskSet, CommandError> {
+    let mut superseded = TaskSet::default();
+    let runs = records.submitted.samples_of_runs(tasks).into_iter();
+    let Some((first_run, _)) = runs
+        .filter_map(|task| records.submitted.place_in_run(client, task))
+        .min()
+    else {
+        return Ok(superseded);
+    };
+    let later = Deliveries::read(records.state(), |record| record.number > first_run.run)?;
+    for task in tasks.ranges().flat_map(tasks_of) {
+        if records
+            .find(client, task)?
+            .is_some_and(|found| is_superseded(found, &later) || found.has_edited_output())
+        {
+            superseded.insert(task);
+        }
+    }
+    Ok(superseded)
+}
+
+fn is_superseded(found: TaskInRun<'_>, later: &Deliveries) -> bool {
+    let (run, Some(planned)) = (found.run, found.planned) else {
+        return false;
+    };
+    let place = run.start.locate(&planned.place);
+    let outputs = planned
+        .outputs
+        .iter()
+        .map(|name| place.join(muster_frontend::describe::sandbox_path::local_path(name)));
+    let of_identity = later.last_success_of(&run.start.directory, planned.identity);
+    let mut successes = outputs
+        .map(|path| later.last_success_at(&path))
+        .chain([of_identity]);
+    successes.any(|it| it > Some(run.number))
+}
