@@ -13,7 +13,8 @@ use muster_transport::keys::JoinedHost;
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this host has keys of its own in {}, and processes that use them. Add --replace to move the \
-     old keys aside and install the new ones, or choose another directory with --keys",
+     old keys aside and install the new ones, or choose another directory with --keys. \
+     For `muster site add`, stop those processes and move that directory aside by hand",
     .0.display()
 )]
 struct HasKeys(PathBuf);

@@ -1,16 +1,11 @@
 //! Finds the failed tasks that a later run of this computer has repaired.
 
-use muster_proto::task_set::tasks_of;
-use std::collections::BTreeSet;
+use crate::Client;
 use crate::records::deliveries::Deliveries;
 use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
-use crate::{Client, to_ranges};
 use muster_proto::diagnostic::CommandError;
-use muster_proto::logs::task_record::{TaskRecord, TaskState};
-use muster_proto::outcome::Failure;
 use muster_proto::task_set::TaskSet;
-use muster_proto::wire::KnownState;
-use muster_proto::{Role, TaskId};
+use muster_proto::task_set::tasks_of;
 
 /// Returns those of `tasks` whose identity or output has a success in a later run, or whose
 /// delivered result the user has edited.
@@ -21,6 +16,34 @@ pub fn find_superseded(
     client: &Client,
     tasks: &TaskSet,
     records: &mut RecordedTasks,
+) -> Result<TaskSet, CommandError> {
+    find(client, tasks, records, |found, later| {
+        is_superseded(found, later) || found.has_edited_output()
+    })
+}
+
+/// Returns those of `tasks` that a later run has repeated with success.
+///
+/// # Errors
+/// A record cannot be read.
+pub fn find_repaired(
+    client: &Client,
+    tasks: &TaskSet,
+    records: &mut RecordedTasks,
+) -> Result<TaskSet, CommandError> {
+    find(client, tasks, records, |found, later| {
+        found
+            .planned
+            .and_then(|planned| later.last_success_of(&found.run.start.directory, planned.identity))
+            > Some(found.run.number)
+    })
+}
+
+fn find(
+    client: &Client,
+    tasks: &TaskSet,
+    records: &mut RecordedTasks,
+    matches: fn(TaskInRun<'_>, &Deliveries) -> bool,
 ) -> Result<TaskSet, CommandError> {
     let mut superseded = TaskSet::default();
     let runs = records.submitted.samples_of_runs(tasks).into_iter();
@@ -34,7 +57,7 @@ pub fn find_superseded(
     for task in tasks.ranges().flat_map(tasks_of) {
         if records
             .find(client, task)?
-            .is_some_and(|found| is_superseded(found, &later) || found.has_edited_output())
+            .is_some_and(|found| matches(found, &later))
         {
             superseded.insert(task);
         }
@@ -50,7 +73,7 @@ fn is_superseded(found: TaskInRun<'_>, later: &Deliveries) -> bool {
     let outputs = planned
         .outputs
         .iter()
-        .map(|name| place.join(muster_frontend::describe::sandbox_path::local_path(name)));
+        .map(|name| place.join(crate::describe::sandbox_path::local_path(name)));
     let of_identity = later.last_success_of(&run.start.directory, planned.identity);
     let mut successes = outputs
         .map(|path| later.last_success_at(&path))

@@ -76,6 +76,9 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     master.uninstall()?;
     remove_unused_catalog()?;
     note_results_of_others(&site);
+    if kind == SiteKind::OfProject {
+        sign_off(&site)?;
+    }
     if other_master == OtherMaster::GoesOn {
         return print(&format!(
             "{name} is down on this host only, because its master on another host is in charge; `{restore}` starts it here again\n"
@@ -200,6 +203,29 @@ fn remove_unused_catalog() -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Tells the account's other projects that the site was stopped on purpose, unless it has their files.
+fn sign_off(site: &Site) -> Result<(), CommandError> {
+    let spool = read_spool(&site.state_dir).unwrap_or_default();
+    for project in services::projects()? {
+        if spool
+            .projects_with_files()
+            .iter()
+            .all(|other| **other != *project)
+        {
+            let forget = async {
+                let client = primary::of_project(&project)
+                    .connect(std::time::Duration::ZERO)
+                    .await?;
+                client.forget_site(site.name.clone()).await?;
+                Ok::<_, CommandError>(client.status().await?)
+            };
+            // A project that does not answer lists the site as lost, with the remedy.
+            crate::runtime::runtime()?.block_on(forget).ok();
+        }
+    }
+    Ok(())
+}
+
 fn note_results_of_others(site: &Site) {
     let spool = read_spool(&site.state_dir).unwrap_or_default();
     for project in spool
@@ -223,9 +249,14 @@ fn only_project() -> Result<Option<String>, CommandError> {
         .into_iter()
         .find(|own| own.role == Role::Foreman)
         .map(|own| own.site);
-    Ok(projects.pop().or(
-        site.filter(|site| services::definition::open(&services::foreman_name(site), None).is_ok())
-    ))
+    let site =
+        site.filter(|site| services::definition::open(&services::foreman_name(site), None).is_ok());
+    let is_standby =
+        |name: &String| Daemon::master(name).is_ok_and(|master| master.has_argument("--standby"));
+    Ok(projects
+        .pop()
+        .filter(|name| site.is_none() || !is_standby(name))
+        .or(site))
 }
 
 /// The project to stop is not found.

@@ -10,9 +10,9 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::Client;
 use muster_frontend::connect::status_json;
-use muster_frontend::records::superseded::find_superseded;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::running_runs::running_runs;
+use muster_frontend::records::superseded::find_repaired;
 use muster_proto::TaskId;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -146,7 +146,7 @@ async fn group_unretried(client: &Client) -> Result<Vec<(u64, TaskRecord)>, Comm
             .collect();
         let repaired = records
             .as_mut()
-            .and_then(|records| find_superseded(client, &failed, records).ok())
+            .and_then(|records| find_repaired(client, &failed, records).ok())
             .unwrap_or_default();
         for record in page {
             if record.state == TaskState::Failed && record.retried_as.is_none() {

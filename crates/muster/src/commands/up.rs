@@ -37,10 +37,11 @@ pub struct UpArgs {
     /// Where workers run [default: the batch system that answers on this host, or else local]
     #[arg(long = "pool", value_name = "SYSTEM", value_enum)]
     system: Option<PoolChoice>,
-    #[command(flatten)]
-    options: SiteOptions,
+    // It has to come first: clap removes the values that it has parsed for the next field.
     #[command(flatten)]
     given: AsGiven,
+    #[command(flatten)]
+    options: SiteOptions,
 }
 
 /// Starts what is missing, and changes what differs.
@@ -149,3 +150,23 @@ fn describe_use(name: &str, pool: Option<&Definition>) -> String {
 
 /// Longer than a take-over, with an election in the catalog before it.
 const TIMEOUT: Span = Span::secs(30);
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches as _};
+
+    use super::*;
+
+    #[test]
+    fn a_site_without_a_master_gets_the_options_of_up() {
+        let matches = UpArgs::augment_args(Command::new("up")).get_matches_from([
+            "up",
+            "b",
+            "--max-workers=5",
+        ]);
+
+        let args = UpArgs::from_arg_matches(&matches).expect("valid options");
+
+        assert!(args.given.0.has_pool_options());
+    }
+}

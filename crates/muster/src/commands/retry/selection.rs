@@ -5,8 +5,7 @@ use muster_frontend::records::superseded::find_superseded;
 use muster_proto::task_set::tasks_of;
 use std::collections::BTreeSet;
 
-use muster_frontend::records::deliveries::Deliveries;
-use muster_frontend::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::{Client, to_ranges};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
@@ -192,8 +191,6 @@ fn leave_out_superseded(
     );
     Ok(())
 }
-
-
 
 /// Replaces each task whose last retry has failed too by that retry, which its followers wait for.
 async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), CommandError> {
