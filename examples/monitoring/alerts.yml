@@ -2,6 +2,10 @@
 groups:
   - name: muster
     rules:
+      - alert: MusterWebDown
+        expr: up{job="muster"} == 0
+        for: 5m
+        annotations: { summary: "`muster web` at {{ $labels.instance }} does not answer, so no other alert can fire." }
       - alert: MusterMasterDown
         expr: muster_up == 0
         for: 5m

@@ -15,6 +15,7 @@ import shutil
 import sys
 from typing import Callable
 
+import grants
 import one_command
 from federation import ROOT, Host, Site, batch_system, until
 
@@ -203,6 +204,8 @@ def main() -> None:
                 one_command.check_scratch()
             if name in one_command.SYSTEMS and not only_pools:
                 one_command.check_up(name)
+    if "slurm" in names and not only_pools:
+        grants.main()
 
 
 if __name__ == "__main__":

@@ -309,7 +309,8 @@ const BASH: &str = "/bin/bash";
 const ACTIVATE: &str = r#"if [ -f "$0/bin/activate" ]; then . "$0/bin/activate"; else PATH=$0/bin:$PATH; fi
 if [ -f "$0/pyvenv.cfg" ] && [ "$VIRTUAL_ENV" != "$0" ]; then PATH=$0/bin:${PATH#"$VIRTUAL_ENV/bin:"}; export VIRTUAL_ENV="$0"; fi
 export PATH; exec "$@""#;
-/// Runs the program in the image `$0`, which sees the task's directory, and the driver of its GPUs.
+/// Runs the program in the image `$0`, which sees the whole sandbox (with inputs such as `../ref`),
+/// `TMPDIR`, and the driver of the task's GPUs.
 const EXECUTE: &str = r#"hint=
 if [ "$(head -c 4 "$0" | tr -d '\0')" = hsqs ]; then
   hint="; a squashfs of conda-pack is no image: pack the environment as tar.gz"
@@ -321,7 +322,10 @@ if [ "${GPUS:-0}" != 0 ]; then
   driver=--nv
   if [ -n "${ROCR_VISIBLE_DEVICES-}" ] && { [ -z "${CUDA_VISIBLE_DEVICES-}" ] || [ -e /dev/kfd ]; }; then driver=--rocm; fi
 fi
-exec "$run" exec $driver --bind "$PWD" --pwd "$PWD" "$0" "$@""#;
+top=$PWD
+while [ "${top##*/}" = here ]; do top=${top%/*}; done
+[ ! -d "${TMPDIR-}" ] || top=$top,$TMPDIR
+exec "$run" exec $driver --bind "$top" --pwd "$PWD" "$0" "$@""#;
 const SIF_MAGIC: &[u8] = b"SIF_MAGIC";
 const SQUASHFS_MAGIC: &[u8] = b"hsqs";
 /// Environments that are kept although no slot uses them.

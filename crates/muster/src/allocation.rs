@@ -8,6 +8,7 @@ use std::process::Command;
 
 use muster_node::daemon::host_name;
 use muster_node::host::real_program;
+use muster_pool::systems::SRUN_ON_EACH_NODE;
 
 /// The nodes of a batch job.
 #[derive(Debug, PartialEq, Eq)]
@@ -79,14 +80,12 @@ impl Allocation {
     pub fn launchers(&self, program: &str, words: &[&str]) -> Vec<Command> {
         match self {
             Allocation::Slurm { nodes } => {
-                let mut srun = Command::new(real_program("srun", None).unwrap_or("srun".into()));
-                srun.args([format!("--nodes={nodes}"), format!("--ntasks={nodes}")]);
-                srun.args(SRUN_OPTIONS.split(' ')).arg(program).args(words);
-                let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-                for name in names.filter(|name| is_task_layout(name)) {
-                    srun.env_remove(name);
-                }
-                vec![srun]
+                let mut shell = Command::new("/bin/sh");
+                shell
+                    .args(["-c", SRUN_ON_EACH_NODE])
+                    .arg(real_program("srun", None).unwrap_or("srun".into()));
+                shell.arg(nodes.to_string()).arg(program).args(words);
+                vec![shell]
             }
             Allocation::Pbs { .. } => {
                 let mut pbsdsh = Command::new("pbsdsh");
@@ -128,21 +127,6 @@ fn read_hosts(text: &str) -> Vec<HostSlots> {
     hosts
 }
 
-/// Whether a variable makes `srun` divide nodes as the job's own tasks do.
-fn is_task_layout(name: &str) -> bool {
-    let name = name.strip_prefix("SLURM_").or(name.strip_prefix("SRUN_"));
-    name.is_some_and(|name| {
-        name.ends_with("_PER_TASK")
-            || name.starts_with("NTASKS")
-            || name.starts_with("CPU_BIND")
-            || ["NPROCS", "DISTRIBUTION", "EXACT", "EXCLUSIVE", "HINT"].contains(&name)
-    })
-}
-
 fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
-
-/// One process on each node gets all that the job has there. The step outlasts a node that fails.
-const SRUN_OPTIONS: &str = "--ntasks-per-node=1 --cpu-bind=none --overlap --mpi=none --no-kill \
-    --kill-on-bad-exit=0 --wait=0 --export=ALL";

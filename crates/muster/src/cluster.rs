@@ -33,6 +33,11 @@ pub enum ClusterError {
         answer: String,
     },
     #[error(
+        "this host has {0}, which `muster up` does not support, and tasks should not run on a login \
+         node. Use --pool none and then `muster pool add command`, or --pool local to compute here"
+    )]
+    UnsupportedBatchSystem(&'static str),
+    #[error(
         "the {role} of {name} was started by hand ({holder}): stop it first, or choose another name"
     )]
     StartedByHand {
@@ -76,6 +81,7 @@ impl Diagnostic for ClusterError {
             ClusterError::NoPrimary(_)
             | ClusterError::NotLinked(_)
             | ClusterError::SilentBatchSystem { .. } => ExitCode::Unreachable,
+            ClusterError::UnsupportedBatchSystem(_) => ExitCode::Usage,
         }
     }
 }

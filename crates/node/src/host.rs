@@ -112,7 +112,10 @@ pub fn memory_bytes() -> u64 {
     let host = info.totalram.saturating_mul(u64::from(info.mem_unit));
     let limits = [
         BatchJob::of(&variable).memory_bytes,
-        cgroup_memory_bytes(Path::new("/sys/fs/cgroup")),
+        cgroup_memory_bytes(
+            Path::new("/sys/fs/cgroup"),
+            &fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
+        ),
         getrlimit(Resource::As).current,
     ];
     limits.into_iter().flatten().fold(host, u64::min)
@@ -195,14 +198,22 @@ fn attribute(text: &str, name: &str) -> Option<u64> {
     first_number(value.trim())
 }
 
-/// Returns the least memory limit of this process's control group and those above it, of version 2.
-fn cgroup_memory_bytes(root: &Path) -> Option<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    let group = root.join(group);
-    let limits = group.ancestors().take_while(|dir| dir.starts_with(root));
-    let limits = limits.filter_map(|dir| fs::read_to_string(dir.join("memory.max")).ok());
-    limits.filter_map(|text| first_number(text.trim())).min()
+/// Returns the least memory limit of the cgroups that `groups` lists, and of those above them.
+fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
+    let limit = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let file = match controllers {
+            "" => "memory.max",
+            // Version 1 has a tree for each set of controllers.
+            list if list.split(',').any(|name| name == "memory") => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let group = root.join(controllers).join(group);
+        let dirs = group.ancestors().take_while(|dir| dir.starts_with(root));
+        dirs.filter_map(|dir| first_number(&fs::read_to_string(dir.join(file)).ok()?))
+            .min()
+    };
+    groups.lines().filter_map(limit).min()
 }
 
 #[cfg(test)]
@@ -218,6 +229,25 @@ mod tests {
 
     fn job(variables: &[(&str, &str)]) -> BatchJob {
         BatchJob::of(&among(variables))
+    }
+
+    #[test]
+    fn the_memory_limit_is_read_from_cgroups_of_both_versions() {
+        let root = tempfile::tempdir().expect("a directory");
+        for (dir, file, limit) in [
+            ("job", "memory.max", "7\n"),
+            ("job/step", "memory.max", "max\n"),
+            ("memory/job", "memory.limit_in_bytes", "9\n"),
+        ] {
+            fs::create_dir_all(root.path().join(dir)).expect("a directory");
+            fs::write(root.path().join(dir).join(file), limit).expect("a file");
+        }
+
+        assert_eq!(cgroup_memory_bytes(root.path(), "0::/job/step"), Some(7));
+        assert_eq!(
+            cgroup_memory_bytes(root.path(), "5:cpu:/job\n4:memory:/job/step\n0::/"),
+            Some(9)
+        );
     }
 
     #[test]

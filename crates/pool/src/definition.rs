@@ -25,6 +25,9 @@ pub struct Definition {
     /// The option of `muster worker` that says when tasks get an overlay, unless it is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlay: Option<String>,
+    /// Further options of `muster worker`, which a factory sets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub worker_options: Vec<String>,
     /// What tasks may need of its workers besides resources.
     #[serde(default)]
     pub features: Vec<String>,
@@ -161,6 +164,7 @@ impl Definition {
             person: None,
             protection: Vec::new(),
             overlay: None,
+            worker_options: Vec::new(),
             features: Vec::new(),
             counted: Counted::NONE,
             nodes: None,
@@ -219,45 +223,12 @@ impl Definition {
 }
 
 impl BatchSystem {
-    /// Its name, as on the command line.
-    pub fn name(&self) -> &'static str {
-        match self {
-            BatchSystem::Slurm => "slurm",
-            BatchSystem::GridEngine => "gridengine",
-            BatchSystem::HtCondor => "htcondor",
-            BatchSystem::Pbs => "pbs",
-            BatchSystem::Ec2(_) => "ec2",
-            BatchSystem::Ssh { .. } => "ssh",
-            BatchSystem::Local => "local",
-            BatchSystem::Command { .. } => "command",
-        }
-    }
-
     /// The hosts of which it starts workers itself, without a queue.
     pub fn hosts(&self) -> Option<Vec<&str>> {
-        match self {
-            BatchSystem::Ssh { hosts } => Some(hosts.iter().map(String::as_str).collect()),
-            BatchSystem::Local => Some(vec!["localhost"]),
-            BatchSystem::Slurm
-            | BatchSystem::GridEngine
-            | BatchSystem::HtCondor
-            | BatchSystem::Pbs
-            | BatchSystem::Ec2(_)
-            | BatchSystem::Command { .. } => None,
+        if let BatchSystem::Ssh { hosts } = self {
+            return Some(hosts.iter().map(String::as_str).collect());
         }
-    }
-
-    /// Time between two questions about its jobs while some wait. Schedulers of clusters are busy.
-    pub(crate) fn list_interval_ms(&self) -> u64 {
-        match self {
-            BatchSystem::Local | BatchSystem::Ssh { .. } => 3_000,
-            BatchSystem::Slurm
-            | BatchSystem::GridEngine
-            | BatchSystem::HtCondor
-            | BatchSystem::Pbs
-            | BatchSystem::Ec2(_) => 15_000,
-            BatchSystem::Command { .. } => 30_000,
-        }
+        (*self == BatchSystem::Local).then(|| vec!["localhost"])
     }
 }
 

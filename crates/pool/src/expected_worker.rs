@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use muster_proto::features::{is_of_gpu, is_of_host};
-use muster_proto::fit::{WorkerLimits, usable_time};
+use muster_proto::fit::{WHOLE_GPU, WorkerLimits, usable_time};
 use muster_proto::limits::WORKER_DISK_BYTES;
 use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span};
@@ -81,6 +81,42 @@ impl Pool {
             }
             self.samples.push(sample);
         }
+    }
+
+    /// Returns how many of these tasks a job's cores or GPUs can serve, if the user's options or the
+    /// batch system give it more of them than one task needs.
+    pub(crate) fn tasks_per_job(&self, definition: &Definition, tasks: &WaitingTasks) -> u64 {
+        let unasked = |of: fn(&Resources) -> u32| {
+            let larger = self
+                .samples
+                .iter()
+                .filter(|sample| of(&sample.limits.shape) > of(&sample.request.shape));
+            larger.map(|sample| of(&sample.limits.shape)).min()
+        };
+        let (task, cores) = (
+            tasks.resources,
+            definition
+                .cores_milli
+                .or_else(|| unasked(|shape| shape.cores_milli)),
+        );
+        let by_cores = cores.and_then(|cores| cores.checked_div(task.cores_milli));
+        if task.gpus == 0 {
+            return by_cores.unwrap_or(1).max(1).into();
+        }
+        let gpus = definition
+            .gpus
+            .or_else(|| unasked(|shape| shape.gpus))
+            .or_else(|| definition.system.gpus_in_options(definition));
+        let sharing = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count);
+        let by_gpus = u64::from(gpus.unwrap_or(0) / task.gpus) * sharing;
+        let has_fixed_cores = definition.cores_milli.is_some() || definition.fixed_limits().cores;
+        by_gpus
+            .min(
+                by_cores
+                    .filter(|_| has_fixed_cores)
+                    .map_or(u64::MAX, u64::from),
+            )
+            .max(1)
     }
 
     /// Predicts the worker of a job on `host`, or on a node that the batch system chooses.

@@ -129,10 +129,8 @@ impl Pool {
     /// for the reason: it would take the same task, which may need a longer job.
     pub(crate) fn awaits_time_limit(&self, now: WallMs, definition: &Definition) -> bool {
         let is_recent = |it: &Inquiry| it.life_ms.is_some() && now < it.since_ms + EARLY_MS;
-        matches!(
-            definition.system,
-            BatchSystem::Pbs | BatchSystem::GridEngine
-        ) && definition.may_ask_for_time()
+        definition.system.hides_time_limit()
+            && definition.may_ask_for_time()
             && (self.ends.inquiries.values().any(is_recent)
                 || (self.ends.causes.values()).any(|(_, found)| now < found + REPORT_MS))
     }
@@ -205,16 +203,7 @@ impl JobEnds {
 impl Definition {
     /// Returns the limits of its jobs that the pool may raise for a task, if there are any.
     pub fn growable(&self) -> Option<GrowablePool> {
-        let has_placeholder = match &self.system {
-            BatchSystem::Command { submit, .. } => submit.contains("{memory}"),
-            BatchSystem::Slurm
-            | BatchSystem::GridEngine
-            | BatchSystem::HtCondor
-            | BatchSystem::Pbs
-            | BatchSystem::Ec2(_)
-            | BatchSystem::Ssh { .. }
-            | BatchSystem::Local => true,
-        };
+        let has_placeholder = !matches!(&self.system, BatchSystem::Command { submit, .. } if !submit.contains("{memory}"));
         let pool = GrowablePool {
             name: self.name.clone(),
             time: self.may_ask_for_time(),

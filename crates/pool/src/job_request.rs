@@ -23,18 +23,28 @@ impl JobRequest {
             resources: Resources::cores(1),
             ..WaitingTasks::default()
         };
-        JobRequest::for_tasks(definition, &one_core)
+        JobRequest::for_tasks(definition, &one_core, 1)
     }
 
-    /// Returns the request of a job for these tasks. Cores and memory are whole cores and MiB, so
-    /// that the worker offers just what its job has.
-    pub(crate) fn for_tasks(definition: &Definition, tasks: &WaitingTasks) -> JobRequest {
+    /// Returns the request of a job in which `at_once` of these tasks run, or more if they share a
+    /// GPU. Cores and memory are whole cores and MiB, so that the worker offers just what its job has.
+    pub(crate) fn for_tasks(
+        definition: &Definition,
+        tasks: &WaitingTasks,
+        at_once: u64,
+    ) -> JobRequest {
         let (task, fixed) = (&tasks.resources, definition.fixed_limits());
         // Tasks that share a GPU run in one job.
         let sharing = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu())
             .min(tasks.count)
             .max(1);
-        let needed = (u64::from(task.cores_milli) * sharing)
+        // Without GPUs, the further cores are those that the job gets unasked.
+        let with_cores = if task.gpus > 0 && !definition.multiplies_cores() {
+            sharing.max(at_once)
+        } else {
+            sharing
+        };
+        let needed = (u64::from(task.cores_milli) * with_cores)
             .div_ceil(1_000)
             .max(1)
             * 1_000;
@@ -47,7 +57,8 @@ impl JobRequest {
                 .checked_div(task.cores_milli)
                 .unwrap_or(1)
                 .max(1),
-        );
+        )
+        .max(at_once);
         let memory = if fixed.memory {
             0
         } else {

@@ -79,7 +79,7 @@ impl Pool {
                 definition.person.as_deref().unwrap_or(OWNER)
             ));
         }
-        let mut request = JobRequest::for_tasks(definition, tasks);
+        let mut request = self.widest_request(definition, tasks);
         if let Some(hosts) = definition.system.hosts() {
             return self.propose_hosts(definition, request, hosts, tasks);
         }
@@ -114,6 +114,23 @@ impl Pool {
                 is_guess: worker.is_guess,
             }),
         }
+    }
+
+    /// Returns the request for as many tasks as a job can serve. No node may have that many cores or
+    /// so much memory, so each refusal halves it.
+    fn widest_request(&self, definition: &Definition, tasks: &WaitingTasks) -> JobRequest {
+        let most = self.tasks_per_job(definition, tasks);
+        let mut requests = (0..HALVINGS_MAX)
+            .map(|halvings| JobRequest::for_tasks(definition, tasks, (most >> halvings).max(1)));
+        let accepted = requests.find(|request| {
+            self.request_holds
+                .iter()
+                .all(|(held, _)| held.shape != request.shape)
+        });
+        // The last holds are kept for requests without which tasks cannot run.
+        accepted
+            .filter(|_| self.request_holds.len() <= HALVINGS_MAX)
+            .unwrap_or_else(|| JobRequest::for_tasks(definition, tasks, 1))
     }
 
     /// Returns the longest job that the batch system has not refused, for tasks that need more than
@@ -233,3 +250,5 @@ fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> 
 
 /// The time after its back-off for which a refused time limit rules out longer ones.
 const TIME_REFUSAL_MS: u64 = 3_600_000;
+/// The sizes that are tried before that of a single task.
+const HALVINGS_MAX: usize = 4;

@@ -37,8 +37,7 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     } else {
         quote(&format!("{}/script", files.directory))
     };
-    let mut script =
-        "#!/bin/sh\n".to_owned() + &definition.system.script_start(definition, job, files);
+    let mut script = "#!/bin/sh\n".to_owned() + &definition.system.script_start(definition, files);
     if definition.prolog.is_some() {
         script += &login_lines(&path);
     }
@@ -96,7 +95,8 @@ fn quote_with_variables(path: &str) -> String {
 fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> String {
     let node = definition
         .nodes
-        .map(|_| format!(".\"${}\"", definition.system.node_variable()))
+        .and(definition.system.node_variable())
+        .map(|variable| format!(".\"${variable}\""))
         .unwrap_or_default();
     let mut words = vec![
         if files.installed_program.is_some() {
@@ -120,6 +120,7 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     options.extend(files.hidden.iter().map(|path| format!("--hide={path}")));
     options.extend_from_slice(&definition.protection);
     options.extend(definition.overlay.clone());
+    options.extend_from_slice(&definition.worker_options);
     options.extend(
         definition
             .features
@@ -132,8 +133,8 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
             .iter()
             .map(|(name, amount)| format!("--resource={name}={amount}")),
     );
-    options.extend(size_options(definition, job));
     words.extend(options.iter().map(|option| quote(option)));
+    words.extend(size_options(definition, job));
     definition
         .wrap
         .iter()
@@ -168,7 +169,8 @@ fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
     options
 }
 
-/// Returns the options that make the worker offer what its job has asked for. It finds out the rest.
+/// Returns the shell words that make the worker offer what its job was granted, or else what the
+/// user has set. It finds out the rest.
 fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     let shape = &job.shape;
     let time_limit_ms = job.time_limit_ms.or(definition.time_limit_ms);
@@ -186,9 +188,18 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     let has_own_gpus = definition.gpus.is_some()
         || !definition.fixed_limits().gpus && !definition.has_whole_nodes();
     let gpus = has_own_gpus.then_some(("gpus", u64::from(shape.gpus), ""));
+    let granted = definition.system.granted_variables();
     amounts
         .chain(gpus)
-        .map(|(name, value, unit)| format!("--{name}={value}{unit}"))
+        .map(|(name, value, unit)| match (name, granted) {
+            ("cores", Some([cores, _])) if definition.cores_milli.is_none() => {
+                format!("--cores=\"${{{cores}:-{value}}}\"")
+            }
+            ("gpus", Some([_, gpus])) if definition.gpus.is_none() => {
+                format!("--gpus=\"${{{gpus}:-{value}}}\"")
+            }
+            _ => format!("--{name}={value}{unit}"),
+        })
         .collect()
 }
 

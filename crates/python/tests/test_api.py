@@ -36,8 +36,8 @@ specify_buffer(buffer, remote_name, flags=None, cache=None) works
 specify_url(url, remote_name, type=None, flags=None, cache=None, failure_only=None) works
 specify_file_command(cmd, remote_name, type=None, flags=None, cache=None, failure_only=None) works
 specify_file_piece(local_name, remote_name=None, start_byte=0, end_byte=0, type=None, flags=None, cache=None, failure_only=None) works
-specify_snapshot_file(filename) refused
-specify_monitor_output(directory) refused
+specify_snapshot_file(filename) told
+specify_monitor_output(directory) told
 specify_max_retries(max_retries) told
 specify_cores(cores) works
 specify_memory(memory) works
@@ -87,8 +87,8 @@ specify_min_taskid(minid) works
 specify_num_tasks_left(count) told
 specify_log(logfile) works
 specify_transactions_log(logfile) works
-enable_monitoring(dirname=None, watchdog=True) refused
-enable_monitoring_full(dirname=None, watchdog=True) refused
+enable_monitoring(dirname=None, watchdog=True) told
+enable_monitoring_full(dirname=None, watchdog=True) told
 specify_algorithm(algorithm) works
 specify_task_order(order) works
 activate_fast_abort(multiplier) works

@@ -257,7 +257,7 @@ def test_statistics_count(working: WorkQueue) -> None:
     assert hierarchy.workers_connected == 2 and hierarchy.tasks_done == 12
     assert working.stats_category("kind").tasks_done == 5 and working.stats_category("none").tasks_done == 0
     assert working.workers_summary() == [{"cores": 1, "workers": 2}]
-    assert {row["hostname"] for row in working.status("workers")} == {"factory-1", "factory-2"}
+    assert len({row["hostname"] for row in working.status("workers")}) == 2
     assert {row["category"] for row in working.status("categories")} == {"kind", "other"}
     assert working.status("queue")[0]["tasks_done"] == 12 and working.status("tasks") == []
     with pytest.raises(ValueError):
@@ -378,16 +378,17 @@ def test_blocked_hosts_get_no_tasks(working: WorkQueue) -> None:
 
 def test_a_host_stays_blocked_when_the_queue_gets_a_name(home: Path) -> None:
     with WorkQueue(0) as queue:
-        queue.block_host("factory-1")
+        queue.block_host("blocked")
         queue.specify_name("named")
-        factory = Factory(manager=queue)
-        factory.min_workers = factory.max_workers = 1
-        with factory:
-            queue.submit(Task("true"))
-            until("there is one", lambda: queue.stats.workers_connected == 1)
-            assert queue.wait(0.3) is None
-            queue.unblock_host("factory-1")
-            assert queue.wait(120) is not None
+        with subprocess.Popen([os.environ.get("MUSTER_BIN", "muster"), "worker", f"127.0.0.1:{queue.port}", "--name=blocked"]) as worker:
+            try:
+                queue.submit(Task("true"))
+                until("there is one", lambda: queue.stats.workers_connected == 1)
+                assert queue.wait(0.3) is None
+                queue.unblock_host("blocked")
+                assert queue.wait(120) is not None
+            finally:
+                worker.kill()
 
 
 def test_a_queue_has_a_name_and_ports(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -496,9 +497,9 @@ def test_a_factory_keeps_workers(queue: WorkQueue) -> None:
     with pytest.raises(AttributeError, match="while the factory runs"):
         factory.scratch_dir = "/tmp"
     address = f"127.0.0.1:{queue.port}"
-    (pid,) = [pid for pid in marked(address) if "factory-1" in words_of(pid)]
+    (pid,) = [pid for pid in marked(address) if "worker" in words_of(pid)]
     os.kill(pid, 9)
-    until("it is replaced", lambda: any("factory-2" in words_of(pid) for pid in marked(address)))
+    until("it is replaced", lambda: any(other != pid and "worker" in words_of(other) for other in marked(address)))
     factory.max_workers = 2
     factory.min_workers = 2
     until("there are two", lambda: queue.stats.workers_connected == 2)
@@ -639,7 +640,7 @@ def test_the_commands_that_launchers_call(queue: WorkQueue, tmp_path: Path) -> N
         assert factory.wait(120) == 0
     for words, sentence, code in (
         (command("worker"), "give HOST PORT", 2),
-        (command("worker", "-N", "unknown"), "unknown", 3),
+        (command("worker", "-N", "any.*"), "needs a catalog", 2),
         (command("worker", "--foreman", "x", "h", "1"), "muster foreman", 2),
         (command("worker", "-P", "/no/file", "h", "1"), "password file /no/file cannot be read", 2),
         (command("worker", "--cores", "some", "h", "1"), "`all`", 2),
@@ -782,3 +783,26 @@ def test_subclasses_may_use_names_with_an_underscore(home: Path) -> None:
             job = ran(manager, Job("echo done"))
         assert job.output == "done\n" and job._result == job._outcome == job._id == "mine"
         assert {manager._executor, manager._name, manager._queue, manager._inbox, manager._ended} == {"mine"}
+
+
+@pytest.mark.parametrize("kind, words", [("worker", ["-M", "again", "--memory", "1000"]), ("factory", ["-C", "factory.jx"])])
+def test_workers_wait_for_a_name_serve_each_run_and_count_memory_as_tasks_do(kind, words):
+    Path("factory.jx").write_text('{"manager-name": "again", "min-workers": 0, "workers-per-cycle": 0, "memory": 2*500,}')
+    with subprocess.Popen(command(kind, *words)) as process:
+        try:
+            for _ in range(2):
+                with WorkQueue(0, "again") as queue:
+                    task = Task("true")
+                    task.specify_memory(1000)
+                    assert ran(queue, task).return_status == 0
+        finally:
+            process.terminate()
+
+
+@pytest.mark.parametrize("value", ['"1"', "1.5", "-2", "[1]"])
+def test_a_factory_refuses_a_setting_of_the_wrong_type(value):
+    Path("factory.jx").write_text(f'{{"manager-name": "x", "max-workers": {value}}}')
+
+    done = subprocess.run(command("factory", "-C", "factory.jx"), capture_output=True, text=True, timeout=120)
+
+    assert done.returncode == 2 and "max-workers must be" in done.stderr

@@ -290,6 +290,7 @@ impl History {
                 counted(self.failed, "failed task")
             ));
         }
+        notes.extend(self.warn_of_idle_cores().filter(|_| open + dropped == 0));
         if dropped > 0 {
             notes.push(format!(
                 "The event log has dropped {dropped} earlier tasks: the curves include them, the \
@@ -304,6 +305,24 @@ impl History {
             notes.push(format!("The event log has no outcome for {others}."));
         }
         notes
+    }
+
+    /// Compares the core time of all tasks with what workers offered while tasks were queued.
+    fn warn_of_idle_cores(&self) -> Option<String> {
+        let queued = self
+            .load
+            .samples()
+            .iter()
+            .filter(|sample| sample.phases.queued > 0);
+        let offered: f64 = queued
+            .map(|sample| self.slots.core_seconds(sample.begin_ms(), sample.at_ms))
+            .sum::<Option<f64>>()?;
+        (offered > 60.0 && self.core_s < offered / 2.0).then(|| {
+            format!(
+                "While tasks were queued, workers offered {} of core time, but tasks used only {}. The rest was idle, or went to other projects.",
+                crate::amounts::seconds(offered), crate::amounts::seconds(self.core_s)
+            )
+        })
     }
 
     /// The number of ended tasks that the log has dropped.

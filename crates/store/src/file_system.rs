@@ -41,8 +41,13 @@ impl FileSystem {
     pub fn of(file: impl AsFd) -> io::Result<FileSystem> {
         let number = rustix::fs::fstatfs(&file)?.f_type as u32;
         let known = KINDS.iter().find(|(known, _)| *known == number);
+        let other = if LOCAL_DISKS.contains(&number) {
+            FileSystemKind::Disk
+        } else {
+            FileSystemKind::Network("an unknown file system")
+        };
         let mut found = FileSystem {
-            kind: known.map_or(FileSystemKind::Disk, |(_, kind)| *kind),
+            kind: known.map_or(other, |(_, kind)| *kind),
             may_hide_quota: true,
         };
         if !found.is_remote() && !WITH_OWN_QUOTAS.contains(&number) {
@@ -157,6 +162,19 @@ const KINDS: [(u32, FileSystemKind); 12] = [
     (0x0102_1994, FileSystemKind::Memory),
     (0x8584_58f6, FileSystemKind::Memory),
     (0x6573_5546, FileSystemKind::Fuse),
+];
+
+/// ext2 to ext4, XFS, Btrfs, ZFS, overlayfs, F2FS, bcachefs and JFS. Clusters keep getting new
+/// network file systems, so any other is treated as one.
+const LOCAL_DISKS: [u32; 8] = [
+    0xef53,
+    0x5846_5342,
+    0x9123_683e,
+    0x2fc1_2fc1,
+    0x794c_7630,
+    0xf2f5_2010,
+    0xca45_1a4e,
+    0x3153_464a,
 ];
 
 /// ZFS and Btrfs, whose quotas are no mount options.

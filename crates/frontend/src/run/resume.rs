@@ -434,7 +434,10 @@ impl Decision<'_> {
         } else if has_other_options
             || self.has_newer_predecessor(number, task)
             || self.is_outdated(at, submitted)
-|| known == KnownState::Done && resume.resumed == Resumed::Unchanged && self.plan.start.is_in_place && ensemble.lacks_output(at, &self.plan.output_dir)
+            || known == KnownState::Done
+                && resume.resumed == Resumed::Unchanged
+                && self.plan.start.is_in_place
+                && ensemble.lacks_output(at, &self.plan.output_dir)
         {
             EarlierTask::OpenOutdated
         } else if known == KnownState::Failed {

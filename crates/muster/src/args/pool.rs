@@ -159,7 +159,7 @@ impl PoolOptions {
             Err(format!(
                 "--min-workers is more than --max-workers, which is {max_workers}"
             ))
-        } else if self.nodes.is_some() && !matches!(system, BatchSystem::Slurm | BatchSystem::Pbs) {
+        } else if self.nodes.is_some() && system.node_variable().is_none() {
             Err("only slurm and pbs take --nodes".to_owned())
         } else if definition.nodes > Some(max_workers) {
             Err(format!(

@@ -10,6 +10,7 @@ use std::path::Path;
 use clap::ValueEnum;
 use muster_node::host::real_program;
 use muster_node::pools::run_command;
+use muster_pool::systems::{CommandLine, Signs};
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::sort::IndexSort as _;
 
@@ -33,14 +34,7 @@ pub enum PoolChoice {
 impl PoolChoice {
     /// Returns the system that it names, if it names one.
     pub fn system(self) -> Option<BatchSystem> {
-        match self {
-            PoolChoice::Slurm => Some(BatchSystem::Slurm),
-            PoolChoice::Pbs => Some(BatchSystem::Pbs),
-            PoolChoice::Gridengine => Some(BatchSystem::GridEngine),
-            PoolChoice::Htcondor => Some(BatchSystem::HtCondor),
-            PoolChoice::Local => Some(BatchSystem::Local),
-            PoolChoice::Auto | PoolChoice::None => None,
-        }
+        BatchSystem::named(self.to_possible_value()?.get_name())
     }
 
     /// Returns whether `--pool` can name a system.
@@ -52,15 +46,19 @@ impl PoolChoice {
 /// Returns the first batch system that answers, or `Local` if none is set up. Fails if one is set
 /// up and does not answer: tasks must not run on a login node because a scheduler is down.
 pub fn detect() -> Result<BatchSystem, ClusterError> {
-    let mut installed = Vec::from_iter(CANDIDATES.iter().filter(|it| it.is_installed()));
+    let mut installed = Vec::from_iter(
+        BatchSystem::PLAIN
+            .into_iter()
+            .filter_map(|system| Some((system.signs()?, system))),
+    );
+    installed.retain(|(signs, _)| is_installed(signs.program));
     // A loaded module says which one the user means.
-    installed.index_sort_by_key(|candidate| !candidate.has_variable());
+    installed.index_sort_by_key(|(signs, _)| !has_variable(signs));
     let mut silent = None;
-    for candidate in installed {
-        let system = candidate.system.clone();
+    for (signs, system) in installed {
         match list_jobs(&system) {
             Ok(()) => return Ok(system),
-            Err(answer) if candidate.is_set_up(&answer) => {
+            Err(answer) if is_set_up(&signs, &answer) => {
                 silent.get_or_insert(ClusterError::SilentBatchSystem {
                     system: system.name(),
                     answer: answer.lines().next().unwrap_or_default().to_owned(),
@@ -69,7 +67,8 @@ pub fn detect() -> Result<BatchSystem, ClusterError> {
             Err(_) => {}
         }
     }
-    silent.map_or(Ok(BatchSystem::Local), Err)
+    let unsupported = find_unsupported().map(ClusterError::UnsupportedBatchSystem);
+    unsupported.or(silent).map_or(Ok(BatchSystem::Local), Err)
 }
 
 /// Lists the user's jobs, as a pool does.
@@ -83,66 +82,47 @@ fn list_jobs(system: &BatchSystem) -> Result<(), String> {
     Ok(())
 }
 
-/// The signs of a batch system.
-struct Candidate {
-    system: BatchSystem,
-    /// The command that submits jobs.
-    program: &'static str,
-    /// The variable that names its configuration.
-    variable: &'static str,
-    /// Its configuration, without that variable.
-    file: Option<&'static str>,
-    /// What its commands say if they have a configuration and the server is down.
-    outage_texts: &'static [&'static str],
+fn is_installed(program: &str) -> bool {
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    real_program(program, None)
+        .is_ok_and(|program| env::split_paths(&search_path).any(|dir| dir.join(&program).is_file()))
 }
 
-impl Candidate {
-    fn is_installed(&self) -> bool {
-        let search_path = env::var_os("PATH").unwrap_or_default();
-        real_program(self.program, None).is_ok_and(|program| {
-            env::split_paths(&search_path).any(|dir| dir.join(&program).is_file())
-        })
-    }
-
-    fn has_variable(&self) -> bool {
-        env::var_os(self.variable).is_some_and(|value| !value.is_empty())
-    }
-
-    fn is_set_up(&self, answer: &str) -> bool {
-        self.has_variable()
-            || self.file.is_some_and(|file| Path::new(file).exists())
-            || self.outage_texts.iter().any(|text| answer.contains(text))
-    }
+fn has_variable(signs: &Signs) -> bool {
+    env::var_os(signs.variable).is_some_and(|value| !value.is_empty())
 }
 
-/// Grid Engine comes before PBS, whose commands for a list it also has.
-static CANDIDATES: [Candidate; 4] = [
-    Candidate {
-        system: BatchSystem::Slurm,
-        program: "sbatch",
-        variable: "SLURM_CONF",
-        file: None,
-        outage_texts: &["slurm_load_jobs", "Unable to contact", "timed out"],
-    },
-    Candidate {
-        system: BatchSystem::GridEngine,
-        program: "qsub",
-        variable: "SGE_ROOT",
-        file: None,
-        outage_texts: &[],
-    },
-    Candidate {
-        system: BatchSystem::Pbs,
-        program: "qsub",
-        variable: "PBS_CONF_FILE",
-        file: Some("/etc/pbs.conf"),
-        outage_texts: &["cannot connect to server"],
-    },
-    Candidate {
-        system: BatchSystem::HtCondor,
-        program: "condor_submit",
-        variable: "CONDOR_CONFIG",
-        file: Some("/etc/condor/condor_config"),
-        outage_texts: &[],
-    },
+fn is_set_up(signs: &Signs, answer: &str) -> bool {
+    has_variable(signs)
+        || signs.file.is_some_and(|file| Path::new(file).exists())
+        || signs.outage_texts.iter().any(|text| answer.contains(text))
+}
+
+/// Returns the name of a scheduler that answers here, and for which pools have no handler.
+fn find_unsupported() -> Option<&'static str> {
+    let answers = |listing: &str| {
+        let line = CommandLine {
+            words: listing.split(' ').map(str::to_owned).collect(),
+            ..CommandLine::default()
+        };
+        // Some releases of LSF fail with "No unfinished job found".
+        is_installed(&line.words[0])
+            && run_command(&line, &BTreeMap::new())
+                .result()
+                .err()
+                .is_none_or(|error| error.contains("job found"))
+    };
+    UNSUPPORTED
+        .into_iter()
+        .find(|(_, listing)| answers(listing))
+        .map(|(name, _)| name)
+}
+
+/// Other schedulers, each with its command that lists jobs.
+const UNSUPPORTED: [(&str, &str); 5] = [
+    ("LSF", "bjobs"),
+    ("Flux", "flux jobs"),
+    ("OAR", "oarstat"),
+    ("LoadLeveler", "llq"),
+    ("Fujitsu's job scheduler", "pjstat"),
 ];

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 
 use clap::Args;
-use muster_frontend::records::superseded::find_superseded;
 use muster_frontend::describe::task_options::values::{parse_memory, parse_time};
 use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::legacy;
@@ -23,6 +22,7 @@ use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::submitted_tasks::{
     RunPart, SubmitDescription, SubmitRecorder, SubmittedTasks, add_to_run,
 };
+use muster_frontend::records::superseded::find_superseded;
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};

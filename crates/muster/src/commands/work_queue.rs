@@ -4,6 +4,7 @@
 //! Each is also what this program does if it is started under that name.
 
 mod factory;
+mod factory_file;
 mod pool;
 mod status;
 mod worker;

@@ -1,5 +1,6 @@
 //! `muster worker`: runs tasks on this host.
 
+mod named_master;
 mod timed_exit;
 
 use std::collections::BTreeSet;
@@ -63,6 +64,12 @@ pub struct WorkerArgs {
     /// any]
     #[arg(long, alias = "on", value_name = "REGEX", conflicts_with = "parent")]
     project: Option<NamePattern>,
+    /// Work for the master of this name, wherever it is when the worker connects
+    #[arg(long, value_name = "NAME", conflicts_with = "parent", hide = true)]
+    manager_name: Option<String>,
+    /// Exit when the process that has locked this file ends
+    #[arg(long, value_name = "FILE", hide = true)]
+    while_locked: Option<PathBuf>,
     /// Name of the worker's site
     #[arg(long, value_name = "NAME", default_value = "home", value_parser = parse_name)]
     site: String,
@@ -275,6 +282,9 @@ impl WorkerArgs {
             let has_parent = Arc::clone(&has_parent);
             timed_exit::exit_after(timeout, move || has_parent.load(Ordering::Relaxed));
         }
+        if let Some(path) = &self.while_locked {
+            timed_exit::exit_when_unlocked(path.clone());
+        }
         if let Some(ends) = ends {
             timed_exit::exit_at(clock, ends);
         }
@@ -355,6 +365,9 @@ impl WorkerArgs {
             }
             let given = given.into_iter().flatten().collect();
             return Ok(ParentSource::Address(given, catalog.unwrap_or_default()));
+        }
+        if let Some(name) = &self.manager_name {
+            return Ok(named_master::follow(name, self.daemon.keys_dir()?));
         }
         if catalog.is_none()
             && self.project.is_none()

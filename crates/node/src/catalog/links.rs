@@ -12,7 +12,9 @@ use std::time::Duration;
 use muster_catalog::{CatalogReplica, ReplicaInput};
 use muster_proto::catalog::raft::Message;
 use muster_proto::catalog::{Member, NodeId};
-use muster_proto::wire::{CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello, TENTH_VERSION};
+use muster_proto::wire::{
+    CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello, TENTH_VERSION,
+};
 use muster_proto::{Peer, Role, Span, Time};
 use quinn::SendStream;
 use tokio::sync::mpsc;

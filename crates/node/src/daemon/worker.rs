@@ -127,6 +127,8 @@ pub enum ParentSource {
     Address(Vec<GivenAddress>, Vec<String>),
     /// The catalog names a foreman of its site, or else the master of one of these projects.
     Catalog(Discovery, NamePattern),
+    /// The caller looks for the parent, and says where it is now.
+    Followed(watch::Receiver<Vec<Parent>>),
 }
 
 impl ParentSource {
@@ -134,7 +136,7 @@ impl ParentSource {
     pub fn given_addresses(&self) -> Vec<SocketAddr> {
         match self {
             ParentSource::Address(given, _) => given.iter().map(|it| it.address).collect(),
-            ParentSource::Catalog(..) => Vec::new(),
+            ParentSource::Catalog(..) | ParentSource::Followed(_) => Vec::new(),
         }
     }
 
@@ -164,6 +166,14 @@ impl ParentSource {
                     None,
                 )
             }
+            ParentSource::Followed(wanted) => (
+                Parents {
+                    wanted,
+                    closes_unwanted: true,
+                    ..Parents::fixed(Vec::new())
+                },
+                None,
+            ),
             ParentSource::Catalog(discovery, projects) => {
                 let (client, _) = discovery::open(&discovery, credentials, None).await;
                 let site = credentials.peer().site.clone();

@@ -278,6 +278,9 @@ fn carry_out(
     for (numbers, at_once) in [(&plan.cancel, false), (&plan.kill, true)] {
         let named = |number: &u64| Some((definition.job_name(*number), pool.jobs.get(number)?));
         let jobs: Vec<(String, &Job)> = numbers.iter().filter_map(named).collect();
+        if jobs.is_empty() {
+            continue;
+        }
         for command in definition.system.cancel(definition, &jobs, at_once) {
             let Ran { command, code, .. } = run_command(&command, &definition.environment);
             tracing::info!(pool = definition.name, command, code, "cancelled jobs");
@@ -299,11 +302,7 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     };
     let is_usual =
         job.request() == JobRequest::smallest(submitter.definition) && job.excluded.is_empty();
-    let system = &submitter.definition.system;
-    // Grid Engine accepts a job that is too long for every queue, and never starts it.
-    let is_larger = !is_usual && *system == BatchSystem::Slurm
-        || job.time_limit_ms.is_some() && *system == BatchSystem::GridEngine;
-    if !submitter.dir.is_tried() || is_larger {
+    if !submitter.dir.is_tried() || submitter.definition.system.needs_trial(&job, is_usual) {
         match trial(submitter, &job).map(|ran| ran.map(|ran| ran.result().map(drop))) {
             Ok(Some(Err(refusal))) => {
                 tracing::warn!(pool = name, %refusal, "the batch system refuses jobs");

@@ -91,26 +91,28 @@ impl Launchers {
         self.srun_dir.is_some()
     }
 
-    /// Makes a job of several nodes look like one of a single node. A login shell may put the real
-    /// `srun` first again, which would otherwise run a task's program once on each node.
-    pub fn hide_other_nodes(&self, variables: &mut Vec<(String, String)>) {
-        let is_count = |name: &str| matches!(name, "SLURM_NNODES" | "SLURM_JOB_NUM_NODES");
-        if self.has_srun()
-            && variables
-                .iter()
-                .any(|(name, count)| is_count(name) && count != "1")
-        {
-            variables.retain(|(name, _)| !matches!(name.as_str(), "SLURM_NTASKS" | "SLURM_NPROCS"));
-            let counts = variables.iter_mut().filter(|(name, _)| is_count(name));
-            counts.for_each(|(_, count)| "1".clone_into(count));
-        }
-    }
-
     /// Puts that `srun` first into the search path among `variables`.
     pub fn extend_path(&self, variables: &mut [(String, String)]) {
         let path = variables.iter_mut().rfind(|(name, _)| name == "PATH");
         if let (Some((_, path)), Some(dir)) = (path, &self.srun_dir) {
             *path = format!("{}:{path}", dir.path().display());
+        }
+    }
+}
+
+/// Turns a worker's variables into those of a job with one process on one node. What describes the
+/// job stays. The ranks and steps of the launcher that started the worker go, because programs such
+/// as `PyTorch` Lightning and MPI libraries would take them for their own.
+pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
+    const STARTS: &str = "PMI_ PMIX_ OMPI_COMM_WORLD_ OMPI_UNIVERSE_ MV2_COMM_WORLD_ MPI_LOCAL PALS_ ALPS_APP_ \
+        JSM_NAMESPACE_ FLUX_TASK_ SLURM_STEP SLURM_SRUN_COMM_ SLURM_PMI SLURM_CPU_BIND SLURM_LAUNCH_NODE_ \
+        SLURM_PROCID SLURM_LOCALID SLURM_NODEID SLURM_GTIDS SLURM_TASK_PID SLURM_NTASKS SLURM_NPROCS \
+        PBS_NODENUM PBS_TASKNUM PBS_VNODENUM";
+    variables.retain(|(name, _)| !STARTS.split(' ').any(|start| name.starts_with(start)));
+    // A login shell may put the real `srun` first again, which would run a program on each node.
+    for (name, count) in variables {
+        if matches!(name.as_str(), "SLURM_NNODES" | "SLURM_JOB_NUM_NODES") {
+            "1".clone_into(count);
         }
     }
 }

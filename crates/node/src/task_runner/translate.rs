@@ -15,7 +15,7 @@ use muster_executor::{
     SharedSpec,
 };
 
-use super::parallel_programs::{Launchers, THREAD_COUNTS};
+use super::parallel_programs::{Launchers, THREAD_COUNTS, remove_launcher};
 
 /// The variables that every program needs.
 const USUAL_VARIABLES: [&str; 8] = [
@@ -24,9 +24,6 @@ const USUAL_VARIABLES: [&str; 8] = [
 
 /// The variables that describe an attempt.
 const ATTEMPT_VARIABLES: [&str; 3] = ["MUSTER_TASK_ID", "MUSTER_ATTEMPT", "MUSTER_MASTER"];
-
-/// The variables of a worker that its tasks do not inherit begin with these.
-const WITHHELD_PREFIXES: [&str; 4] = ["MUSTER_", "PMI_", "PMIX_", "SLURM_STEP"];
 
 /// The environment variables that all tasks of a worker have in common.
 #[derive(Debug)]
@@ -54,9 +51,7 @@ impl BaseEnv {
         let all = env::vars_os().map(|(name, value)| (text(name), text(value)));
         let is_inherited = |name: &str| match source {
             EnvSource::Clean => USUAL_VARIABLES.contains(&name),
-            EnvSource::Worker => !WITHHELD_PREFIXES
-                .iter()
-                .any(|prefix| name.starts_with(prefix)),
+            EnvSource::Worker => !name.starts_with("MUSTER_"),
             EnvSource::Command => true,
         };
         let mut variables: Vec<(String, String)> =
@@ -71,7 +66,9 @@ impl BaseEnv {
         } else {
             Launchers::detect(source == EnvSource::Worker)
         };
-        launchers.hide_other_nodes(&mut variables);
+        if source == EnvSource::Worker {
+            remove_launcher(&mut variables);
+        }
         Self {
             launchers,
             variables,

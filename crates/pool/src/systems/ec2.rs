@@ -1,15 +1,176 @@
 //! Amazon EC2, through the `aws` program. A job is an instance. It shares no disk with the foreman:
 //! its user data fetch the program, and hold a one-time token for the worker's identity.
 
+use std::collections::BTreeMap;
+
 use muster_proto::text::shell::quote;
 use serde_json::{Value, json};
 
-use super::{CommandLine, JobSubmission};
+use super::handler::{ARRAY, FixedLimits, Handler, OWN, ids_of};
+use super::{CommandLine, JobSubmission, ListCommand};
 use crate::plan::INSTANCE_START_MS;
-use crate::{BatchSystem, Definition, Ec2Settings, Job, JobNumber, ListedJob, ListedState, WallMs};
+use crate::{BatchSystem, Definition, Ec2Settings, Job, JobId, ListedJob, ListedState, WallMs};
+
+impl Handler for Ec2Settings {
+    fn name(&self) -> &'static str {
+        "ec2"
+    }
+
+    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+        vec![submit(self, submission, &[])]
+    }
+
+    fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        Some(submit(self, submission, &["--dry-run"]))
+    }
+
+    fn is_consent(&self, message: &str) -> bool {
+        message.contains("DryRunOperation")
+    }
+
+    fn job_id(&self, printed: &str) -> Option<JobId> {
+        let reply: Value = serde_json::from_str(printed).ok()?;
+        Some(
+            reply["Instances"][0]["InstanceId"]
+                .as_str()?
+                .to_owned()
+                .into(),
+        )
+    }
+
+    fn list(
+        &self,
+        definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        _user: u32,
+    ) -> Vec<ListCommand> {
+        let filter = format!("Name=tag:{POOL_TAG},Values={}", pool_tag(definition));
+        vec![
+            call(
+                definition,
+                &[
+                    "describe-instances",
+                    "--filters",
+                    &filter,
+                    "--output",
+                    "json",
+                ],
+            )
+            .into(),
+        ]
+    }
+
+    fn listed(
+        &self,
+        _definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        printed: &str,
+    ) -> Result<Vec<ListedJob>, String> {
+        let reply: Value = serde_json::from_str(printed).unwrap_or_default();
+        let reservations = reply["Reservations"]
+            .as_array()
+            .ok_or("`aws ec2 describe-instances` printed an incomplete list")?;
+        let instances = reservations
+            .iter()
+            .filter_map(|it| it["Instances"].as_array())
+            .flatten();
+        let job = |instance: &Value| {
+            let tag = instance["Tags"]
+                .as_array()?
+                .iter()
+                .find(|tag| tag["Key"] == JOB_TAG)?;
+            let state = instance["State"]["Name"].as_str()?;
+            let cause = instance["StateReason"]["Message"]
+                .as_str()
+                .filter(|text| !text.is_empty());
+            Some(ListedJob {
+                name: tag["Value"].as_str()?.to_owned(),
+                id: instance["InstanceId"].as_str()?.to_owned(),
+                cluster: None,
+                state: match state {
+                    "pending" => ListedState::Waiting,
+                    "shutting-down" | "terminated" => ListedState::Ended,
+                    // Its disk is still paid for.
+                    "stopping" | "stopped" => ListedState::Stuck,
+                    _ => ListedState::Running,
+                },
+                reason: cause.map_or(state.to_owned(), |cause| format!("{state}: {cause}")),
+            })
+        };
+        Ok(instances.filter_map(job).collect())
+    }
+
+    fn cancel(
+        &self,
+        definition: &Definition,
+        jobs: &[(String, &Job)],
+        _at_once: bool,
+    ) -> Vec<CommandLine> {
+        let mut line = call(definition, &["terminate-instances"]);
+        line.words.push("--instance-ids".to_owned());
+        line.words.extend(ids_of(jobs));
+        vec![line]
+    }
+
+    fn fixed_limits(&self, _definition: &Definition) -> FixedLimits {
+        FixedLimits::ALL
+    }
+
+    fn has_whole_hosts(&self) -> bool {
+        true
+    }
+
+    fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
+        &[
+            (&["--count", "--min-count", "--max-count"], ARRAY),
+            (&["--tag-specifications"], "use --tag"),
+            (&["--instance-market-options"], "use --spot"),
+            (&["--user-data"], "use --prolog"),
+            (
+                &[
+                    "--client-token",
+                    "--instance-initiated-shutdown-behavior",
+                    "--query",
+                    "--output",
+                    "--dry-run",
+                ],
+                OWN,
+            ),
+            (
+                &["--disable-api-termination"],
+                "the pool could not terminate its instances",
+            ),
+        ]
+    }
+
+    fn own_files(&self, _version: &str) -> Option<(String, String)> {
+        Some(("./muster".to_owned(), "identity".to_owned()))
+    }
+
+    fn more_files(&self, submission: &JobSubmission<'_>) -> Vec<(&'static str, String)> {
+        vec![(USER_DATA, user_data(self, submission))]
+    }
+
+    /// Returns the command that prints the console of an instance, where its user data write.
+    fn output(&self, definition: &Definition, _name: &str, job: &Job) -> Option<CommandLine> {
+        let id = job.id.as_deref()?;
+        Some(call(
+            definition,
+            &[
+                "get-console-output",
+                "--instance-id",
+                id,
+                "--query",
+                "Output",
+                "--output",
+                "text",
+            ],
+        ))
+    }
+}
 
 /// The file with the user data, in the job's directory.
-pub(super) const USER_DATA: &str = "user-data";
+const USER_DATA: &str = "user-data";
 /// The tags by which a pool finds its instances, and tells them apart.
 const POOL_TAG: &str = "muster-pool";
 const JOB_TAG: &str = "muster-job";
@@ -20,7 +181,7 @@ const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "-
 
 /// Returns the script that an instance runs at its first boot. However it ends, the instance shuts
 /// down, which terminates it.
-pub(super) fn user_data(settings: &Ec2Settings, submission: &JobSubmission<'_>) -> String {
+fn user_data(settings: &Ec2Settings, submission: &JobSubmission<'_>) -> String {
     let (url, name) = (quote(&settings.program_url), &submission.files.name);
     format!(
         r#"#!/bin/sh
@@ -95,11 +256,7 @@ pub(crate) fn may_be_unlisted(now: WallMs, definition: &Definition, job: &Job) -
         && now.saturating_sub(job.submitted_ms) < CONSISTENCY_DELAY_MS
 }
 
-pub(super) fn submit(
-    settings: &Ec2Settings,
-    submission: &JobSubmission<'_>,
-    more: &[&str],
-) -> CommandLine {
+fn submit(settings: &Ec2Settings, submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let (definition, name) = (submission.definition, &submission.files.name);
     let mut tags = settings.tags.clone();
     tags.entry("Name".to_owned())
@@ -137,83 +294,6 @@ pub(super) fn submit(
     }
     line.words
         .extend(more.iter().map(|word| (*word).to_owned()));
-    line
-}
-
-pub(super) fn job_id(printed: &str) -> Option<JobNumber> {
-    let reply: Value = serde_json::from_str(printed).ok()?;
-    Some(reply["Instances"][0]["InstanceId"].as_str()?.to_owned())
-}
-
-pub(super) fn list(definition: &Definition) -> CommandLine {
-    let filter = format!("Name=tag:{POOL_TAG},Values={}", pool_tag(definition));
-    call(
-        definition,
-        &[
-            "describe-instances",
-            "--filters",
-            &filter,
-            "--output",
-            "json",
-        ],
-    )
-}
-
-pub(super) fn listed(printed: &str) -> Result<Vec<ListedJob>, String> {
-    let reply: Value = serde_json::from_str(printed).unwrap_or_default();
-    let reservations = reply["Reservations"]
-        .as_array()
-        .ok_or("`aws ec2 describe-instances` printed an incomplete list")?;
-    let instances = reservations
-        .iter()
-        .filter_map(|it| it["Instances"].as_array())
-        .flatten();
-    let job = |instance: &Value| {
-        let tag = instance["Tags"]
-            .as_array()?
-            .iter()
-            .find(|tag| tag["Key"] == JOB_TAG)?;
-        let state = instance["State"]["Name"].as_str()?;
-        let cause = instance["StateReason"]["Message"]
-            .as_str()
-            .filter(|text| !text.is_empty());
-        Some(ListedJob {
-            name: tag["Value"].as_str()?.to_owned(),
-            id: instance["InstanceId"].as_str()?.to_owned(),
-            cluster: None,
-            state: match state {
-                "pending" => ListedState::Waiting,
-                "shutting-down" | "terminated" => ListedState::Ended,
-                // Its disk is still paid for.
-                "stopping" | "stopped" => ListedState::Stuck,
-                _ => ListedState::Running,
-            },
-            reason: cause.map_or(state.to_owned(), |cause| format!("{state}: {cause}")),
-        })
-    };
-    Ok(instances.filter_map(job).collect())
-}
-
-/// Returns the command that prints the console of an instance, where its user data write.
-pub(super) fn output(definition: &Definition, id: &str) -> CommandLine {
-    call(
-        definition,
-        &[
-            "get-console-output",
-            "--instance-id",
-            id,
-            "--query",
-            "Output",
-            "--output",
-            "text",
-        ],
-    )
-}
-
-pub(super) fn cancel(definition: &Definition, ids: impl Iterator<Item = String>) -> CommandLine {
-    let mut line = call(definition, &["terminate-instances"]);
-    line.words.push("--instance-ids".to_owned());
-    line.words.extend(ids);
     line
 }
 

@@ -1,9 +1,123 @@
 //! Grid Engine.
 
-use super::{CommandLine, JobSubmission};
-use crate::{ListedJob, ListedState};
+use std::collections::BTreeMap;
 
-pub(super) fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
+use super::handler::{ARRAY, FixedLimits, Handler, OWN, Signs, ids_of};
+use super::{CommandLine, JobSubmission, ListCommand};
+use crate::{Definition, Job, ListedJob, ListedState};
+use muster_proto::wire::JobEndCause::{self, Memory, TimeLimit};
+
+pub(super) struct GridEngine;
+
+impl Handler for GridEngine {
+    fn name(&self) -> &'static str {
+        "gridengine"
+    }
+
+    fn aliases(&self) -> &'static [&'static str] {
+        &["sge", "uge"]
+    }
+
+    fn signs(&self) -> Option<Signs> {
+        Some(Signs {
+            program: "qsub",
+            variable: "SGE_ROOT",
+            file: None,
+            outage_texts: &[],
+        })
+    }
+
+    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+        vec![submit(submission, &[])]
+    }
+
+    fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        Some(submit(submission, &["-w", "v"]))
+    }
+
+    fn needs_trial(&self, job: &Job, _is_usual: bool) -> bool {
+        // It accepts a job that is too long for every queue, and never starts it.
+        job.time_limit_ms.is_some()
+    }
+
+    /// Other forms cut the names of jobs. A file `.sge_qstat` may select states, so all are named.
+    fn list(
+        &self,
+        _definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        _user: u32,
+    ) -> Vec<ListCommand> {
+        vec![CommandLine::new(["qstat", "-xml", "-s", "prs"]).into()]
+    }
+
+    fn listed(
+        &self,
+        _definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        printed: &str,
+    ) -> Result<Vec<ListedJob>, String> {
+        if !printed.contains("</job_info>") {
+            return Err("`qstat -xml` printed an incomplete list".to_owned());
+        }
+        let job = |part: &str| {
+            let state = element(part, "state")?;
+            let (listed, reason) = match state {
+                _ if state.contains('E') => (ListedState::Stuck, "error state"),
+                _ if state.contains('h') => (ListedState::Waiting, "held"),
+                _ if state.contains('q') => (ListedState::Waiting, "waits"),
+                _ => (ListedState::Running, "runs"),
+            };
+            Some(ListedJob {
+                name: element(part, "JB_name")?.to_owned(),
+                id: element(part, "JB_job_number")?.to_owned(),
+                cluster: None,
+                state: listed,
+                reason: format!("{reason} ({state})"),
+            })
+        };
+        Ok(printed.split("<job_list").skip(1).filter_map(job).collect())
+    }
+
+    fn cancel(
+        &self,
+        _definition: &Definition,
+        jobs: &[(String, &Job)],
+        _at_once: bool,
+    ) -> Vec<CommandLine> {
+        vec![CommandLine::new(
+            ["qdel".to_owned()].into_iter().chain(ids_of(jobs)),
+        )]
+    }
+
+    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
+        let lists = |words: &[&str]| definition.lists_resource(words);
+        FixedLimits {
+            cores: definition.has_option(&["-pe"]),
+            memory: lists(&["h_vmem"]),
+            gpus: lists(&["gpu"]),
+            time: lists(&["h_rt"]),
+        }
+    }
+
+    fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
+        &[(&["-t"], ARRAY), (&["-sync"], OWN)]
+    }
+
+    fn hides_time_limit(&self) -> bool {
+        true
+    }
+
+    fn accounting(&self, _definition: &Definition, job: &Job) -> Option<CommandLine> {
+        Some(CommandLine::new(["qacct", "-j", job.id.as_deref()?]))
+    }
+
+    fn accounted_end_cause(&self, printed: &str) -> Option<JobEndCause> {
+        // Numbers are used again, and the last record is the latest.
+        end_cause(printed.rsplit("=====").next()?)
+    }
+}
+
+fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let definition = submission.definition;
     let (directory, output) = (&submission.files.directory, submission.path("output"));
     let fixed = [
@@ -39,34 +153,6 @@ pub(super) fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLi
     CommandLine::new(words)
 }
 
-/// Other forms cut the names of jobs. A file `.sge_qstat` may select states, so all are named.
-pub(super) fn list() -> CommandLine {
-    CommandLine::new(["qstat", "-xml", "-s", "prs"])
-}
-
-pub(super) fn listed(printed: &str) -> Result<Vec<ListedJob>, String> {
-    if !printed.contains("</job_info>") {
-        return Err("`qstat -xml` printed an incomplete list".to_owned());
-    }
-    let job = |part: &str| {
-        let state = element(part, "state")?;
-        let (listed, reason) = match state {
-            _ if state.contains('E') => (ListedState::Stuck, "error state"),
-            _ if state.contains('h') => (ListedState::Waiting, "held"),
-            _ if state.contains('q') => (ListedState::Waiting, "waits"),
-            _ => (ListedState::Running, "runs"),
-        };
-        Some(ListedJob {
-            name: element(part, "JB_name")?.to_owned(),
-            id: element(part, "JB_job_number")?.to_owned(),
-            cluster: None,
-            state: listed,
-            reason: format!("{reason} ({state})"),
-        })
-    };
-    Ok(printed.split("<job_list").skip(1).filter_map(job).collect())
-}
-
 /// Returns the text of the first element of this name. Names of jobs and states need no unescaping.
 fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
@@ -75,3 +161,35 @@ fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
 
 /// `h_vmem` limits the address space of all processes together. The worker and its helpers map up to 420 MiB.
 const WORKER_ADDRESS_SPACE_MIB: u64 = 512;
+
+/// Reads a record of `qacct`. Code 37 stands for the limits of both time and memory.
+fn end_cause(record: &str) -> Option<JobEndCause> {
+    let field = |name: &str| {
+        let mut fields = record.lines().filter_map(|line| line.split_once(' '));
+        Some(fields.find(|(known, _)| *known == name)?.1.trim())
+    };
+    let request = |name: &str| {
+        let mut requests = field("category")?.split([' ', ',']);
+        requests.find_map(|it| it.strip_prefix(name))
+    };
+    let amount = |text: &str| {
+        let unit = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+        let number: f64 = text.strip_suffix(unit)?.parse().ok()?;
+        let power = ["K", "M", "G", "T"]
+            .iter()
+            .position(|it| unit.to_uppercase().starts_with(it));
+        Some(number * power.map_or(1.0, |power| f64::from(1 << 10).powf(power as f64 + 1.0)))
+    };
+    let is_near =
+        |used: &str, limit: &str| Some(amount(field(used)?)? >= 0.9 * amount(request(limit)?)?);
+    match field("failed")?.split([' ', ':']).next()? {
+        "44" | "45" => Some(TimeLimit),
+        "46" | "47" => Some(Memory),
+        "37" if is_near("ru_wallclock", "h_rt=") == Some(true) => Some(TimeLimit),
+        "37" if is_near("maxvmem", "h_vmem=") == Some(true) => Some(Memory),
+        // The queue has the limit.
+        "37" if request("h_rt=").is_some() => Some(Memory),
+        "37" => Some(TimeLimit),
+        _ => None,
+    }
+}

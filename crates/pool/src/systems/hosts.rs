@@ -6,8 +6,160 @@ use std::collections::BTreeMap;
 
 use muster_proto::text::shell::quote;
 
+use super::handler::{FixedLimits, Handler};
 use super::{CommandInput, CommandLine, JobSubmission, ListCommand};
 use crate::{BatchSystem, Definition, ENDED_MAX, Job, ListedJob, ListedState};
+
+pub(super) struct Hosts {
+    pub is_local: bool,
+}
+
+impl Handler for Hosts {
+    fn name(&self) -> &'static str {
+        if self.is_local { "local" } else { "ssh" }
+    }
+
+    fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine> {
+        let (definition, name) = (submission.definition, &submission.files.name);
+        let host = submission.job.host.as_deref().unwrap_or("localhost");
+        let start = format!(
+            "s=$(command -v setsid)\n$s $r sh ./script --name={name} < /dev/null > output 2>&1 &\necho \"$!\"\n"
+        );
+        if definition.system == BatchSystem::Local {
+            let script = format!(
+                "cd {} || exit 1\n{OWN_SCOPE}{start}",
+                quote(&submission.files.directory)
+            );
+            return vec![script_on(definition, host, script)];
+        }
+        // It is sent once.
+        let copy = format!(
+            "{}; umask 077; p=\"{PLACE}/muster-{version}\"; test -x \"$p\" || {{ mkdir -p \"${{p%/*}}\" && cat > \"$p.$$\" && chmod 700 \"$p.$$\" && mv \"$p.$$\" \"$p\"; }}",
+            check_machine(submission)
+        );
+        vec![
+            on_host(definition, host, &["sh", "-c", &copy]).reading(CommandInput::Program),
+            script_on(
+                definition,
+                host,
+                format!("{}r=\n{start}", files(submission)),
+            ),
+        ]
+    }
+
+    fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        if self.is_local {
+            return None;
+        }
+        let script = check_machine(submission) + "\nuname -sm\n";
+        Some(script_on(
+            submission.definition,
+            submission.job.host.as_deref()?,
+            script,
+        ))
+    }
+
+    fn list(
+        &self,
+        definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        _user: u32,
+    ) -> Vec<ListCommand> {
+        let prefix = definition.job_prefix();
+        // The brackets keep the search from finding itself.
+        let pattern = format!("--name=[m]{}[0-9]*", prefix.trim_start_matches('m'));
+        let script = format!(
+            "grep -ao -e {} /proc/[0-9]*/cmdline 2>/dev/null\necho end\n",
+            quote(&pattern)
+        );
+        let hosts = definition.system.hosts().unwrap_or_default();
+        let ask = |host: &str| ListCommand {
+            line: script_on(definition, host, script.clone()),
+            host: Some(host.to_owned()),
+            cluster: None,
+        };
+        hosts.into_iter().map(ask).collect()
+    }
+
+    fn listed(
+        &self,
+        _definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        printed: &str,
+    ) -> Result<Vec<ListedJob>, String> {
+        if printed.lines().next_back() != Some("end") {
+            return Err("the list of processes is not complete".to_owned());
+        }
+        let mut jobs = BTreeMap::new();
+        for line in printed.lines() {
+            let found = line.strip_prefix("/proc/").and_then(|rest| {
+                let (process, name) = rest.split_once("/cmdline:--name=")?;
+                Some((name, process.parse::<u32>().ok()?))
+            });
+            if let Some((name, process)) = found {
+                // The first process has started the others.
+                let first = jobs.entry(name).or_insert(process);
+                *first = process.min(*first);
+            }
+        }
+        let job = |(name, process): (&str, u32)| ListedJob {
+            name: name.to_owned(),
+            id: process.to_string(),
+            cluster: None,
+            state: ListedState::Running,
+            reason: format!("process {process}"),
+        };
+        Ok(jobs.into_iter().map(job).collect())
+    }
+
+    fn cancel(
+        &self,
+        definition: &Definition,
+        jobs: &[(String, &Job)],
+        at_once: bool,
+    ) -> Vec<CommandLine> {
+        let signal = if at_once { "KILL" } else { "TERM" };
+        let mut scripts: BTreeMap<&str, String> = BTreeMap::new();
+        for (name, job) in jobs {
+            if let Some(id) = &job.id {
+                let host = job.host.as_deref().unwrap_or("localhost");
+                // Another process may have the number by now.
+                *scripts.entry(host).or_default() += &format!(
+                    "grep -qzxF -e --name={name} /proc/{id}/cmdline 2>/dev/null && kill -{signal} {id}\n"
+                );
+            }
+        }
+        let command =
+            |(host, script): (&str, String)| script_on(definition, host, script + "true\n");
+        scripts.into_iter().map(command).collect()
+    }
+
+    fn fixed_limits(&self, _definition: &Definition) -> FixedLimits {
+        FixedLimits::ALL
+    }
+
+    fn has_whole_hosts(&self) -> bool {
+        true
+    }
+
+    fn list_interval_ms(&self) -> u64 {
+        3_000
+    }
+
+    fn own_files(&self, version: &str) -> Option<(String, String)> {
+        (!self.is_local).then(|| (format!("../muster-{version}"), "./identity".to_owned()))
+    }
+
+    /// Returns the command that prints what a job has written.
+    fn output(&self, definition: &Definition, name: &str, job: &Job) -> Option<CommandLine> {
+        let host = job.host.as_deref().filter(|_| !self.is_local)?;
+        Some(script_on(
+            definition,
+            host,
+            format!("tail -c 1000000 \"{PLACE}/{name}/output\"\n"),
+        ))
+    }
+}
 
 /// Where files of workers are on their hosts.
 const PLACE: &str = "${XDG_CACHE_HOME:-$HOME/.cache}/muster/pools";
@@ -34,58 +186,12 @@ fn script_on(definition: &Definition, host: &str, script: String) -> CommandLine
     on_host(definition, host, &["sh", "-s"]).reading(CommandInput::Text(script))
 }
 
-/// Returns the command that prints what a job has written.
-pub(super) fn output(definition: &Definition, host: &str, name: &str) -> CommandLine {
-    script_on(
-        definition,
-        host,
-        format!("tail -c 1000000 \"{PLACE}/{name}/output\"\n"),
-    )
-}
-
-pub(super) fn trial(submission: &JobSubmission<'_>) -> Option<CommandLine> {
-    let script = check_machine(submission) + "\nuname -sm\n";
-    Some(script_on(
-        submission.definition,
-        submission.job.host.as_deref()?,
-        script,
-    ))
-}
-
 /// Returns a line that ends its script on a host where the program cannot run.
 fn check_machine(submission: &JobSubmission<'_>) -> String {
     let wanted = format!("Linux {}", submission.machine);
     format!(
         "test \"$(uname -sm)\" = \"{wanted}\" || {{ echo \"the host is $(uname -sm), and the program is for {wanted}\" >&2; exit 1; }}"
     )
-}
-
-pub(super) fn submit(submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine> {
-    let (definition, name) = (submission.definition, &submission.files.name);
-    let host = submission.job.host.as_deref().unwrap_or("localhost");
-    let start = format!(
-        "s=$(command -v setsid)\n$s $r sh ./script --name={name} < /dev/null > output 2>&1 &\necho \"$!\"\n"
-    );
-    if definition.system == BatchSystem::Local {
-        let script = format!(
-            "cd {} || exit 1\n{OWN_SCOPE}{start}",
-            quote(&submission.files.directory)
-        );
-        return vec![script_on(definition, host, script)];
-    }
-    // It is sent once.
-    let copy = format!(
-        "{}; umask 077; p=\"{PLACE}/muster-{version}\"; test -x \"$p\" || {{ mkdir -p \"${{p%/*}}\" && cat > \"$p.$$\" && chmod 700 \"$p.$$\" && mv \"$p.$$\" \"$p\"; }}",
-        check_machine(submission)
-    );
-    vec![
-        on_host(definition, host, &["sh", "-c", &copy]).reading(CommandInput::Program),
-        script_on(
-            definition,
-            host,
-            format!("{}r=\n{start}", files(submission)),
-        ),
-    ]
 }
 
 /// Gives the worker of a foreman that systemd runs a scope of its own: it outlives the foreman's
@@ -106,67 +212,4 @@ fn files(submission: &JobSubmission<'_>) -> String {
         submission.identity.trim_end(),
         submission.script.trim_end(),
     )
-}
-
-pub(super) fn list(definition: &Definition) -> Vec<ListCommand> {
-    let prefix = definition.job_prefix();
-    // The brackets keep the search from finding itself.
-    let pattern = format!("--name=[m]{}[0-9]*", prefix.trim_start_matches('m'));
-    let script = format!(
-        "grep -ao -e {} /proc/[0-9]*/cmdline 2>/dev/null\necho end\n",
-        quote(&pattern)
-    );
-    let hosts = definition.system.hosts().unwrap_or_default();
-    let ask = |host: &str| ListCommand {
-        line: script_on(definition, host, script.clone()),
-        host: Some(host.to_owned()),
-        cluster: None,
-    };
-    hosts.into_iter().map(ask).collect()
-}
-
-pub(super) fn listed(printed: &str) -> Result<Vec<ListedJob>, String> {
-    if printed.lines().next_back() != Some("end") {
-        return Err("the list of processes is not complete".to_owned());
-    }
-    let mut jobs = BTreeMap::new();
-    for line in printed.lines() {
-        let found = line.strip_prefix("/proc/").and_then(|rest| {
-            let (process, name) = rest.split_once("/cmdline:--name=")?;
-            Some((name, process.parse::<u32>().ok()?))
-        });
-        if let Some((name, process)) = found {
-            // The first process has started the others.
-            let first = jobs.entry(name).or_insert(process);
-            *first = process.min(*first);
-        }
-    }
-    let job = |(name, process): (&str, u32)| ListedJob {
-        name: name.to_owned(),
-        id: process.to_string(),
-        cluster: None,
-        state: ListedState::Running,
-        reason: format!("process {process}"),
-    };
-    Ok(jobs.into_iter().map(job).collect())
-}
-
-pub(super) fn cancel(
-    definition: &Definition,
-    jobs: &[(String, &Job)],
-    at_once: bool,
-) -> Vec<CommandLine> {
-    let signal = if at_once { "KILL" } else { "TERM" };
-    let mut scripts: BTreeMap<&str, String> = BTreeMap::new();
-    for (name, job) in jobs {
-        if let Some(id) = &job.id {
-            let host = job.host.as_deref().unwrap_or("localhost");
-            // Another process may have the number by now.
-            *scripts.entry(host).or_default() += &format!(
-                "grep -qzxF -e --name={name} /proc/{id}/cmdline 2>/dev/null && kill -{signal} {id}\n"
-            );
-        }
-    }
-    let command = |(host, script): (&str, String)| script_on(definition, host, script + "true\n");
-    scripts.into_iter().map(command).collect()
 }

@@ -1,12 +1,169 @@
 //! HTCondor. Jobs may belong to another user and see no shared directory, so their files are transferred.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::{CommandLine, JobSubmission, is_number};
-use crate::{Definition, JobId, ListedJob, ListedState};
+use muster_proto::wire::JobEndCause::{self, Memory, Preempted, TimeLimit};
+
+use super::end_causes::find;
+use super::handler::{ARRAY, FixedLimits, Handler, Signs, ids_of, is_number, only_job_id};
+use super::{CommandLine, JobSubmission, ListCommand};
+use crate::{Definition, Job, JobId, ListedJob, ListedState};
+
+pub(super) struct HtCondor;
+
+impl Handler for HtCondor {
+    fn name(&self) -> &'static str {
+        "htcondor"
+    }
+
+    fn aliases(&self) -> &'static [&'static str] {
+        &["condor"]
+    }
+
+    fn signs(&self) -> Option<Signs> {
+        Some(Signs {
+            program: "condor_submit",
+            variable: "CONDOR_CONFIG",
+            file: Some("/etc/condor/condor_config"),
+            outage_texts: &[],
+        })
+    }
+
+    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+        vec![submit(submission, &[])]
+    }
+
+    fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        Some(submit(submission, &["-dry-run", "-"]))
+    }
+
+    fn job_id(&self, printed: &str) -> Option<JobId> {
+        only_job_id(printed, job_id)
+    }
+
+    fn list(
+        &self,
+        definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        _user: u32,
+    ) -> Vec<ListCommand> {
+        let prefix = definition.job_prefix();
+        let mut line = command("condor_q", definition);
+        line.words.extend([
+            "-allusers".to_owned(),
+            "-constraint".to_owned(),
+            format!("substr(JobBatchName, 0, {}) == \"{prefix}\"", prefix.len()),
+            "-af".to_owned(),
+            "JobBatchName".to_owned(),
+            "ClusterId".to_owned(),
+            "JobStatus".to_owned(),
+            "HoldReason".to_owned(),
+        ]);
+        vec![line.into()]
+    }
+
+    fn listed(
+        &self,
+        _definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        printed: &str,
+    ) -> Result<Vec<ListedJob>, String> {
+        let job = |line: &str| {
+            let mut parts = line.trim().splitn(4, ' ');
+            let (name, id, state) = (parts.next()?, parts.next()?, parts.next()?);
+            let reason = parts.next().unwrap_or_default();
+            let (listed, word) = match state {
+                "1" => (ListedState::Waiting, "idle"),
+                "5" if HELD_ON_PURPOSE.iter().any(|text| reason.contains(text)) => {
+                    (ListedState::Waiting, "held")
+                }
+                "5" => (ListedState::Stuck, "held"),
+                "3" => (ListedState::Running, "is being removed"),
+                "4" => (ListedState::Ended, "completed"),
+                _ => (ListedState::Running, "runs"),
+            };
+            Some(ListedJob {
+                name: name.to_owned(),
+                id: id.to_owned(),
+                cluster: None,
+                state: listed,
+                reason: match reason {
+                    "undefined" | "" => word.to_owned(),
+                    reason => format!("{word}: {reason}"),
+                },
+            })
+        };
+        Ok(printed.lines().filter_map(job).collect())
+    }
+
+    fn cancel(
+        &self,
+        definition: &Definition,
+        jobs: &[(String, &Job)],
+        _at_once: bool,
+    ) -> Vec<CommandLine> {
+        let mut line = command("condor_rm", definition);
+        line.words.extend(ids_of(jobs));
+        vec![line]
+    }
+
+    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
+        let sets = |name: &str| {
+            definition
+                .options
+                .iter()
+                .any(|option| option.to_lowercase().contains(name))
+        };
+        FixedLimits {
+            cores: sets("request_cpus"),
+            memory: sets("request_memory"),
+            gpus: sets("request_gpus"),
+            time: true,
+        }
+    }
+
+    fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
+        &[(&["-queue"], ARRAY)]
+    }
+
+    fn own_files(&self, _version: &str) -> Option<(String, String)> {
+        Some(("./muster".to_owned(), "identity".to_owned()))
+    }
+
+    fn more_files(&self, submission: &JobSubmission<'_>) -> Vec<(&'static str, String)> {
+        vec![("submit", description(submission))]
+    }
+
+    fn output(&self, definition: &Definition, _name: &str, job: &Job) -> Option<CommandLine> {
+        let id = job
+            .id
+            .as_deref()
+            .filter(|_| job.live.is_listed && !job.is_queued())?;
+        Some(tail(definition, id))
+    }
+
+    fn accounting(&self, definition: &Definition, job: &Job) -> Option<CommandLine> {
+        Some(history(
+            definition,
+            job.id.as_deref().filter(|_| !job.live.is_listed)?,
+        ))
+    }
+
+    fn accounted_end_cause(&self, printed: &str) -> Option<JobEndCause> {
+        find(printed, HTCONDOR_REASONS)
+    }
+
+    fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
+        if job.has_connected && job.reason == "idle" {
+            return Some(Preempted);
+        }
+        find(&job.reason, HTCONDOR_REASONS)
+    }
+}
 
 /// Returns the description of a job.
-pub(super) fn description(submission: &JobSubmission<'_>) -> String {
+fn description(submission: &JobSubmission<'_>) -> String {
     let directory = &submission.files.directory;
     let program = submission.path("muster");
     let mut text = format!(
@@ -35,7 +192,7 @@ pub(super) fn description(submission: &JobSubmission<'_>) -> String {
     text + "queue\n"
 }
 
-pub(super) fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
+fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let mut words = vec!["condor_submit".to_owned(), "-terse".to_owned()];
     words.extend(submission.definition.options.iter().cloned());
     // The last name counts.
@@ -46,7 +203,7 @@ pub(super) fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLi
 }
 
 /// Reads `FIRST - LAST`, the jobs of the submission.
-pub(super) fn job_id(line: &str) -> Option<JobId> {
+fn job_id(line: &str) -> Option<JobId> {
     let first = line.split_once(" - ").map_or(line, |(first, _)| first);
     let number = first.strip_suffix(".0").unwrap_or(first);
     is_number(number).then(|| number.to_owned().into())
@@ -70,14 +227,8 @@ fn command(program: &str, definition: &Definition) -> CommandLine {
     line
 }
 
-pub(super) fn cancel(definition: &Definition, ids: impl Iterator<Item = String>) -> CommandLine {
-    let mut line = command("condor_rm", definition);
-    line.words.extend(ids);
-    line
-}
-
 /// Returns the command that prints why a job has left the queue.
-pub(super) fn history(definition: &Definition, id: &str) -> CommandLine {
+fn history(definition: &Definition, id: &str) -> CommandLine {
     let mut line = command("condor_history", definition);
     let more = [id, "-limit", "1", "-af", "RemoveReason", "HoldReason"];
     line.words.extend(more.map(str::to_owned));
@@ -85,7 +236,7 @@ pub(super) fn history(definition: &Definition, id: &str) -> CommandLine {
 }
 
 /// Returns the command that prints the output of a running job, which is on its host until the end.
-pub(super) fn tail(definition: &Definition, id: &str) -> CommandLine {
+fn tail(definition: &Definition, id: &str) -> CommandLine {
     let mut line = command("condor_tail", definition);
     (line.words).extend([
         "-maxbytes".to_owned(),
@@ -95,52 +246,23 @@ pub(super) fn tail(definition: &Definition, id: &str) -> CommandLine {
     line
 }
 
-pub(super) fn list(definition: &Definition) -> CommandLine {
-    let prefix = definition.job_prefix();
-    let mut line = command("condor_q", definition);
-    line.words.extend([
-        "-allusers".to_owned(),
-        "-constraint".to_owned(),
-        format!("substr(JobBatchName, 0, {}) == \"{prefix}\"", prefix.len()),
-        "-af".to_owned(),
-        "JobBatchName".to_owned(),
-        "ClusterId".to_owned(),
-        "JobStatus".to_owned(),
-        "HoldReason".to_owned(),
-    ]);
-    line
-}
-
-pub(super) fn listed(printed: &str) -> Vec<ListedJob> {
-    let job = |line: &str| {
-        let mut parts = line.trim().splitn(4, ' ');
-        let (name, id, state) = (parts.next()?, parts.next()?, parts.next()?);
-        let reason = parts.next().unwrap_or_default();
-        let (listed, word) = match state {
-            "1" => (ListedState::Waiting, "idle"),
-            "5" if HELD_ON_PURPOSE.iter().any(|text| reason.contains(text)) => {
-                (ListedState::Waiting, "held")
-            }
-            "5" => (ListedState::Stuck, "held"),
-            "3" => (ListedState::Running, "is being removed"),
-            "4" => (ListedState::Ended, "completed"),
-            _ => (ListedState::Running, "runs"),
-        };
-        Some(ListedJob {
-            name: name.to_owned(),
-            id: id.to_owned(),
-            cluster: None,
-            state: listed,
-            reason: match reason {
-                "undefined" | "" => word.to_owned(),
-                reason => format!("{word}: {reason}"),
-            },
-        })
-    };
-    printed.lines().filter_map(job).collect()
-}
-
 /// The disk of a job beyond that of its tasks: for the program and the cache.
 const WORKER_DISK_KIB: u64 = 1 << 20;
 /// Parts of the reasons of jobs that a person or the submitting command will release.
 const HELD_ON_PURPOSE: [&str; 3] = ["condor_hold", "user's request", "Spooling"];
+
+/// Sites word the reasons of their policies themselves. The default quotes the expression.
+const HTCONDOR_REASONS: &[(&str, JobEndCause)] = &[
+    ("memory", Memory),
+    ("residentsetsize", Memory),
+    ("duration", TimeLimit),
+    ("runtime", TimeLimit),
+    ("run time", TimeLimit),
+    ("walltime", TimeLimit),
+    ("wall time", TimeLimit),
+    ("wallclock", TimeLimit),
+    ("time limit", TimeLimit),
+    ("enteredcurrentstatus", TimeLimit),
+    ("jobcurrentstart", TimeLimit),
+    ("preempt", Preempted),
+];

@@ -1,78 +1,12 @@
 //! What the user's options for the submitting command mean for the pool.
 
+use super::FixedLimits;
 use crate::{BatchSystem, Definition};
-
-/// The limits of a worker that its pool cannot ask for: the user's options or the host decide them.
-#[derive(Clone, Copy, Debug, Default)]
-#[allow(
-    clippy::struct_excessive_bools,
-    reason = "each limit is fixed by itself"
-)]
-pub(crate) struct FixedLimits {
-    pub cores: bool,
-    pub memory: bool,
-    pub gpus: bool,
-    pub time: bool,
-}
 
 impl Definition {
     /// Returns the limits that its jobs cannot ask for.
     pub(crate) fn fixed_limits(&self) -> FixedLimits {
-        let has = |names: &[&str]| self.has_option(names);
-        let lists = |words: &[&str]| {
-            self.option_values(&["-l", "-a", "-append"])
-                .any(|list| words.iter().any(|word| list.to_lowercase().contains(word)))
-        };
-        let fixed = match &self.system {
-            BatchSystem::Slurm => FixedLimits {
-                cores: has(&["-c", "--cpus-per-task", "--cpus-per-gpu", "--exclusive"]),
-                memory: has(&["--mem", "--mem-per-cpu", "--mem-per-gpu"]),
-                gpus: has(&["-G", "--gpus", "--gpus-per-node", "--gpus-per-task"])
-                    || self
-                        .option_values(&["--gres"])
-                        .any(|list| list.contains("gpu")),
-                time: has(&["-t", "--time"]),
-            },
-            BatchSystem::GridEngine => FixedLimits {
-                cores: has(&["-pe"]),
-                memory: lists(&["h_vmem"]),
-                gpus: lists(&["gpu"]),
-                time: lists(&["h_rt"]),
-            },
-            BatchSystem::Pbs => {
-                let selects = lists(&["select=", "nodes="]);
-                FixedLimits {
-                    cores: selects,
-                    memory: selects,
-                    gpus: selects,
-                    time: lists(&["walltime"]),
-                }
-            }
-            BatchSystem::HtCondor => {
-                let sets = |name: &str| {
-                    self.options
-                        .iter()
-                        .any(|option| option.to_lowercase().contains(name))
-                };
-                FixedLimits {
-                    cores: sets("request_cpus"),
-                    memory: sets("request_memory"),
-                    gpus: sets("request_gpus"),
-                    time: true,
-                }
-            }
-            BatchSystem::Command { submit, .. } => FixedLimits {
-                gpus: !submit.contains("{gpus}"),
-                time: !submit.contains("{minutes}") && !submit.contains("{seconds}"),
-                ..FixedLimits::default()
-            },
-            BatchSystem::Ssh { .. } | BatchSystem::Local | BatchSystem::Ec2(_) => FixedLimits {
-                cores: true,
-                memory: true,
-                gpus: true,
-                time: true,
-            },
-        };
+        let fixed = self.system.fixed_limits(self);
         FixedLimits {
             cores: fixed.cores || self.has_whole_nodes(),
             memory: fixed.memory || self.no_memory || self.has_whole_nodes(),
@@ -82,42 +16,7 @@ impl Definition {
 
     /// Returns why the pool could not keep track of jobs with these options.
     pub fn check_options(&self) -> Result<(), String> {
-        const ARRAY: &str = "a job array would start more workers than --max-workers allows";
-        const OWN: &str = "the pool sets this option itself";
-        let refused: &[(&[&str], &str)] = match self.system {
-            BatchSystem::Slurm => &[
-                (&["-a", "--array"], ARRAY),
-                (
-                    &["--wrap", "-W", "--wait", "--test-only", "-Q", "--quiet"],
-                    "the pool must submit its own script and read the job ID",
-                ),
-            ],
-            BatchSystem::GridEngine => &[(&["-t"], ARRAY), (&["-sync"], OWN)],
-            BatchSystem::Pbs => &[(&["-J"], ARRAY), (&["-I", "-z"], OWN)],
-            BatchSystem::HtCondor => &[(&["-queue"], ARRAY)],
-            BatchSystem::Ec2(_) => &[
-                (&["--count", "--min-count", "--max-count"], ARRAY),
-                (&["--tag-specifications"], "use --tag"),
-                (&["--instance-market-options"], "use --spot"),
-                (&["--user-data"], "use --prolog"),
-                (
-                    &[
-                        "--client-token",
-                        "--instance-initiated-shutdown-behavior",
-                        "--query",
-                        "--output",
-                        "--dry-run",
-                    ],
-                    OWN,
-                ),
-                (
-                    &["--disable-api-termination"],
-                    "the pool could not terminate its instances",
-                ),
-            ],
-            BatchSystem::Ssh { .. } | BatchSystem::Local | BatchSystem::Command { .. } => &[],
-        };
-        for (names, reason) in refused {
+        for (names, reason) in self.system.refused_options() {
             if let Some(name) = names
                 .iter()
                 .find(|name| self.has_option(&[name]) || self.has_shortened(name))
@@ -183,12 +82,22 @@ impl Definition {
 
     /// Returns the name that the options give to jobs. Earlier releases have let it replace the pool's.
     pub(crate) fn given_job_name(&self) -> Option<&str> {
-        let names: &[&str] = if self.system == BatchSystem::Slurm {
-            &["-J", "--job-name"]
-        } else {
-            &["-N"]
-        };
+        let names = self.system.name_options();
         self.option_values(names).last()
+    }
+
+    /// Returns whether a resource list of the options, as after `-l`, has one of these words.
+    pub(super) fn lists_resource(&self, words: &[&str]) -> bool {
+        self.option_values(&["-l"])
+            .any(|list| words.iter().any(|word| list.to_lowercase().contains(word)))
+    }
+
+    /// Returns whether the options ask for several of Slurm's tasks, each with the requested cores.
+    pub(crate) fn multiplies_cores(&self) -> bool {
+        self.system == BatchSystem::Slurm
+            && self
+                .option_values(&["-n", "--ntasks", "--ntasks-per-node"])
+                .any(|count| count != "1")
     }
 
     /// Whether the options have one of these.
@@ -198,7 +107,7 @@ impl Definition {
 
     /// Returns the values of these options, written as `--name=V`, `--name V`, `-n V` or, for Slurm and PBS, `-nV`.
     pub(super) fn option_values<'a>(&'a self, names: &[&str]) -> impl Iterator<Item = &'a str> {
-        let has_short_options = matches!(self.system, BatchSystem::Slurm | BatchSystem::Pbs);
+        let has_short_options = self.system.has_joined_options();
         self.options
             .iter()
             .enumerate()

@@ -3,11 +3,221 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::text::shell::quote;
+use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
 
-use super::{CommandLine, JobSubmission, ListCommand, is_number};
+use super::end_causes::find;
+use super::handler::{ARRAY, FixedLimits, Handler, Signs, is_number, only_job_id};
+use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};
 
-pub(super) fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
+pub(super) struct Slurm;
+
+impl Handler for Slurm {
+    fn name(&self) -> &'static str {
+        "slurm"
+    }
+
+    fn signs(&self) -> Option<Signs> {
+        Some(Signs {
+            program: "sbatch",
+            variable: "SLURM_CONF",
+            file: None,
+            outage_texts: &["slurm_load_jobs", "Unable to contact", "timed out"],
+        })
+    }
+
+    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+        vec![submit(submission, &[])]
+    }
+
+    fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        Some(submit(submission, &["--test-only"]))
+    }
+
+    fn needs_trial(&self, _job: &Job, is_usual: bool) -> bool {
+        !is_usual
+    }
+
+    fn job_id(&self, printed: &str) -> Option<JobId> {
+        only_job_id(printed, job_id)
+    }
+
+    /// Returns a command for each cluster that has, or may have got, a job of the pool.
+    fn list(
+        &self,
+        definition: &Definition,
+        jobs: &BTreeMap<u64, Job>,
+        user: u32,
+    ) -> Vec<ListCommand> {
+        let given = given_clusters(definition);
+        let mut clusters: BTreeSet<Option<&str>> = given.iter().copied().map(Some).collect();
+        clusters.extend(
+            jobs.values()
+                .filter_map(|job| job.cluster.as_deref())
+                .map(Some),
+        );
+        if given.is_empty() && (jobs.is_empty() || jobs.values().any(|job| job.cluster.is_none())) {
+            clusters.insert(None);
+        }
+        let ask = |cluster: Option<&str>| {
+            // Without `--all`, jobs in hidden partitions are left out.
+            let mut line = CommandLine::new(["squeue", "--all", "--noheader", "--states=all"]);
+            line.words
+                .extend([format!("--user={user}"), "--format=%A|%T|%j|%r".to_owned()]);
+            line.words
+                .extend(cluster.map(|name| format!("--clusters={name}")));
+            ListCommand {
+                line,
+                host: None,
+                cluster: cluster.map(str::to_owned),
+            }
+        };
+        clusters.into_iter().map(ask).collect()
+    }
+
+    fn listed(
+        &self,
+        _definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        printed: &str,
+    ) -> Result<Vec<ListedJob>, String> {
+        let job = |line: &str| {
+            let mut parts = line.trim().splitn(4, '|');
+            let (id, state) = (parts.next()?, parts.next()?);
+            let (name, reason) = (parts.next()?, parts.next()?);
+            Some(ListedJob {
+                name: name.to_owned(),
+                id: id.to_owned(),
+                cluster: None,
+                state: state_of(state, reason),
+                reason: match reason {
+                    "None" | "" => state.to_lowercase(),
+                    reason => format!("{}: {reason}", state.to_lowercase()),
+                },
+            })
+        };
+        Ok(printed.lines().filter_map(job).collect())
+    }
+
+    fn cancel(
+        &self,
+        definition: &Definition,
+        jobs: &[(String, &Job)],
+        at_once: bool,
+    ) -> Vec<CommandLine> {
+        jobs.iter()
+            .filter_map(|(_, job)| cancel(definition, job, at_once))
+            .collect()
+    }
+
+    fn nodes(&self, definition: &Definition) -> Option<CommandLine> {
+        let mut line = CommandLine::new(["sinfo", "--noheader", "--Node", "--format=%N"]);
+        line.words.extend(
+            given_clusters(definition)
+                .first()
+                .map(|name| format!("--clusters={name}")),
+        );
+        Some(line)
+    }
+
+    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
+        let has = |names: &[&str]| definition.has_option(names);
+        FixedLimits {
+            cores: has(&["-c", "--cpus-per-task", "--cpus-per-gpu", "--exclusive"]),
+            memory: has(&["--mem", "--mem-per-cpu", "--mem-per-gpu"]),
+            gpus: has(&["-G", "--gpus", "--gpus-per-node", "--gpus-per-task"])
+                || definition
+                    .option_values(&["--gres"])
+                    .any(|list| list.contains("gpu")),
+            time: has(&["-t", "--time"]),
+        }
+    }
+
+    fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
+        &[
+            (&["-a", "--array"], ARRAY),
+            (
+                &["--wrap", "-W", "--wait", "--test-only", "-Q", "--quiet"],
+                "the pool must submit its own script and read the job ID",
+            ),
+        ]
+    }
+
+    fn has_joined_options(&self) -> bool {
+        true
+    }
+
+    fn name_options(&self) -> &'static [&'static str] {
+        &["-J", "--job-name"]
+    }
+
+    fn gpus_in_options(&self, definition: &Definition) -> Option<u32> {
+        // Each form ends in its count, as in `--gres=gpu:a100:2` and `--gpus=a100:2`.
+        let count = |text: &str| text.rsplit(':').next()?.parse::<u32>().ok();
+        let listed = definition
+            .option_values(&["--gres"])
+            .flat_map(|list| list.split(','))
+            .filter(|entry| entry.starts_with("gpu"));
+        let of_node = listed
+            .chain(definition.option_values(&["--gpus-per-node", "--gpus-per-task"]))
+            .last();
+        let of_job = || {
+            Some(
+                count(definition.option_values(&["-G", "--gpus"]).last()?)?
+                    .div_ceil(definition.workers_per_job()),
+            )
+        };
+        of_node.and_then(count).or_else(of_job)
+    }
+
+    fn script_start(&self, definition: &Definition, files: &JobFiles) -> String {
+        let script = quote(&format!("{}/script", files.directory));
+        let launch = |nodes| {
+            format!(
+                "[ $# -gt 0 ] || exec /bin/sh -c {} srun {nodes} /bin/sh {script} --node\n",
+                quote(SRUN_ON_EACH_NODE)
+            )
+        };
+        definition.nodes.map(launch).unwrap_or_default()
+    }
+
+    fn node_variable(&self) -> Option<&'static str> {
+        Some("SLURM_NODEID")
+    }
+
+    fn granted_variables(&self) -> Option<[&'static str; 2]> {
+        Some(["SLURM_CPUS_ON_NODE", "SLURM_GPUS_ON_NODE"])
+    }
+
+    fn accounting(&self, _definition: &Definition, job: &Job) -> Option<CommandLine> {
+        // The list has had the last state of a completed job.
+        let id = job
+            .id
+            .as_deref()
+            .filter(|_| !job.reason.starts_with("completed"))?;
+        // A job that was requeued has a record for each run.
+        let mut line = CommandLine::new(
+            "sacct --noheader --parsable2 --allocations --duplicates --format=State --jobs"
+                .split(' ')
+                .chain([id]),
+        );
+        line.words
+            .extend(job.cluster.iter().map(|name| format!("--clusters={name}")));
+        Some(line)
+    }
+
+    fn accounted_end_cause(&self, printed: &str) -> Option<JobEndCause> {
+        let is_over = |line: &&str| !["PENDING", "RUNNING", ""].contains(&line.trim());
+        find(printed.lines().rfind(is_over)?, SLURM_STATES)
+    }
+
+    fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
+        // What follows the state is the reason for which the job has once waited.
+        find(job.reason.split(':').next()?, SLURM_STATES)
+    }
+}
+
+fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let definition = submission.definition;
     let mut words = vec![
         "sbatch".to_owned(),
@@ -40,7 +250,9 @@ fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
         ],
         // The worker could not use the cores of these tasks on other nodes.
         None if definition.has_option(&["-n", "--ntasks"]) => vec!["--nodes=1".to_owned()],
-        None => vec!["--ntasks=1".to_owned()],
+        // Some sites refuse a job without a number of nodes.
+        None if definition.has_option(&["--ntasks-per-node"]) => vec!["--nodes=1".to_owned()],
+        None => vec!["--nodes=1".to_owned(), "--ntasks=1".to_owned()],
     };
     if shape.cores_milli > 0 {
         words.push(format!("--cpus-per-task={}", submission.cores()));
@@ -65,24 +277,8 @@ fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
     words
 }
 
-/// Returns the lines that run the script on each node. The step lasts until its last worker has left.
-pub(super) fn script_start(definition: &Definition, job: &Job, files: &JobFiles) -> String {
-    let Some(nodes) = definition.nodes else {
-        return String::new();
-    };
-    let cores = match job.shape.cores_milli / 1_000 {
-        0 => String::new(),
-        cores => format!(" --cpus-per-task={cores}"),
-    };
-    format!(
-        "[ $# -gt 0 ] || exec srun --nodes={nodes} --ntasks={nodes} --ntasks-per-node=1{cores} --cpu-bind=none --overlap \\\n  \
-         --no-kill --kill-on-bad-exit=0 --wait=0 --export=ALL /bin/sh {} --node\n",
-        quote(&format!("{}/script", files.directory))
-    )
-}
-
 /// Reads `NUMBER` or `NUMBER;CLUSTER`, or the sentence of a wrapper that drops `--parsable`.
-pub(super) fn job_id(line: &str) -> Option<JobId> {
+fn job_id(line: &str) -> Option<JobId> {
     let rest = line.strip_prefix("Submitted batch job ").unwrap_or(line);
     let parts = rest
         .split_once(';')
@@ -110,67 +306,6 @@ pub(super) fn given_clusters(definition: &Definition) -> Vec<&str> {
         .collect()
 }
 
-pub(super) fn nodes(definition: &Definition) -> CommandLine {
-    let mut line = CommandLine::new(["sinfo", "--noheader", "--Node", "--format=%N"]);
-    line.words.extend(
-        given_clusters(definition)
-            .first()
-            .map(|name| format!("--clusters={name}")),
-    );
-    line
-}
-
-/// Returns a command for each cluster that has, or may have got, a job of the pool.
-pub(super) fn list(
-    definition: &Definition,
-    jobs: &BTreeMap<u64, Job>,
-    user: u32,
-) -> Vec<ListCommand> {
-    let given = given_clusters(definition);
-    let mut clusters: BTreeSet<Option<&str>> = given.iter().copied().map(Some).collect();
-    clusters.extend(
-        jobs.values()
-            .filter_map(|job| job.cluster.as_deref())
-            .map(Some),
-    );
-    if given.is_empty() && (jobs.is_empty() || jobs.values().any(|job| job.cluster.is_none())) {
-        clusters.insert(None);
-    }
-    let ask = |cluster: Option<&str>| {
-        // Without `--all`, jobs in hidden partitions are left out.
-        let mut line = CommandLine::new(["squeue", "--all", "--noheader", "--states=all"]);
-        line.words
-            .extend([format!("--user={user}"), "--format=%A|%T|%j|%r".to_owned()]);
-        line.words
-            .extend(cluster.map(|name| format!("--clusters={name}")));
-        ListCommand {
-            line,
-            host: None,
-            cluster: cluster.map(str::to_owned),
-        }
-    };
-    clusters.into_iter().map(ask).collect()
-}
-
-pub(super) fn listed(printed: &str) -> Vec<ListedJob> {
-    let job = |line: &str| {
-        let mut parts = line.trim().splitn(4, '|');
-        let (id, state) = (parts.next()?, parts.next()?);
-        let (name, reason) = (parts.next()?, parts.next()?);
-        Some(ListedJob {
-            name: name.to_owned(),
-            id: id.to_owned(),
-            cluster: None,
-            state: state_of(state, reason),
-            reason: match reason {
-                "None" | "" => state.to_lowercase(),
-                reason => format!("{}: {reason}", state.to_lowercase()),
-            },
-        })
-    };
-    printed.lines().filter_map(job).collect()
-}
-
 fn state_of(state: &str, reason: &str) -> ListedState {
     let is_one_of = |states: &[&str]| states.iter().any(|known| state.starts_with(known));
     if is_one_of(&ENDED) {
@@ -186,7 +321,7 @@ fn state_of(state: &str, reason: &str) -> ListedState {
 
 /// Signals the workers of a running job, or cancels the whole job. Slurm checks that its name is
 /// still the one that was listed.
-pub(super) fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLine> {
+fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLine> {
     let mut line = CommandLine::new(["scancel"]);
     line.words
         .extend(job.cluster.iter().map(|name| format!("--clusters={name}")));
@@ -228,3 +363,14 @@ const BEYOND_LIMITS: [&str; 4] = [
     "QOSMaxWallDurationPerJobLimit",
     "AssocMaxWallDurationPerJobLimit",
 ];
+
+const SLURM_STATES: &[(&str, JobEndCause)] = &[
+    ("timeout", TimeLimit),
+    ("deadline", TimeLimit),
+    ("out_of_memory", Memory),
+    ("preempted", Preempted),
+    ("node_fail", NodeFailure),
+];
+
+/// The launcher of pools with `--nodes` and of `--all-nodes`: `sh -c SCRIPT SRUN NODES COMMAND...`.
+pub const SRUN_ON_EACH_NODE: &str = include_str!("srun_on_each_node.sh");

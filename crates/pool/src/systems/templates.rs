@@ -3,41 +3,160 @@
 use std::collections::BTreeMap;
 
 use muster_proto::text::shell::quote;
+use muster_proto::wire::JobEndCause::{self};
 
-use super::{CommandLine, JobSubmission};
-use crate::{Definition, Job, JobNumber, ListedJob, ListedState};
+use super::end_causes::{IN_OUTPUTS, find};
+use super::handler::{FixedLimits, Handler};
+use super::{CommandLine, JobSubmission, ListCommand};
+use crate::{BatchSystem, Definition, Job, JobId, ListedJob, ListedState};
+
+pub(super) struct Templates;
+
+impl Handler for Templates {
+    fn name(&self) -> &'static str {
+        "command"
+    }
+
+    fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
+        let minutes = submission.minutes().unwrap_or(DEFAULT_MINUTES);
+        let options: Vec<String> = submission
+            .definition
+            .options
+            .iter()
+            .map(|o| quote(o))
+            .collect();
+        let values = [
+            ("{name}", quote(&submission.files.name)),
+            ("{script}", quote(&submission.path("script"))),
+            ("{output}", quote(&submission.path("output"))),
+            ("{cores}", submission.cores().to_string()),
+            ("{gpus}", submission.job.shape.gpus.to_string()),
+            (
+                "{memory}",
+                submission.memory_mib().unwrap_or_default().to_string(),
+            ),
+            ("{minutes}", minutes.to_string()),
+            ("{seconds}", (minutes * 60).to_string()),
+            ("{options}", options.join(" ")),
+        ];
+        let [template, _, _] = commands(submission.definition);
+        vec![shell(&fill(template, &values))]
+    }
+
+    /// The first word with a digit: `123.head`, `Submitted batch job 123`, `Job <123> is submitted`.
+    /// Among several lines, one that has only a number or speaks of a job comes first.
+    fn job_id(&self, printed: &str) -> Option<JobId> {
+        let has_digit = |text: &&str| text.contains(|c: char| c.is_ascii_digit());
+        let rank = |line: &&str| {
+            let is_about_job = line.to_lowercase().split_whitespace().any(|it| it == "job");
+            (line.split_whitespace().count() > 1, !is_about_job)
+        };
+        let line = printed.lines().filter(has_digit).min_by_key(rank)?;
+        let word = line.split_whitespace().find(has_digit)?;
+        let id = word.trim_matches(|c: char| !c.is_ascii_alphanumeric());
+        Some(id.to_owned().into())
+    }
+
+    fn list(
+        &self,
+        definition: &Definition,
+        _jobs: &BTreeMap<u64, Job>,
+        _user: u32,
+    ) -> Vec<ListCommand> {
+        let [_, list, _] = commands(definition);
+        vec![shell(list).into()]
+    }
+
+    /// A job is there if a line has its name or its number as a word.
+    fn listed(
+        &self,
+        definition: &Definition,
+        jobs: &BTreeMap<u64, Job>,
+        printed: &str,
+    ) -> Result<Vec<ListedJob>, String> {
+        let is_end = |c: char| c.is_whitespace() || ",;|<>\"'()[]".contains(c);
+        let words: Vec<(&str, &str)> = printed
+            .lines()
+            .flat_map(|line| line.split(is_end).map(move |word| (word, line)))
+            .collect();
+        let lines_with = |id: &str| {
+            // `qstat` of PBS cuts `123.head.example.org`.
+            let short = id.split('.').next().unwrap_or(id);
+            let lines = words
+                .iter()
+                .filter(move |(word, _)| word.split('.').next() == Some(short));
+            Vec::from_iter(lines.map(|(_, line)| *line))
+        };
+        let by_name = words.iter().filter_map(|(word, line)| {
+            let number = definition.job_number(word)?;
+            let is_of_other = |id: &String| {
+                let lines = lines_with(id);
+                !lines.is_empty() && !lines.contains(line)
+            };
+            let id = jobs
+                .get(&number)
+                .and_then(|job| job.id.clone())
+                .filter(|id| !is_of_other(id));
+            // Without a number it is cancelled by its name.
+            Some((number, id.unwrap_or_else(|| (*word).to_owned()), *line))
+        });
+        // Once a list has shown the name of a job, its number alone is that of another job.
+        let is_unnamed =
+            |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
+        let by_id = jobs.iter().filter(is_unnamed).filter_map(|(number, job)| {
+            let id = job.id.as_deref()?;
+            Some((*number, id.to_owned(), *lines_with(id).first()?))
+        });
+        let found: BTreeMap<u64, (String, &str)> = by_id
+            .chain(by_name)
+            .map(|(number, id, line)| (number, (id, line)))
+            .collect();
+        let job = |(number, (id, line)): (u64, (String, &str))| ListedJob {
+            name: definition.job_name(number),
+            id,
+            cluster: None,
+            state: ListedState::Present,
+            reason: line.trim().to_owned(),
+        };
+        Ok(found.into_iter().map(job).collect())
+    }
+
+    fn cancel(
+        &self,
+        definition: &Definition,
+        jobs: &[(String, &Job)],
+        _at_once: bool,
+    ) -> Vec<CommandLine> {
+        let [_, _, template] = commands(definition);
+        jobs.iter()
+            .map(|(name, job)| cancel(template, name, job))
+            .collect()
+    }
+
+    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
+        let [submit, _, _] = commands(definition);
+        FixedLimits {
+            gpus: !submit.contains("{gpus}"),
+            time: !submit.contains("{minutes}") && !submit.contains("{seconds}"),
+            ..FixedLimits::default()
+        }
+    }
+
+    fn list_interval_ms(&self) -> u64 {
+        30_000
+    }
+
+    fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
+        find(&job.reason, IN_OUTPUTS)
+    }
+}
 
 /// A command of the user, run by a shell.
-pub(super) fn shell(command: &str) -> CommandLine {
+fn shell(command: &str) -> CommandLine {
     CommandLine::new(["sh", "-c", command])
 }
 
-pub(super) fn submit(template: &str, submission: &JobSubmission<'_>) -> CommandLine {
-    let minutes = submission.minutes().unwrap_or(DEFAULT_MINUTES);
-    let options: Vec<String> = submission
-        .definition
-        .options
-        .iter()
-        .map(|o| quote(o))
-        .collect();
-    let values = [
-        ("{name}", quote(&submission.files.name)),
-        ("{script}", quote(&submission.path("script"))),
-        ("{output}", quote(&submission.path("output"))),
-        ("{cores}", submission.cores().to_string()),
-        ("{gpus}", submission.job.shape.gpus.to_string()),
-        (
-            "{memory}",
-            submission.memory_mib().unwrap_or_default().to_string(),
-        ),
-        ("{minutes}", minutes.to_string()),
-        ("{seconds}", (minutes * 60).to_string()),
-        ("{options}", options.join(" ")),
-    ];
-    shell(&fill(template, &values))
-}
-
-pub(super) fn cancel(template: &str, name: &str, job: &Job) -> CommandLine {
+fn cancel(template: &str, name: &str, job: &Job) -> CommandLine {
     let id = job.id.clone().unwrap_or_default();
     shell(&fill(
         template,
@@ -60,72 +179,19 @@ fn fill(template: &str, values: &[(&str, String)]) -> String {
     filled + rest
 }
 
-/// The first word with a digit: `123.head`, `Submitted batch job 123`, `Job <123> is submitted`.
-/// Among several lines, one that has only a number or speaks of a job comes first.
-pub(super) fn job_id(printed: &str) -> Option<JobNumber> {
-    let has_digit = |text: &&str| text.contains(|c: char| c.is_ascii_digit());
-    let rank = |line: &&str| {
-        let is_about_job = line.to_lowercase().split_whitespace().any(|it| it == "job");
-        (line.split_whitespace().count() > 1, !is_about_job)
-    };
-    let line = printed.lines().filter(has_digit).min_by_key(rank)?;
-    let word = line.split_whitespace().find(has_digit)?;
-    let id = word.trim_matches(|c: char| !c.is_ascii_alphanumeric());
-    Some(id.to_owned())
-}
-
-/// A job is there if a line has its name or its number as a word.
-pub(super) fn listed(
-    definition: &Definition,
-    jobs: &BTreeMap<u64, Job>,
-    printed: &str,
-) -> Vec<ListedJob> {
-    let is_end = |c: char| c.is_whitespace() || ",;|<>\"'()[]".contains(c);
-    let words: Vec<(&str, &str)> = printed
-        .lines()
-        .flat_map(|line| line.split(is_end).map(move |word| (word, line)))
-        .collect();
-    let lines_with = |id: &str| {
-        // `qstat` of PBS cuts `123.head.example.org`.
-        let short = id.split('.').next().unwrap_or(id);
-        let lines = words
-            .iter()
-            .filter(move |(word, _)| word.split('.').next() == Some(short));
-        Vec::from_iter(lines.map(|(_, line)| *line))
-    };
-    let by_name = words.iter().filter_map(|(word, line)| {
-        let number = definition.job_number(word)?;
-        let is_of_other = |id: &String| {
-            let lines = lines_with(id);
-            !lines.is_empty() && !lines.contains(line)
-        };
-        let id = jobs
-            .get(&number)
-            .and_then(|job| job.id.clone())
-            .filter(|id| !is_of_other(id));
-        // Without a number it is cancelled by its name.
-        Some((number, id.unwrap_or_else(|| (*word).to_owned()), *line))
-    });
-    // Once a list has shown the name of a job, its number alone is that of another job.
-    let is_unnamed =
-        |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
-    let by_id = jobs.iter().filter(is_unnamed).filter_map(|(number, job)| {
-        let id = job.id.as_deref()?;
-        Some((*number, id.to_owned(), *lines_with(id).first()?))
-    });
-    let found: BTreeMap<u64, (String, &str)> = by_id
-        .chain(by_name)
-        .map(|(number, id, line)| (number, (id, line)))
-        .collect();
-    let job = |(number, (id, line)): (u64, (String, &str))| ListedJob {
-        name: definition.job_name(number),
-        id,
-        cluster: None,
-        state: ListedState::Present,
-        reason: line.trim().to_owned(),
-    };
-    found.into_iter().map(job).collect()
-}
-
 /// The time limit in templates if there is none.
 const DEFAULT_MINUTES: u64 = 24 * 60;
+
+/// Returns the user's commands that submit, list and cancel.
+fn commands(definition: &Definition) -> [&str; 3] {
+    if let BatchSystem::Command {
+        submit,
+        list,
+        cancel,
+    } = &definition.system
+    {
+        [submit, list, cancel]
+    } else {
+        ["false"; 3]
+    }
+}

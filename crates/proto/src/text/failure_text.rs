@@ -65,6 +65,7 @@ fn lacks_privileges(stderr: &[u8]) -> bool {
         "namespace",
         "cross-device",
         "changing group",
+        "bad owner",
     ];
     words.iter().any(|word| stderr.contains(word))
 }

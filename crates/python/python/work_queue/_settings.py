@@ -90,14 +90,15 @@ class Settings:
         return True
 
     def enable_monitoring(self, dirname: str | None = None, watchdog: bool = True) -> bool:
-        """Accepted without a directory: memory and times are measured in any case. No summaries are written yet."""
+        """Accepted: memory and times are always measured. With a directory it warns that no summaries are written."""
         if dirname is not None:
-            raise refuse("enable_monitoring with a directory")
+            tell("enable_monitoring with a directory")
         return True
 
     def enable_monitoring_full(self, dirname: str | None = None, watchdog: bool = True) -> bool:
-        """Refused: there are no time series."""
-        raise refuse("enable_monitoring_full")
+        """Accepted with a warning: there are no time series."""
+        tell("enable_monitoring_full")
+        return True
 
     # -- scheduling
 

@@ -288,12 +288,12 @@ class Task:
         return os.access(local_name, os.R_OK)
 
     def specify_snapshot_file(self, filename: str) -> None:
-        """Refused: there is no resource monitor."""
-        raise refuse("specify_snapshot_file")
+        """Accepted with a warning: there is no resource monitor."""
+        tell("specify_snapshot_file")
 
     def specify_monitor_output(self, directory: str) -> None:
-        """Refused: there is no resource monitor."""
-        raise refuse("specify_monitor_output")
+        """Accepted with a warning: there is no resource monitor."""
+        tell("specify_monitor_output")
 
     # -- resources and limits
 

@@ -113,6 +113,16 @@ pub struct SlotChange {
 }
 
 impl Slots {
+    /// Returns the core seconds that workers have offered between two times, if all changes are known.
+    pub fn core_seconds(&self, from_ms: u64, to_ms: u64) -> Option<f64> {
+        let effect = |change: &SlotChange| {
+            (f64::from(change.own.1) - f64::from(change.own.0))
+                * to_ms.saturating_sub(change.at_ms.max(from_ms)) as f64
+                / 1e3
+        };
+        (self.skipped == 0).then(|| self.changes.iter().map(effect).sum())
+    }
+
     /// Notes the slots of a worker or foreman, by site and name.
     pub fn set(&mut self, at_ms: u64, site: String, name: String, slots: u32) {
         let peer = (site.clone(), name.clone());

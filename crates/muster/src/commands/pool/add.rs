@@ -106,21 +106,17 @@ impl AddArgs {
     }
 
     fn system(&self) -> Result<BatchSystem, CommandError> {
-        let system = match self.system.as_str() {
-            "slurm" => BatchSystem::Slurm,
-            "gridengine" | "sge" | "uge" => BatchSystem::GridEngine,
-            "htcondor" | "condor" => BatchSystem::HtCondor,
-            "pbs" | "openpbs" | "pbspro" => BatchSystem::Pbs,
-            "ec2" => BatchSystem::Ec2(self.ec2.settings()?),
-            "local" => BatchSystem::Local,
-            "ssh" if self.hosts.is_empty() => {
+        let system = match (BatchSystem::named(&self.system), self.system.as_str()) {
+            (Some(system), _) => system,
+            (None, "ec2") => BatchSystem::Ec2(self.ec2.settings()?),
+            (None, "ssh") if self.hosts.is_empty() => {
                 let refusal = "ssh needs hosts: muster pool add ssh node1 node2";
                 return Err(PoolError::BadOption(refusal.to_owned()).into());
             }
-            "ssh" => BatchSystem::Ssh {
+            (None, "ssh") => BatchSystem::Ssh {
                 hosts: self.hosts.clone(),
             },
-            "command" => {
+            (None, "command") => {
                 let given = |option: &Option<String>| {
                     let refusal = "a pool of another system needs --submit, --list and --cancel";
                     let missing = || PoolError::BadOption(refusal.to_owned());
@@ -132,7 +128,7 @@ impl AddArgs {
                     cancel: given(&self.cancel)?,
                 }
             }
-            other => {
+            (None, other) => {
                 return Err(PoolError::BadOption(format!(
                     "{other:?} is none of slurm, pbs, gridengine, htcondor, ec2, ssh, \
                      local and command"

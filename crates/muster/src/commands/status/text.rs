@@ -239,11 +239,32 @@ fn describe_protection(status: &StatusReply) -> Vec<String> {
     lines.collect()
 }
 
+/// Warns if tasks are queued although more than half of the connected cores are idle.
+fn warn_of_idle_cores(status: &StatusReply) -> Option<String> {
+    let (sites, phases) = (&status.activity.as_ref()?.sites, status.phases());
+    let sum = |of: fn(&SiteActivity) -> u64| {
+        sites
+            .iter()
+            .filter(|site| !site.is_silent)
+            .map(of)
+            .fold(0, u64::saturating_add)
+            / 1_000
+    };
+    let (granted, used) = (
+        sum(|site| site.cores_milli),
+        sum(|site| site.used_cores_milli),
+    );
+    (phases.queued > 0 && phases.running > 0 && phases.staging == 0 && used < granted / 2).then(|| {
+        format!("{} of {granted} cores are idle while tasks are queued; memory, GPUs or a limit such as -j may hold them back", granted - used)
+    })
+}
+
 fn describe_notes(status: &StatusReply) -> Vec<String> {
     let is_estimate = status.phases().running > 0 && status.is_estimate();
     let estimate = is_estimate.then(|| NoteKind::RunningEstimated.to_string());
     (status.notes.iter().map(ToString::to_string))
         .chain(estimate)
+        .chain(warn_of_idle_cores(status))
         .collect()
 }
 

@@ -1,5 +1,6 @@
-//! `work_queue_factory` with a batch system: a pool that lives as long as the command.
+//! The pool in which `work_queue_factory` keeps the workers of one manager, on this host or in batch jobs.
 
+use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,92 +17,191 @@ use muster_node::pools::{PoolDir, PoolParent, keep_pools};
 use muster_node::runtime::SystemError;
 use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Role;
-use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::text::escape::escape_control;
+use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;
 
 use muster_transport::clock::wall_ms;
 
 use super::WorkQueueFactoryArgs;
-use super::factory::{FactorySizes, input_ended};
 use crate::pool_link::{ClientLink, connect};
-use crate::runtime::{Interrupt, runtime};
 
-/// Keeps workers in jobs of a batch system until the command is told to end, and then cancels the jobs.
-pub fn keep_pool(
-    args: &WorkQueueFactoryArgs,
-    sizes: &FactorySizes,
-    system: BatchSystem,
-) -> Result<ExitCode, CommandError> {
-    // Nodes see the home directory more often than one for temporary files.
-    let base = match &args.scratch_dir {
-        Some(dir) => dir.clone(),
-        None => dirs::state()?.join("factories"),
-    };
-    let scratch =
-        Scratch::create(&base, Cleanup::Remove).map_err(|source| FileError::new(&base, source))?;
-    let keys = args.manager.keys()?;
-    let keys = keys.map_or_else(dirs::keys, |keys| Ok(PathBuf::from(keys)))?;
-    let listen = runtime()?.block_on(async {
-        let address = args.manager.location(None)?.address().await?;
-        Ok::<_, CommandError>(address_for_nodes(address, &keys).await)
-    })?;
-    let parent = PoolParent {
-        pools: scratch.path().join("pools"),
-        site: "home".to_owned(),
-        role: Role::Master,
-        keys,
-        listen,
-        port_file: scratch.path().join("port"),
-    };
-    let mut definition = definition(
-        args,
-        sizes,
-        system,
-        &format!(
-            "{:06x}",
-            (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff
-        ),
-    );
-    if let Err(refusal) = definition.check_options() {
-        return Err(SystemError(std::io::Error::other(refusal)).into());
-    }
-    let dir = PoolDir::new(&parent.pools, &definition.name);
-    dir.define(&definition)?;
-    let is_over = Arc::new(AtomicBool::new(false));
-    let keeper = {
-        let is_over = Arc::clone(&is_over);
-        thread::spawn(move || {
-            keep_pools(&parent, ClientLink::default(), || {
-                is_over.load(Ordering::Relaxed)
-            })
-        })
-    };
-    let ended = runtime()?.block_on(async {
-        let mut interrupt = Interrupt::listen()?;
-        tokio::select! {
-            () = interrupt.received() => Ok(()),
-            ended = input_ended(), if args.end_with_input => ended,
-            ended = follow(args, sizes, &dir, &definition) => ended,
-        }
-    });
-    definition.desired = Desired::Removed;
-    dir.define(&definition)?;
-    while dir.exists() {
-        thread::park_timeout(INTERVAL);
-    }
-    is_over.store(true, Ordering::Relaxed);
-    // It has nothing left to do.
-    keeper.join().ok();
-    ended.map(|()| ExitCode::Success)
+/// A pool, and the thread that keeps it.
+pub(super) struct FactoryPool {
+    /// The address of its manager.
+    pub manager: SocketAddr,
+    definition: Definition,
+    dir: PoolDir,
+    is_over: Arc<AtomicBool>,
+    /// Workers on this host exit when it is unlocked, so they end even if the factory is killed.
+    lock: Option<File>,
+    scratch: Scratch,
 }
 
-fn definition(
+impl FactoryPool {
+    /// Refuses batch options with which a pool cannot work.
+    pub fn check(args: &WorkQueueFactoryArgs, system: &BatchSystem) -> Result<(), CommandError> {
+        let checked = definition(args, system.clone(), "0").check_options();
+        Ok(checked.map_err(|refusal| SystemError(std::io::Error::other(refusal)))?)
+    }
+
+    /// Starts a pool for a manager that has so many open `tasks`.
+    pub async fn start(
+        args: &WorkQueueFactoryArgs,
+        system: &BatchSystem,
+        manager: SocketAddr,
+        tasks: u64,
+    ) -> Result<FactoryPool, CommandError> {
+        let is_local = *system == BatchSystem::Local;
+        let base = match &args.scratch_dir {
+            Some(dir) => dir.clone(),
+            None if is_local => std::env::temp_dir().join(format!(
+                "work-queue-factory-{}",
+                rustix::process::geteuid().as_raw()
+            )),
+            // Nodes see the home directory more often than one for temporary files.
+            None => dirs::state()?.join("factories"),
+        };
+        let failed = |source| FileError::new(&base, source);
+        let scratch = std::path::absolute(&base)
+            .and_then(|base| Scratch::create(&base, Cleanup::Remove))
+            .map_err(failed)?;
+        let lock = is_local.then(|| {
+            File::create(scratch.path().join(LOCK)).and_then(|file| file.lock().map(|()| file))
+        });
+        let keys = args
+            .manager
+            .keys()?
+            .map_or_else(dirs::keys, |keys| Ok(PathBuf::from(keys)))?;
+        let parent = PoolParent {
+            pools: scratch.path().join("pools"),
+            site: "home".to_owned(),
+            role: Role::Master,
+            listen: if is_local {
+                manager
+            } else {
+                address_for_nodes(manager, &keys).await
+            },
+            keys,
+            port_file: scratch.path().join("port"),
+        };
+        let id = format!(
+            "{:06x}",
+            (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff
+        );
+        let definition = adapt_to_host(
+            definition(args, system.clone(), &id),
+            args,
+            scratch.path(),
+            tasks,
+        );
+        let dir = PoolDir::new(&parent.pools, &definition.name);
+        dir.define(&definition)?;
+        let is_over = Arc::new(AtomicBool::new(false));
+        let (lock, ends) = (lock.transpose().map_err(failed)?, Arc::clone(&is_over));
+        thread::spawn(move || {
+            keep_pools(&parent, ClientLink::default(), || {
+                ends.load(Ordering::Relaxed)
+            })
+        });
+        Ok(FactoryPool {
+            lock,
+            is_over,
+            manager,
+            definition,
+            dir,
+            scratch,
+        })
+    }
+
+    /// Applies the present options. Returns why it starts no worker for some tasks.
+    pub fn update(
+        &mut self,
+        args: &WorkQueueFactoryArgs,
+        tasks: u64,
+    ) -> Result<Option<String>, CommandError> {
+        let wanted = definition(args, self.definition.system.clone(), &self.definition.id);
+        let wanted = adapt_to_host(wanted, args, self.scratch.path(), tasks);
+        if wanted != self.definition {
+            self.dir.define(&wanted)?;
+            self.definition = wanted;
+        }
+        let pool = self.dir.state().unwrap_or_default();
+        if let Some(reason) = pool
+            .final_refusal()
+            .filter(|_| args.end_with_input && pool.jobs.is_empty())
+        {
+            // No user can resume this pool, and its workflow would wait for ever.
+            return Err(SystemError(std::io::Error::other(reason)).into());
+        }
+        // The tasks of a workflow's other factories need what only those have.
+        let is_for_other = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
+        Ok((!pool.misfit.is_empty() && !is_for_other)
+            .then(|| format!("no job is submitted for some tasks: {}", pool.misfit)))
+    }
+
+    /// Ends all workers, and waits for that.
+    pub fn remove(mut self) -> Result<(), CommandError> {
+        self.definition.desired = self
+            .lock
+            .as_ref()
+            .map_or(Desired::Removed, |_| Desired::RemovedWithoutJobs);
+        self.dir.define(&self.definition)?;
+        self.lock
+            .iter()
+            .try_for_each(File::unlock)
+            .map_err(SystemError)?;
+        while self.dir.exists() {
+            thread::park_timeout(INTERVAL);
+        }
+        self.is_over.store(true, Ordering::Relaxed);
+        Ok(self
+            .lock
+            .iter()
+            .try_for_each(File::lock)
+            .map_err(SystemError)?)
+    }
+}
+
+/// Adds what only a pool on this host has.
+fn adapt_to_host(
+    mut pool: Definition,
     args: &WorkQueueFactoryArgs,
-    sizes: &FactorySizes,
-    system: BatchSystem,
-    id: &str,
+    scratch: &Path,
+    tasks: u64,
 ) -> Definition {
+    if pool.system != BatchSystem::Local {
+        return pool;
+    }
+    if let Some(each) = args.sizes.tasks_per_worker.filter(|each| *each > 0) {
+        let wanted = u32::try_from(tasks.div_ceil(each)).unwrap_or(u32::MAX);
+        pool.max_workers = wanted.clamp(pool.min_workers, pool.max_workers);
+    }
+    // A wrapper and the log may have relative paths.
+    let here = quote(
+        &std::env::current_dir()
+            .unwrap_or_default()
+            .to_string_lossy(),
+    );
+    let log = args
+        .debug_file
+        .as_ref()
+        .map(|path| format!("2>> {}", quote(&path.to_string_lossy())));
+    pool.wrap = Some(format!(
+        "cd {here}; {} {}",
+        log.unwrap_or_default(),
+        pool.wrap.unwrap_or_default()
+    ));
+    pool.worker_options = vec![
+        format!("--while-locked={}", scratch.join(LOCK).display()),
+        format!("--state-below={}", scratch.display()),
+    ];
+    pool.environment = args.env.iter().cloned().collect();
+    (pool.prolog, pool.idle_ms, pool.backlog) = (None, LOCAL_IDLE_MS, pool.max_workers);
+    pool
+}
+
+fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Definition {
+    let sizes = &args.sizes;
     let count = |workers: u64| u32::try_from(workers).unwrap_or(u32::MAX);
     let options = args.batch_options.as_deref().unwrap_or_default();
     let mut options = shlex::split(options)
@@ -128,7 +228,11 @@ fn definition(
     Definition {
         min_workers: count(sizes.min_workers.min(sizes.max_workers)),
         max_workers: count(sizes.max_workers),
-        backlog: count(sizes.workers_per_cycle),
+        backlog: count(if sizes.workers_per_cycle == 0 {
+            sizes.max_workers
+        } else {
+            sizes.workers_per_cycle
+        }),
         idle_ms: sizes
             .timeout
             .unwrap_or(usual_idle_s)
@@ -162,55 +266,10 @@ async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
     }
 }
 
-/// Follows changes of the configuration file. Returns when the pool has had no job for as long as the options say.
-async fn follow(
-    args: &WorkQueueFactoryArgs,
-    sizes: &FactorySizes,
-    dir: &PoolDir,
-    definition: &Definition,
-) -> Result<(), CommandError> {
-    let mut sizes = sizes.clone();
-    let mut known = definition.clone();
-    let (mut idle, mut misfit) = (Duration::ZERO, String::new());
-    while sizes
-        .factory_timeout
-        .is_none_or(|timeout| idle.as_secs_f64() < timeout)
-    {
-        tokio::time::sleep(INTERVAL).await;
-        sizes.follow(args.config_file.as_deref());
-        let wanted = self::definition(args, &sizes, known.system.clone(), &known.id);
-        if wanted != known {
-            dir.define(&wanted)?;
-            known = wanted;
-        }
-        let pool = dir.state().unwrap_or_default();
-        let has_jobs = !pool.jobs.is_empty();
-        if let Some(reason) = pool
-            .final_refusal()
-            .filter(|_| args.end_with_input && !has_jobs)
-        {
-            // No user can resume this pool, and its workflow would wait for ever.
-            return Err(SystemError(std::io::Error::other(reason)).into());
-        }
-        // The tasks of a workflow's other factories need what only those have.
-        let is_for_other = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
-        if pool.misfit != misfit && !pool.misfit.is_empty() && !is_for_other {
-            eprintln!(
-                "muster: no job is submitted for some tasks: {}",
-                escape_control(&pool.misfit)
-            );
-        }
-        misfit = pool.misfit;
-        idle = if has_jobs {
-            Duration::ZERO
-        } else {
-            idle + INTERVAL
-        };
-    }
-    Ok(())
-}
-
-const INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(100);
+const LOCK: &str = "running";
+/// Workers on this host start at once, so idle ones need not stay.
+const LOCAL_IDLE_MS: u64 = 10_000;
 /// As Work Queue's workers.
 const IDLE_S: u64 = 900;
 /// A worker that was sized for one task must not keep the next kind from its job for long.

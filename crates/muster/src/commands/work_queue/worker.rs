@@ -14,7 +14,6 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use super::{ManagerArgs, exit_with_usage};
 use crate::args::values::{parse_name, parse_span};
-use crate::runtime::runtime;
 
 /// Run a worker with the options of `work_queue_worker`
 #[derive(Args, Debug)]
@@ -104,7 +103,7 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     }
     let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
     // By its own name this program would run this command again.
-    command.arg0("muster").arg("worker").args(parent(args)?);
+    command.arg0("muster").arg("worker").args(parent(args));
     if let Some(keys) = args.manager.keys()? {
         command.args(["--keys", &keys]);
     }
@@ -117,8 +116,8 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
             args.cores.filter(|cores| *cores > 0).map(u64::from),
             "",
         ),
-        whole("memory", args.memory, "MB"),
-        whole("disk", args.disk, "MB"),
+        whole("memory", args.memory.filter(|size| *size > 0), "M"),
+        whole("disk", args.disk.filter(|size| *size > 0), "M"),
         whole("gpus", args.gpus.map(u64::from), ""),
     ];
     command.args(sizes.into_iter().flatten().flatten());
@@ -150,9 +149,9 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Returns the words that say where the worker finds its manager.
-fn parent(args: &WorkQueueWorkerArgs) -> Result<Vec<String>, CommandError> {
+fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
     if let Some(address) = args.manager.address() {
-        return Ok(vec![address]);
+        return vec![address];
     }
     let Some(name) = &args.manager.name else {
         exit_with_usage("give HOST PORT, or the manager's name by -M");
@@ -163,11 +162,14 @@ fn parent(args: &WorkQueueWorkerArgs) -> Result<Vec<String>, CommandError> {
         .or_else(|| env::var("MUSTER_CATALOG").ok());
     if let Some(catalog) = catalog.filter(|catalog| !catalog.is_empty()) {
         let words = ["--catalog", &catalog, "--project", name];
-        return Ok(words.map(str::to_owned).into());
+        return words.map(str::to_owned).into();
     }
-    let location = args.manager.location(None)?;
-    let address = runtime()?.block_on(location.address())?;
-    Ok(vec![address.to_string()])
+    if !muster_proto::peer::is_name(name) {
+        exit_with_usage(
+            "a pattern as the manager's name needs a catalog: give -C, or the exact name",
+        );
+    }
+    vec![format!("--manager-name={name}")]
 }
 
 fn open_log(path: &Path) -> Result<File, CommandError> {

@@ -34,6 +34,21 @@ pub fn exit_at(clock: Clock, ends: Time) {
     });
 }
 
+/// Sends SIGTERM to this process when a file is no longer locked. The worker then keeps a shared
+/// lock until it has exited, so that the file's owner can wait for that.
+pub fn exit_when_unlocked(path: std::path::PathBuf) {
+    thread::spawn(move || {
+        if let Ok(file) = fs::File::open(path) {
+            while file
+                .lock_shared()
+                .is_err_and(|error| error.kind() == std::io::ErrorKind::Interrupted)
+            {}
+            std::mem::forget(file);
+        }
+        exit();
+    });
+}
+
 fn exit() {
     // Nothing is left to do if that fails.
     kill_process(getpid(), Signal::TERM).ok();

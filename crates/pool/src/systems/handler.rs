@@ -1,0 +1,217 @@
+//! The trait that each batch system implements.
+
+use std::collections::BTreeMap;
+
+use muster_proto::wire::JobEndCause;
+
+use super::{CommandLine, JobSubmission, ListCommand};
+use crate::{Definition, Job, JobFiles, JobId, ListedJob};
+
+/// Builds the commands of one batch system, and reads their answers. It runs nothing itself.
+pub trait Handler {
+    /// Returns its name on the command line.
+    fn name(&self) -> &'static str;
+
+    /// Returns the commands that submit a job. The last one prints the job's ID.
+    fn submit(&self, submission: &JobSubmission<'_>, version: &str) -> Vec<CommandLine>;
+
+    /// Returns the commands that list the jobs of a pool.
+    fn list(
+        &self,
+        definition: &Definition,
+        jobs: &BTreeMap<u64, Job>,
+        user: u32,
+    ) -> Vec<ListCommand>;
+
+    /// Reads the output of a command of [`Handler::list`].
+    ///
+    /// # Errors
+    /// The list is incomplete.
+    fn listed(
+        &self,
+        definition: &Definition,
+        jobs: &BTreeMap<u64, Job>,
+        printed: &str,
+    ) -> Result<Vec<ListedJob>, String>;
+
+    /// Returns the commands that end one or more jobs: politely, or at once.
+    fn cancel(
+        &self,
+        definition: &Definition,
+        jobs: &[(String, &Job)],
+        at_once: bool,
+    ) -> Vec<CommandLine>;
+
+    /// Returns the limits that the user's options or the host decide.
+    fn fixed_limits(&self, definition: &Definition) -> FixedLimits;
+
+    /// Returns its other names.
+    fn aliases(&self) -> &'static [&'static str] {
+        &[]
+    }
+
+    /// Returns how `muster up` recognises it on a host.
+    fn signs(&self) -> Option<Signs> {
+        None
+    }
+
+    /// Reads the output of the last command of [`Handler::submit`].
+    fn job_id(&self, printed: &str) -> Option<JobId> {
+        only_job_id(printed, |line| {
+            is_number(line).then(|| line.to_owned().into())
+        })
+    }
+
+    /// Returns a command that says whether a job would be accepted, and submits none.
+    fn trial(&self, _submission: &JobSubmission<'_>) -> Option<CommandLine> {
+        None
+    }
+
+    /// Returns whether a trial that has failed with this message means yes.
+    fn is_consent(&self, _message: &str) -> bool {
+        false
+    }
+
+    /// Returns whether a job is tried although the pool's first trial has passed.
+    fn needs_trial(&self, _job: &Job, _is_usual: bool) -> bool {
+        false
+    }
+
+    /// Returns the options with which a pool would lose track of its jobs, with the reasons.
+    fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
+        &[]
+    }
+
+    /// Returns whether a short option may be joined to its value, as in `-c4`.
+    fn has_joined_options(&self) -> bool {
+        false
+    }
+
+    /// Returns the options that name a job.
+    fn name_options(&self) -> &'static [&'static str] {
+        &["-N"]
+    }
+
+    /// Returns the GPUs of each worker that the user's options ask for.
+    fn gpus_in_options(&self, _definition: &Definition) -> Option<u32> {
+        None
+    }
+
+    /// Returns whether each worker has a host whose size the pool cannot choose.
+    fn has_whole_hosts(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a job may have a queue's time limit that its worker cannot find out.
+    fn hides_time_limit(&self) -> bool {
+        false
+    }
+
+    /// Returns the time between two lists while jobs wait. Schedulers of clusters are busy.
+    fn list_interval_ms(&self) -> u64 {
+        15_000
+    }
+
+    /// Returns a job's paths of the program and the identity, if it has no shared directory.
+    fn own_files(&self, _version: &str) -> Option<(String, String)> {
+        None
+    }
+
+    /// Returns further files that a submission needs, with their names in the job's directory.
+    fn more_files(&self, _submission: &JobSubmission<'_>) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
+
+    /// Returns the first lines of a job's script. With several nodes they start it again on each.
+    fn script_start(&self, _definition: &Definition, _files: &JobFiles) -> String {
+        String::new()
+    }
+
+    /// Returns the variable that numbers a job's nodes from 0, if a job may have several.
+    fn node_variable(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns the variables with the cores and GPUs of a node, if a job can get more than it asks for.
+    fn granted_variables(&self) -> Option<[&'static str; 2]> {
+        None
+    }
+
+    /// Returns the command that prints the names of all hosts, if a job may only exclude those.
+    fn nodes(&self, _definition: &Definition) -> Option<CommandLine> {
+        None
+    }
+
+    /// Returns the command that prints a job's output, if that is not in the job's directory.
+    fn output(&self, _definition: &Definition, _name: &str, _job: &Job) -> Option<CommandLine> {
+        None
+    }
+
+    /// Returns the command that prints the accounting record of a job that no longer runs.
+    fn accounting(&self, _definition: &Definition, _job: &Job) -> Option<CommandLine> {
+        None
+    }
+
+    /// Reads why a job has ended from the output of [`Handler::accounting`].
+    fn accounted_end_cause(&self, _printed: &str) -> Option<JobEndCause> {
+        None
+    }
+
+    /// Returns the reason that the last list has given for a job which has lost its workers.
+    fn listed_end_cause(&self, _job: &Job) -> Option<JobEndCause> {
+        None
+    }
+}
+
+/// The signs that a batch system is set up on a host.
+#[derive(Clone, Copy, Debug)]
+pub struct Signs {
+    /// The command that submits jobs.
+    pub program: &'static str,
+    /// The variable that names its configuration.
+    pub variable: &'static str,
+    /// Its configuration, without that variable.
+    pub file: Option<&'static str>,
+    /// What its commands say if they have a configuration and the server is down.
+    pub outage_texts: &'static [&'static str],
+}
+
+/// The limits of a worker that its pool cannot ask for: the user's options or the host decide them.
+#[derive(Clone, Copy, Debug, Default)]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each limit is fixed by itself"
+)]
+pub struct FixedLimits {
+    pub(crate) cores: bool,
+    pub(crate) memory: bool,
+    pub(crate) gpus: bool,
+    pub(crate) time: bool,
+}
+
+impl FixedLimits {
+    pub(super) const ALL: FixedLimits = FixedLimits {
+        cores: true,
+        memory: true,
+        gpus: true,
+        time: true,
+    };
+}
+
+/// Finds a job's ID among the lines that wrappers may add. If two lines could be it, the list decides.
+pub(super) fn only_job_id(printed: &str, of_line: fn(&str) -> Option<JobId>) -> Option<JobId> {
+    let mut ids = printed.lines().map(str::trim).filter_map(of_line);
+    ids.next().filter(|first| ids.all(|other| other == *first))
+}
+
+pub(super) fn ids_of(jobs: &[(String, &Job)]) -> Vec<String> {
+    jobs.iter().filter_map(|(_, job)| job.id.clone()).collect()
+}
+
+pub(super) fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Reasons for [`Handler::refused_options`].
+pub(super) const ARRAY: &str = "a job array would start more workers than --max-workers allows";
+pub(super) const OWN: &str = "the pool sets this option itself";
