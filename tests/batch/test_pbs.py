@@ -40,3 +40,11 @@ def test_the_refusal_of_a_job_is_shown_with_the_waiting_tasks(site):
     site.muster(f"pool add pbs --address {site.foreman_address} -- -q absent")
     site.submit(1, "true")
     until("status says why", lambda: "Unknown queue" in site.muster("status --project p"))
+
+
+def test_status_compares_granted_with_used_gpus(site):
+    site.muster(f"pool add pbs --address {site.foreman_address} --max-workers 1 --cores 1 --gpus 2")
+    site.muster("submit --project p --array 100-102 --gpus 1 -- sleep {}")
+
+    lines = "in use, and 1 of 2 GPUs", "1 of 2 GPUs idle while tasks are queued"
+    until("status warns", lambda: all(line in site.muster("status --project p") for line in lines))

@@ -5,6 +5,7 @@
 
 mod for_later_runs;
 mod linked_directory;
+mod undeclared_files;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::{CStr, OsStr};
@@ -19,8 +20,7 @@ use std::path::{Path, PathBuf};
 use muster_proto::limits::{
     FILES_PER_TASK_MAX, LISTED_BYTES_MAX, LISTED_FILES_MAX, SEPARATE_FILES_MAX,
 };
-use muster_proto::outcome::{DropReason, DroppedFile, ReturnedFile};
-use muster_proto::sort::IndexSort as _;
+use muster_proto::outcome::{DroppedFile, ReturnedFile};
 use muster_proto::task::{
     FileAttributes, FileRef, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
 };
@@ -633,64 +633,6 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Finds some of the files that the task has written and no declaration names. Hidden ones and those that Python keeps
-    /// for itself do not count.
-    fn find_unnamed(&self, run: &RunSpec) -> io::Result<Vec<DroppedFile>> {
-        let mut found = Vec::new();
-        let mut pending = vec![String::new()];
-        let mut seen = 0;
-        // The directory that was sent must not hide a result in an excluded path.
-        let seen_max = if run.excluded_paths.is_empty() {
-            UNNAMED_SEEN_MAX
-        } else {
-            LISTED_MAX
-        };
-        while let Some(parent) = pending.pop() {
-            let Ok(dir) = self.open_subdirectory(&parent) else {
-                continue;
-            };
-            let mut buffer = [MaybeUninit::uninit(); 4 << 10];
-            remove_tree::read_entries(dir.as_fd(), &mut buffer, |entry, kind| {
-                seen += 1;
-                let last = os_text::encode_except(entry.to_bytes(), char::is_control);
-                if last.starts_with('.') || last == "__pycache__" {
-                    return true;
-                }
-                let full = match parent.as_str() {
-                    "" => last.into_owned(),
-                    _ => format!("{parent}/{last}"),
-                };
-                let Ok(name) = RelPath::new(&full) else {
-                    return true;
-                };
-                if kind == FileType::Directory {
-                    pending.push(full);
-                } else if kind == FileType::RegularFile
-                    && !run
-                        .outputs
-                        .iter()
-                        .any(|output| names(output, &name, &self.excluded))
-                    && let Ok(stat) = rustix::fs::statat(&dir, entry, AtFlags::SYMLINK_NOFOLLOW)
-                    && !self.is_unchanged(&name, &stat)
-                {
-                    let bytes = stat.st_size as u64;
-                    let reason = DropReason::Unnamed;
-                    found.push(DroppedFile {
-                        name,
-                        bytes,
-                        reason,
-                    });
-                }
-                found.len() < UNNAMED_MAX && seen < seen_max
-            })?;
-            if found.len() >= UNNAMED_MAX || seen >= seen_max {
-                break;
-            }
-        }
-        found.index_sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(found)
-    }
-
     /// Opens the directory `name` of the sandbox, component by component; the empty name is the sandbox itself. Mount
     /// points are refused, because what is mounted there does not belong to the sandbox.
     fn open_subdirectory(&self, name: &str) -> Result<OwnedFd, MissingReason> {
@@ -772,12 +714,6 @@ fn split_name(name: &str) -> (&str, &str) {
     name.rsplit_once('/').unwrap_or(("", name))
 }
 
-/// Returns whether a declaration names a file: as such, by its directory or by a pattern.
-fn names(output: &OutputFile, name: &RelPath, excluded: &ExcludedPaths) -> bool {
-    !(output.is_whole_directory() && excluded.covers(name.as_str()))
-        && PathPattern::new(output.name.as_str()).covers(name.as_str())
-}
-
 /// Returns the name that the target of the link `name` has, if it stays in the sandbox by its text.
 pub(super) fn resolve_name(name: &[u8], target: &[u8]) -> Option<RelPath> {
     if target.starts_with(b"/") {
@@ -805,7 +741,7 @@ const PACKED_BYTES_MAX: u64 = 1 << 20;
 const LISTED_MAX: usize = 1 << 20;
 /// Files without a declaration that are named.
 const UNNAMED_MAX: usize = 4;
-/// Entries that are looked at to find them.
+/// Entries that are looked at to find undeclared files.
 const UNNAMED_SEEN_MAX: usize = 1_000;
 /// The name under which the archive of outputs is returned.
 const PACK_NAME: &str = "outputs.tar";

@@ -113,7 +113,13 @@ fn worker_of(script: &str, node: &Node) -> WorkerLimits {
         let value = line
             .split([' ', '\''])
             .find_map(|word| word.strip_prefix(name))?;
-        value.trim_end_matches(['M', 's']).parse::<u32>().ok()
+        // The job gets what it has asked for, which is the default of the variable.
+        value
+            .rsplit(":-")
+            .next()?
+            .trim_end_matches(['M', 's', '}', '"'])
+            .parse::<u32>()
+            .ok()
     };
     let bytes = |name: &str| option(name).map(|mib| u64::from(mib) << 20);
     let time_limit = option("--time-limit=").map(|seconds| Span::secs(seconds.into()));
@@ -253,4 +259,48 @@ fn b1_the_worker_of_a_job_takes_the_task_that_the_job_was_submitted_for() {
         outcomes.len() == 4 && outcomes[&(true, 0)] > 4_000,
         "{outcomes:?}"
     );
+}
+
+#[test]
+fn a_pool_learns_the_size_of_exclusive_nodes_and_halves_a_refused_request() {
+    let definition = Definition {
+        backlog: 1,
+        ..Definition::new("p", "0a", BatchSystem::Slurm)
+    };
+    let resources = Resources {
+        memory_bytes: 1 << 30,
+        ..Resources::cores(1)
+    };
+    let waiting = [muster_proto::wire::WaitingTasks {
+        resources,
+        count: 8,
+        ..Default::default()
+    }];
+    let (mut pool, now, name) = (Pool::default(), 1_700_000_000_000, definition.job_name(1));
+    assert_eq!(pool.plan(now, &definition, &waiting).submit, [1]);
+    let node = Node {
+        shape: Resources {
+            cores_milli: 8_000,
+            ..resources
+        },
+        time_limit: None,
+    };
+    pool.submitted(1, Ok("1".to_owned().into()));
+    pool.observe(
+        now,
+        &definition,
+        &BTreeMap::from([(name.clone(), WorkerUse { slots: 8, tasks: 1 })]),
+    );
+    pool.learn(now, &definition, &[(name, worker_of("worker", &node))]);
+
+    assert_eq!(pool.plan(now + 60_000, &definition, &waiting).submit, [2]);
+    assert_eq!(pool.jobs[&2].shape.memory_bytes, 8 << 30);
+    pool.refused(
+        now + 60_000,
+        &definition,
+        2,
+        "Memory specification can not be satisfied",
+    );
+    pool.plan(now + 61_000, &definition, &waiting);
+    assert_eq!(pool.jobs[&3].shape.memory_bytes, 4 << 30);
 }

@@ -197,7 +197,8 @@ class Study:
         until("all tasks run", lambda: self.started() == running)
         first.kill()
         first.communicate()
-        assert self.muster(self.line("submit", self.rng.choice(RESUMES))) == (0, "")
+        status, said = self.muster(self.line("submit", self.rng.choice(RESUMES)))
+        assert status == 0 and all("Not sent: summary." in line for line in said.splitlines())
         assert "still has" in self.muster(self.line("run", "--resume"))[1]
         for name in running:
             (self.control / f"hold-{name}").unlink()

@@ -512,6 +512,10 @@ def test_a_factory_keeps_workers(queue: WorkQueue) -> None:
         Factory("local")
 
 
+def command(name: str, *words: str) -> list[str]:
+    return [sys.executable, "-c", f"from work_queue._commands import {name}; {name}()", *words]
+
+
 def words_of(pid: int) -> list[str]:
     return Path(f"/proc/{pid}/cmdline").read_text().split("\0")
 
@@ -616,9 +620,6 @@ def test_workers_are_admitted_by_the_password(home: Path, tmp_path: Path, monkey
 
 
 def test_the_commands_that_launchers_call(queue: WorkQueue, tmp_path: Path) -> None:
-    def command(name: str, *words: str) -> list[str]:
-        return [sys.executable, "-c", f"from work_queue._commands import {name}; {name}()", *words]
-
     queue.specify_name("launched")
     work = [*command("worker", "-N", "launched", "-t", "10", "--cores", "1", "--memory", "500", "--disk", "500", "-b", "5")]
     with subprocess.Popen(work) as worker:

@@ -139,6 +139,16 @@ impl ActivityTable {
                 site.cores_milli = site
                     .cores_milli
                     .saturating_add(child.shape.cores_milli.into());
+                if child.shape.gpus > 0 {
+                    site.gpus_milli = site
+                        .gpus_milli
+                        .saturating_add(u64::from(child.shape.gpus) * 1_000);
+                    let used = sched
+                        .running_at(child.child)
+                        .into_iter()
+                        .map(|key| sched.gpus_milli_of(key));
+                    site.used_gpus_milli = used.fold(site.used_gpus_milli, u64::saturating_add);
+                }
             }
             match &child.report {
                 Some((Activity::Worker(worker), _)) => add_worker(site, worker),
@@ -327,6 +337,8 @@ fn add_site(site: &mut SiteActivity, part: &SiteActivity) {
     site.workers = site.workers.saturating_add(part.workers);
     site.cores_milli = site.cores_milli.saturating_add(part.cores_milli);
     site.used_cores_milli = site.used_cores_milli.saturating_add(part.used_cores_milli);
+    site.gpus_milli = site.gpus_milli.saturating_add(part.gpus_milli);
+    site.used_gpus_milli = site.used_gpus_milli.saturating_add(part.used_gpus_milli);
     site.is_silent |= part.is_silent;
     site.is_estimate |= part.is_estimate;
     add_paused(site, &part.paused_pools);

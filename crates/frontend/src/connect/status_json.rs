@@ -122,6 +122,8 @@ fn activity_json(site: &SiteActivity) -> Value {
         "workers": site.workers,
         "cores": site.cores_milli as f64 / 1e3,
         "used_cores": site.used_cores_milli as f64 / 1e3,
+        "gpus": site.gpus_milli as f64 / 1e3,
+        "used_gpus": site.used_gpus_milli as f64 / 1e3,
         "running": load.running,
         "staging": load.staging,
         "unreachable": load.unreachable,

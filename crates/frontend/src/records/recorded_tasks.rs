@@ -14,6 +14,7 @@ use super::fingerprint::{self, Directories, FileSet, InputsByPath};
 use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry};
 use super::submitted_tasks::{RunPart, SubmitDescription, SubmittedTasks};
 use crate::receive::result_places::FileTime;
+use crate::records::submitted_tasks::RunPlace;
 use crate::{Client, FileError};
 
 /// The records of the runs at one master. Each is read when a task of it is first wanted.
@@ -159,7 +160,7 @@ impl RecordedTasks {
     /// Its record cannot be read.
     pub fn find_at(
         &mut self,
-        (RunPart { run, read_at }, number): (RunPart, u64),
+        (RunPart { run, read_at }, number): RunPlace,
         task: TaskId,
     ) -> Result<Option<TaskInRun<'_>>, FileError> {
         let run = match self.runs.entry(run) {
@@ -207,7 +208,7 @@ impl RecordedTasks {
     }
 
     /// Frees the memory for a task whose result will not come again.
-    pub fn forget(&mut self, (part, number): (RunPart, u64)) {
+    pub fn forget(&mut self, (part, number): RunPlace) {
         if let Some(Some(run)) = self.runs.get_mut(&part.run) {
             run.planned.remove(&number);
             run.ended.clear();

@@ -108,6 +108,9 @@ pub struct SubmitDescription {
     pub environment: crate::receive::notes::ExpectedEnvironment,
 }
 
+/// The run of a task, and the task's number there.
+pub type RunPlace = (RunPart, u64);
+
 /// The outputs of a submit that have wildcards. They may have placeholders too.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OutputPatterns {

@@ -21,6 +21,7 @@ use super::stored_outputs::{CheckedOutputs, check_outputs};
 use super::{KeptTasks, RunPlan};
 use crate::describe::ensemble::TaskIdentities;
 use crate::records::earlier_runs::{EarlierRun, EarlierRuns, Submitted, TaskHistory};
+use crate::records::submitted_tasks::RunPlace;
 use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
 use crate::records::{dirs, legacy};
 use crate::submit::submit_ensemble::join_blocking;
@@ -43,7 +44,7 @@ pub struct Resume {
     /// The identities of the wanted tasks that have a history, by their places in the ensemble.
     wanted: BTreeMap<u64, u64>,
     /// The last task of each identity at the plan's master, with its run and its number there.
-    at_master: HashMap<u64, (TaskId, (RunPart, u64))>,
+    at_master: HashMap<u64, (TaskId, RunPlace)>,
     /// The states of those that are open, or whose results the master still has.
     pending: HashMap<TaskId, KnownState>,
     /// The pending tasks of a killed run of an earlier release: the unchanged ones, and the others.
@@ -252,7 +253,7 @@ impl Resume {
     async fn find_at(
         &self,
         client: &Client,
-    ) -> Result<HashMap<u64, (TaskId, (RunPart, u64))>, CommandError> {
+    ) -> Result<HashMap<u64, (TaskId, RunPlace)>, CommandError> {
         let index = SubmittedTasks::read(client.numbering().await?.master)?;
         let by_place = index.last_tasks(
             client,
@@ -361,11 +362,11 @@ impl Decision<'_> {
         let pending = at_master.filter(|(task, _)| {
             resume.pending.contains_key(task) && !resume.unrecorded.1.contains(*task)
         });
-        if let Some((pending, last)) =
+        if let Some(((task, place), last)) =
             pending.zip(history.and_then(|history| history.last.as_ref()))
         {
             // A task that was cancelled before it started leaves an older success as it is.
-            if self.adopt(at, pending, last) != EarlierTask::Absent {
+            if self.adopt(at, task, place, last) != EarlierTask::Absent {
                 return false;
             }
         } else if let Some(&task) = resume
@@ -418,7 +419,8 @@ impl Decision<'_> {
     fn adopt(
         &mut self,
         at: u64,
-        (task, place): (TaskId, (RunPart, u64)),
+        task: TaskId,
+        place: RunPlace,
         submitted: &Submitted,
     ) -> EarlierTask {
         let (resume, ensemble) = (self.resume, &self.plan.ensemble);

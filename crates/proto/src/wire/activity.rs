@@ -66,6 +66,10 @@ pub struct SiteActivity {
     pub cores_milli: u64,
     /// Those of them that tasks of any project occupy.
     pub used_cores_milli: u64,
+    /// Their GPUs, in thousandths. Earlier releases report none.
+    pub gpus_milli: u64,
+    /// Those of them that tasks of any project occupy.
+    pub used_gpus_milli: u64,
     /// The tasks of each master.
     pub loads: Vec<(MasterId, Load)>,
     /// Its pools that start no workers, because an operator has paused them.
@@ -90,7 +94,7 @@ tagged_fields!(SiteActivity {
         is_estimate
     ],
     required: [],
-    ignorable: [],
+    ignorable: [gpus_milli, used_gpus_milli],
 });
 
 /// The tasks of one master at one site, without those that only wait there.

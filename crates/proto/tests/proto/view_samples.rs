@@ -149,6 +149,8 @@ fn site() -> SiteActivity {
         workers: 2,
         cores_milli: 16_000,
         used_cores_milli: 5_000,
+        gpus_milli: 0,
+        used_gpus_milli: 0,
         loads: vec![(
             MasterId(2),
             Load {

@@ -136,6 +136,17 @@ impl Scheduler {
         class.map_or(0, |class| class.spec.request.resources.cores_milli)
     }
 
+    /// Returns the GPUs that a task occupies, in thousandths.
+    pub fn gpus_milli_of(&self, key: TaskKey) -> u64 {
+        let request = self
+            .tasks
+            .find(key)
+            .map(|task| &self.classes.get(self.tasks.get(task).class).spec.request);
+        request.map_or(0, |request| {
+            u64::from(request.resources.gpus) * u64::from(request.milli_of_each_gpu())
+        })
+    }
+
     /// Returns the number of each submitter's tasks that wait for a slot here or below, and of those
     /// that have a slot. The owner's name is empty.
     pub fn tasks_by_person(&self) -> BTreeMap<&str, (u64, u64)> {

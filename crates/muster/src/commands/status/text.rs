@@ -222,10 +222,18 @@ fn describe_losses(status: &StatusReply) -> Vec<String> {
 fn describe_workers(sites: &[SiteActivity]) -> String {
     let sum = |of: fn(&SiteActivity) -> u64| sites.iter().map(of).fold(0, u64::saturating_add);
     let cores = |milli: u64| milli as f64 / 1e3;
+    let gpus = match sum(|site| site.gpus_milli) {
+        0 => String::new(),
+        all => format!(
+            ", and {} of {}",
+            cores(sum(|site| site.used_gpus_milli)),
+            counted(cores(all), "GPU")
+        ),
+    };
     match sum(|site| site.workers) {
         0 => "none connected".to_owned(),
         workers => format!(
-            "{} connected, {} of {} in use",
+            "{} connected, {} of {} in use{gpus}",
             count(workers),
             cores(sum(|site| site.used_cores_milli)),
             counted(cores(sum(|site| site.cores_milli)), "core")
@@ -239,8 +247,8 @@ fn describe_protection(status: &StatusReply) -> Vec<String> {
     lines.collect()
 }
 
-/// Warns if tasks are queued although more than half of the connected cores are idle.
-fn warn_of_idle_cores(status: &StatusReply) -> Option<String> {
+/// Warns if tasks are queued although much is idle. If tasks use GPUs, these count, and else the cores.
+fn warn_of_idle(status: &StatusReply) -> Option<String> {
     let (sites, phases) = (&status.activity.as_ref()?.sites, status.phases());
     let sum = |of: fn(&SiteActivity) -> u64| {
         sites
@@ -248,14 +256,19 @@ fn warn_of_idle_cores(status: &StatusReply) -> Option<String> {
             .filter(|site| !site.is_silent)
             .map(of)
             .fold(0, u64::saturating_add)
-            / 1_000
+            .div_ceil(1_000)
     };
-    let (granted, used) = (
-        sum(|site| site.cores_milli),
-        sum(|site| site.used_cores_milli),
-    );
-    (phases.queued > 0 && phases.running > 0 && phases.staging == 0 && used < granted / 2).then(|| {
-        format!("{} of {granted} cores are idle while tasks are queued; memory, GPUs or a limit such as -j may hold them back", granted - used)
+    let (granted, used, what, other) = match sum(|site| site.used_gpus_milli) {
+        0 => (
+            sum(|site| site.cores_milli),
+            sum(|site| site.used_cores_milli),
+            "cores",
+            "memory",
+        ),
+        used => (sum(|site| site.gpus_milli), used, "GPUs", "cores or memory"),
+    };
+    (phases.queued > 0 && used > 0 && phases.staging == 0 && used <= granted / 2).then(|| {
+        format!("{} of {granted} {what} idle while tasks are queued: the workers may lack {other}, or a limit such as -j applies", granted - used)
     })
 }
 
@@ -264,7 +277,7 @@ fn describe_notes(status: &StatusReply) -> Vec<String> {
     let estimate = is_estimate.then(|| NoteKind::RunningEstimated.to_string());
     (status.notes.iter().map(ToString::to_string))
         .chain(estimate)
-        .chain(warn_of_idle_cores(status))
+        .chain(warn_of_idle(status))
         .collect()
 }
 
