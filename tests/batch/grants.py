@@ -33,6 +33,7 @@ CASES = [
     ("job", "-N2 -c2 --gres=gpu:2", "--gpus 1"),
     ("job", "-N2 -c2 --gpus=4", "--gpus 1"),
     ("job", "-N2 -c2 --gpus=3", "--gpus 1"),
+    ("job", "-N2 -n3 --gpus-per-task=1", "--gpus 1"),
     ("job", "-N2 --ntasks-per-node=2 --gpus-per-task=1", "--gpus 1"),
 ]
 

@@ -29,15 +29,15 @@ case $groups in
     exec "$0" --nodes="$nodes" --ntasks="$nodes" $options "$@"
     ;;
 esac
-# Nodes with different numbers of GPUs need different steps, which all count their nodes from 0.
-first=0 steps=
+# With different numbers of GPUs, each node needs its own step. Slurm refuses --gres there.
+number=0 steps=
 for group in $groups; do
-  nodes=$("${0%srun}scontrol" show hostnames "${group#*/}" | wc -l)
-  gres=gpu:${group%/*}
-  [ "$gres" != gpu:0 ] || gres=none
-  "$0" --nodelist="${group#*/}" --nodes="$nodes" --ntasks="$nodes" $options --gres="$gres" \
-    /bin/sh -c 'export SLURM_NODEID=$((SLURM_NODEID + $0)); exec "$@"' "$first" "$@" &
-  first=$((first + nodes)) steps="$steps $!"
+  gpus=--gpus=${group%/*}
+  [ "$gpus" != --gpus=0 ] || gpus=--gres=none
+  for host in $("${0%srun}scontrol" show hostnames "${group#*/}"); do
+    "$0" --nodelist="$host" --nodes=1 --ntasks=1 $options "$gpus" env SLURM_NODEID="$number" "$@" &
+    number=$((number + 1)) steps="$steps $!"
+  done
 done
 trap 'kill $steps; wait' TERM
 wait
