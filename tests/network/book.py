@@ -124,7 +124,7 @@ class Story:
         before = self.hosts["b"].must("muster service list")
         assert "50 workers, with --account bio" in self.type(book("site add b --max"))
         assert self.hosts["b"].must("muster service list") == before, "a repeat has restarted a service"
-        assert "50 workers, with --account bio" in self.hosts["b"].must("muster down b; sh -lc 'muster up b'")
+        assert "50 workers, with --account bio" in self.hosts["b"].must("muster down b; . ./.profile; muster up b")
         self.hosts["c"].must("muster down c")
         assert "pool     local" in self.type("muster site add c")
         assert "local goes on" in self.type("muster site add c --pool none")

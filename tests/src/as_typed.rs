@@ -384,9 +384,13 @@ fn typed(fixture: &Fixture, line: &str) -> Ran {
     finished(command, SOON)
 }
 
-/// Returns the standard output of a command that has succeeded without a word.
+/// Returns the standard output of a command that has succeeded without a warning.
 fn quiet(ran: Ran) -> String {
-    assert_eq!((ran.code, ran.stderr.as_str()), (Some(0), ""), "{ran:?}");
+    let mut said = ran.stderr.lines();
+    assert!(
+        ran.code == Some(0) && said.all(|line| line.starts_with(" Tasks run in sandboxes")),
+        "{ran:?}"
+    );
     ran.stdout
 }
 

@@ -227,3 +227,13 @@ def test_an_edited_file_that_an_earlier_run_has_generated_is_an_input():
     shell(f"muster run {line}; muster run {line}; echo 7 > cfg; muster run --resume-changed {line}")
 
     assert Path("o1").read_text() == Path("o2").read_text() == "7\n"
+
+
+def test_a_retry_of_the_whole_directory_gets_a_file_that_was_added():
+    write({"go": "cp config out"})
+    with running_site():
+        shell(f"muster submit --wait {WHOLE} sh go", 1)
+
+        shell("echo 7 > config; muster retry here; muster wait here")
+
+    assert Path("out").read_text() == "7\n"

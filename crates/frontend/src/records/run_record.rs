@@ -3,7 +3,7 @@
 //! The first line is the [`RunStart`], and each other line is a [`RunEntry`].
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -490,6 +490,8 @@ const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
     use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt as _;
 

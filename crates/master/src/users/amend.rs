@@ -151,7 +151,8 @@ fn amended_body(
 
 /// Whether the user's file of this name may be one that the failed task has returned. A retry that
 /// read it would repeat a part of the work, or with a checkpoint skip the steps before it. An input
-/// that only lies in an output directory, or matches a pattern, may be the corrected script.
+/// that only lies in an output directory, or matches a pattern, may be the corrected script. With
+/// `--output .`, so may a new file.
 fn is_written(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
     let was_input = || {
         template
@@ -162,7 +163,10 @@ fn is_written(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
     };
     let mut outputs = template.outputs.iter().chain(&body.outputs);
     let is_declared = |output: &OutputFile| output.name == *name;
-    outputs.any(|it| it.overlaps(name) && (template.checkpoint || is_declared(it) || !was_input()))
+    outputs.any(|it| {
+        it.overlaps(name)
+            && (template.checkpoint || is_declared(it) || !was_input() && !it.is_whole_directory())
+    })
 }
 
 /// Returns the names of those `inputs` that are the `outputs` of a failed task. Of packed outputs
@@ -182,7 +186,7 @@ fn returned_inputs(
                     .outputs
                     .iter()
                     .chain(&body.outputs)
-                    .any(|it| it.overlaps(&input.name))
+                    .any(|output| output.overlaps(&input.name) && !output.is_whole_directory())
     };
     inputs
         .iter()

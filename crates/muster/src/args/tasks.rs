@@ -10,6 +10,7 @@ use muster_frontend::describe::arguments::{
 };
 use muster_frontend::describe::ensemble::{ArgumentOptions, EnsembleSpec, RowOption};
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_frontend::describe::sandbox_path::is_current_dir;
 use muster_frontend::describe::task_options::host_list::ExcludedNames;
 use muster_frontend::describe::task_options::values::{
     GpuAmount, SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace,
@@ -366,6 +367,11 @@ impl TaskArgs {
         ];
         let given = |(option, text): (RowOption, Option<&str>)| Some((option, text?.to_owned()));
         texts.into_iter().filter_map(given).collect()
+    }
+
+    /// Returns whether `--input .` is given.
+    pub fn sends_whole_directory(&self) -> bool {
+        self.inputs.iter().any(|path| is_current_dir(path))
     }
 
     fn options(&self) -> TaskOptions {

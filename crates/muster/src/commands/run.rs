@@ -240,7 +240,8 @@ fn print_summary(args: &RunArgs, end: Completion, printer: &RunPrinter) {
         return;
     }
     let (tally, notes, elapsed) = (&printer.tally, &printer.notes, printer.progress.elapsed());
-    let is_unexplained = !args.tasks.in_place && !notes.names_unsent_file();
+    let is_unexplained =
+        !args.tasks.in_place && !args.tasks.sends_whole_directory() && !notes.names_unsent_file();
     if let Some(missing) = tally.missing().filter(|_| is_unexplained) {
         eprintln!("{}", missing.advice());
     }

@@ -214,6 +214,7 @@ impl LinkRules {
         }
         if !self.project_rules.borrow().allow(&peer) {
             link.close(CloseCode::Done);
+            tracing::info!("the rules of this site exclude {peer}");
             let mut rules = self.project_rules.clone();
             tokio::select! {
                 () = report_exclusion(address, &peer, &context.credentials) => {}

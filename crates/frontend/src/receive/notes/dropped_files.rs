@@ -90,7 +90,7 @@ impl DroppedFiles {
         let is_apart = self.has_same_name && syntax == Syntax::CommandLine;
         (self.files.tasks > 0).then(|| {
             format!(
-                "{} wrote files that no {} names: {}; add {}{} or {} (they were discarded)",
+                "discarded: {} wrote files that no {} names: {}; add {}{} or {}",
                 self.files.tasks(),
                 if syntax == Syntax::Python {
                     "output"
