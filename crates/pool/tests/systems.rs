@@ -178,7 +178,7 @@ fn a_script_becomes_its_worker_or_passes_signals_on() {
     assert!(script.ends_with(exec), "{script}");
     definition.epilog = Some("echo bye".to_owned());
     let script = job_script(&definition, &job, &files);
-    for line in ["--gpus=0 &", "trap 'kill -USR2 ", "echo bye\nexit"] {
+    for line in [":-0}\" &", "trap 'kill -USR2 ", "echo bye\nexit"] {
         assert!(script.contains(line), "{script}");
     }
 }
