@@ -6,6 +6,7 @@ The model predicts which tasks each command starts, its exit status and its warn
 
 import os
 import random
+import re
 import signal
 import subprocess
 from pathlib import Path
@@ -116,9 +117,13 @@ class Study:
         return subprocess.Popen(f"exec {MUSTER} {line}", shell=True, cwd=self.path, text=True, **pipes)
 
     def muster(self, line):
+        has_partial_result = any(path.read_text() == "partial\n" for path in self.path.glob("*/result*"))
         command = self.start(line)
         _, said = command.communicate(timeout=300)
         print(said, end="")
+        if self.has_cases and not self.in_place and has_partial_result:
+            # The next task is sent that file with its case directory, and Muster says so.
+            said = re.sub(r" warning: failed tasks have returned .*\n", "", said)
         return command.returncode, said
 
     def line(self, front_end, resume, jobs=4):

@@ -239,6 +239,25 @@ impl<'a> Comparison<'a> {
                 self.kept.unnamed.insert(path);
             }
         }
+        // The inputs of failed and new tasks were not compared, but the command does name them.
+        for at in 0..self
+            .ensemble
+            .task_count()
+            .min(fingerprint::NAMED_ENTRIES_MAX as u64)
+        {
+            if self.kept.unnamed.is_empty() {
+                break;
+            }
+            for input in self.versions.read(self.ensemble, Some(at)).inputs.values() {
+                let below = self
+                    .kept
+                    .unnamed
+                    .range(format!("{}/", input.path)..format!("{}0", input.path));
+                for path in Vec::from_iter(below.chain([&input.path]).cloned()) {
+                    self.kept.unnamed.remove(&path);
+                }
+            }
+        }
     }
 
     /// Returns the state of one output; none if it was edited outside Muster.
