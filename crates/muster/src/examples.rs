@@ -321,14 +321,13 @@ net check
     muster net check login.example.org:9123
     muster net check --project first --json
 site add
-    muster site add nd --ssh me@login.example.org
     muster site add nd --ssh nd-login --pool slurm --replica --standby
     muster site add nd --max-workers 50 -- --partition long --account bio
     muster site add closed --ssh me@hpc.example.org --tunnel
-    muster site add lab --ssh lab --pool local --address 203.0.113.7:9123
 site remove
     muster site remove nd
     muster site remove nd --ssh me@login2.example.org
+    muster wait here && muster site remove nd
 site forget
     muster site forget nd
     muster site forget nd --project first
