@@ -2,6 +2,7 @@
 //! discarded files, a missing environment, and a summary of failures.
 //!
 //! Work Queue programs and workflows report their own results, so only tasks with options count.
+//! The C library promises to print nothing, so it gets no notes.
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -23,6 +24,7 @@ pub(super) struct QueueNotes(Mutex<Notes>);
 #[derive(Debug, Default)]
 struct Notes {
     syntax: Syntax,
+    is_silent: bool,
     /// The tasks without an outcome, by the queue's numbers.
     open: HashMap<u64, OpenTask>,
     /// That of the last task, which the next one usually shares.
@@ -45,11 +47,18 @@ struct OpenTask {
 impl QueueNotes {
     /// Chooses the syntax of advice by the kind of the program.
     pub fn set_program(&self, program: &str) {
-        self.lock().syntax = if program == "python" {
+        let mut notes = self.lock();
+        notes.is_silent = program == "c";
+        notes.syntax = if program == "python" {
             Syntax::Python
         } else {
             Syntax::CommandLine
         };
+    }
+
+    /// Returns whether the library must not print.
+    pub fn is_silent(&self) -> bool {
+        self.lock().is_silent
     }
 
     /// Notes a task that is being submitted. Workers of the queue's own have its environment.
@@ -60,6 +69,9 @@ impl QueueNotes {
         task: &NewTask,
         has_own_workers: bool,
     ) {
+        if self.is_silent() {
+            return;
+        }
         let is_call = matches!(options.template().command, Command::Call(_));
         let environment = if is_call || has_own_workers {
             ExpectedEnvironment::default()

@@ -560,7 +560,7 @@ impl QueueSession<'_> {
 
     /// Says why tasks cannot start, as the commands do.
     async fn tell_obstacles(&self) -> std::convert::Infallible {
-        let is_waiting = || self.state.has_open_tasks();
+        let is_waiting = || self.state.has_open_tasks() && !self.state.notes.is_silent();
         let name = |task| Some(format!("task {}", self.state.number_of(task)?));
         tokio::select! {
             never = watch_blocked(&self.client, &is_waiting, &name, tell) => never,
