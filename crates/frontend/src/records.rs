@@ -13,6 +13,7 @@ pub mod dirs;
 pub mod earlier_runs;
 pub mod failed_outputs;
 pub mod fingerprint;
+pub(crate) mod killed_submits;
 pub mod last_submit;
 pub mod left_results;
 pub mod legacy;

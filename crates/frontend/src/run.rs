@@ -148,8 +148,8 @@ impl<'a> Run<'a> {
         streams_dir: PathBuf,
     ) -> Result<Run<'a>, CommandError> {
         if policy.master_use == MasterUse::Shared {
-            // The reply tells the master's id.
-            client.numbering().await?;
+            // This also tells the client the master's id.
+            crate::records::killed_submits::complete_index(client).await?;
         }
         Ok(Run {
             client,

@@ -202,8 +202,10 @@ class Study:
         until("all tasks run", lambda: self.started() == running)
         first.kill()
         first.communicate()
+        if self.rng.random() < 0.5:
+            forget_task_numbers()
         status, said = self.muster(self.line("submit", self.rng.choice(RESUMES)))
-        assert status == 0 and all("Not sent: summary." in line for line in said.splitlines())
+        assert status == 0 and all("Not sent: " in line for line in said.splitlines())
         assert "still has" in self.muster(self.line("run", "--resume"))[1]
         for name in running:
             (self.control / f"hold-{name}").unlink()
@@ -218,6 +220,13 @@ class Study:
         (copy,) = self.path.glob("summary.t*")
         assert copy.read_text() == (other.path / "ref").read_text()
         copy.unlink()
+
+
+def forget_task_numbers():
+    """Leaves the index as if the last command had been killed before the master's reply arrived."""
+    (index,) = Path.home().glob(".local/state/muster/records/masters/*")
+    text = index.read_text()
+    index.write_text(text[: text.index("\n", text.rindex('"begun"')) + 1])
 
 
 def runs_below(directory):
@@ -285,3 +294,25 @@ def test_an_edited_output_is_saved_before_its_task_runs_again(home):
     shell(f"echo 1 > in; {line}; echo mine > out; echo 2 > in; {line}")
 
     assert [path.read_text() for path in (*home.rglob("*-edited/out"), Path("out"))] == ["mine\n", "2\n"]
+
+
+def test_a_resume_adopts_tasks_whose_numbers_a_killed_submit_has_not_recorded(project):
+    line = "--in-place 'echo {} >> ledger' ::: a b"
+    shell(f"muster submit {line}")
+    forget_task_numbers()
+
+    shell(f"muster run --on lab --resume {line}")
+
+    assert sorted(Path("ledger").read_text().split()) == ["a", "b"]
+
+
+@pytest.mark.parametrize("front_end", FRONT_ENDS[:3])
+@pytest.mark.parametrize("mishap", ["rm result-a", "muster run --in-place 'sleep 0.1; sh sim a'"])
+def test_a_resume_names_an_undeclared_result_that_is_lost(project, front_end, mishap):
+    Path("sim").write_text("echo $$ > result-$1")
+    line = f"muster {front_end} --resume-changed --in-place sh sim ::: a b"
+    assert "all tasks are done" in shell(f"{line}; {line}").stderr
+
+    said = shell(f"{mishap}; {line}").stderr
+
+    assert "result-a: written while the tasks ran" in said and "all tasks are done" not in said

@@ -43,6 +43,8 @@ pub struct EarlierRun {
     pub ended_ms: u64,
     /// The files that its tasks share, by the time at which a retry has read them.
     pub shared: HashMap<Option<FileTime>, FileSet>,
+    /// See [`RunEntry::Undeclared`].
+    pub undeclared: Vec<String>,
 }
 
 /// What has happened to the tasks of one identity. Runs are indices into [`EarlierRuns::runs`].
@@ -130,6 +132,7 @@ impl EarlierRuns {
             is_running: record.is_running,
             ended_ms: 0,
             shared: HashMap::new(),
+            undeclared: Vec::new(),
             start,
         });
         let mut reading = Reading::default();
@@ -193,6 +196,7 @@ impl EarlierRuns {
                 self.add_writes(run, None, [TaskId(0); 2], &files);
             }
             RunEntry::Task(end) => self.add_end(run, end, reading),
+            RunEntry::Undeclared(paths) => self.runs[run].undeclared.extend(paths),
             RunEntry::Exit(_) => {}
         }
     }

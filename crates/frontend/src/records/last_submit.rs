@@ -29,6 +29,8 @@ pub struct LastSubmit {
     pub is_run: bool,
     /// The key of its submit. If the command is killed, the master knows the tasks by that.
     pub key: Option<SubmitKey>,
+    /// The number of its record.
+    pub run: Option<u64>,
     /// How far it has come.
     pub progress: SubmitProgress,
     /// Its tasks in the order of their arguments, with those that a resume has kept or adopted.

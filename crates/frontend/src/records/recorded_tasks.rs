@@ -271,7 +271,10 @@ impl RecordedRun {
                 drop(self.directories.insert(fingerprint, listing))
             }
             RunEntry::Exit(code) => self.exit = Some(code),
-            RunEntry::Open(_) | RunEntry::Touched(_) | RunEntry::Withdrawn(_) => {}
+            RunEntry::Open(_)
+            | RunEntry::Touched(_)
+            | RunEntry::Undeclared(_)
+            | RunEntry::Withdrawn(_) => {}
         })
     }
 

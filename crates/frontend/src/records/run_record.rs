@@ -18,8 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::FileError;
 use crate::describe::command_files::normalize;
 use crate::describe::sandbox_path::local_path;
-use crate::receive::result_places::FileTime;
-use crate::receive::result_places::file_system_time;
+use crate::receive::result_places::{FileTime, file_system_time, is_after};
 use crate::records::fingerprint::{FileSet, Listing, TouchedFile};
 use crate::records::remembered_submits::SubmitContext;
 use crate::records::stream_store::StreamPlace;
@@ -120,6 +119,11 @@ impl RunStart {
         })
     }
 
+    /// Returns whether a file's `time` lies between the start of the run and `ended_ms`.
+    pub fn is_during(&self, time: FileTime, ended_ms: u64) -> bool {
+        time > self.file_time && !is_after(time, self.by_file_clock(ended_ms))
+    }
+
     /// Returns the form that a path in its command has in its record.
     pub fn recorded_text(&self, path: &str) -> String {
         let path = normalize(path);
@@ -166,6 +170,8 @@ pub enum RunEntry {
     Directory(u64, Listing),
     /// Files that all its tasks name, and that were written while they ran.
     Touched(Vec<TouchedFile>),
+    /// The files that were modified while its tasks ran in place without declared outputs.
+    Undeclared(Vec<String>),
     /// The task with this identity was cancelled before it started.
     Withdrawn(u64),
     /// A task has ended.

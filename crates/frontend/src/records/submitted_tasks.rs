@@ -485,7 +485,7 @@ impl SubmittedTasks {
         }
     }
 
-    fn read_new_lines(&mut self) -> Result<(), FileError> {
+    pub(super) fn read_new_lines(&mut self) -> Result<(), FileError> {
         self.offset = lines::read(&self.path.clone(), self.offset, &mut |entry| {
             self.add(entry)
         })?;

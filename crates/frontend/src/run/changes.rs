@@ -51,6 +51,8 @@ pub struct KeptTasks {
     pub too_large: BTreeSet<String>,
     /// Other files of the directory that have changed since tasks ran in it.
     pub unnamed: BTreeSet<String>,
+    /// Probable results of tasks in place that were deleted, or replaced by another run.
+    pub undeclared: BTreeSet<String>,
     /// Warnings about sites and masters.
     pub warnings: Vec<String>,
 }
@@ -229,10 +231,9 @@ impl<'a> Comparison<'a> {
                     || self.is_own_file(&path)
                     || !self.earlier.writes_to(&path).is_empty()
                     || self.open_since.is_some_and(|since| time > since)
-                    || runs.iter().any(|run| {
-                        time > run.start.file_time
-                            && !is_after(time, run.start.by_file_clock(run.ended_ms))
-                    })
+                    || runs
+                        .iter()
+                        .any(|run| run.start.is_during(time, run.ended_ms))
             };
             if found.is_file() && is_after(time, self.start.by_file_clock(ended_ms)) && !is_known()
             {
@@ -258,6 +259,36 @@ impl<'a> Comparison<'a> {
                 }
             }
         }
+    }
+
+    /// Names the probable results of this command's runs since `ended_ms` that are gone or replaced.
+    pub fn check_undeclared_results(&mut self, ended_ms: u64) {
+        let own = self.runs.iter().map(|run| &self.earlier.runs[*run]);
+        let runs = Vec::from_iter(own.filter(|run| run.ended_ms >= ended_ms));
+        let is_intact = |path: &str| {
+            self.start.locate(path).metadata().is_ok_and(|found| {
+                let time = (found.mtime(), found.mtime_nsec());
+                self.open_since.is_some_and(|since| time > since)
+                    || runs
+                        .iter()
+                        .any(|run| run.start.is_during(time, run.ended_ms))
+            })
+        };
+        let is_checked_elsewhere = |path: &str| {
+            self.is_own_file(path)
+                || self.compared.contains(path)
+                || self.kept.unnamed.contains(path)
+                || self
+                    .earlier
+                    .writes_to(path)
+                    .iter()
+                    .any(|write| self.runs.contains(&write.run))
+        };
+        let paths = runs.iter().flat_map(|run| &run.undeclared);
+        self.kept.undeclared = paths
+            .filter(|path| !is_checked_elsewhere(path) && !is_intact(path))
+            .cloned()
+            .collect();
     }
 
     /// Returns the state of one output; none if it was edited outside Muster.

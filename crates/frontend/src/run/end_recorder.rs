@@ -12,12 +12,12 @@ use muster_proto::text::shell::quote_line;
 use muster_transport::clock::wall_ms;
 
 use super::DeliveredTask;
-use super::touched_files::TouchFinder;
+use super::touched_files::{TouchFinder, find_undeclared};
 use crate::FileError;
 use crate::receive::download::TaskStreams;
 use crate::receive::result_places::PlacedFile;
 use crate::records::recorded_tasks::RecordedTasks;
-use crate::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
+use crate::records::run_record::{KeptOutputs, RecordWriter, RunEntry, RunStart, TaskEntry};
 use crate::records::stream_store::StreamWriter;
 use crate::records::submitted_tasks::RunPart;
 
@@ -30,6 +30,8 @@ pub(super) struct EndRecorder {
     pending: BTreeMap<RunPart, Vec<PendingEnd>>,
     writers: BTreeMap<u64, RecordWriter>,
     finder: TouchFinder,
+    /// The runs in place that declare no outputs, each with the end of its last success.
+    undeclared: BTreeMap<u64, (RunStart, u64)>,
     warnings: Vec<String>,
     has_failed: bool,
 }
@@ -51,6 +53,7 @@ impl EndRecorder {
             pending: BTreeMap::new(),
             writers: BTreeMap::new(),
             finder: TouchFinder::default(),
+            undeclared: BTreeMap::new(),
             warnings: Vec::new(),
             has_failed: false,
         })
@@ -142,6 +145,15 @@ impl EndRecorder {
         std::mem::take(&mut self.warnings)
     }
 
+    /// Records the probable results of tasks without declared outputs, once for each command.
+    pub fn write_undeclared(&mut self) -> Result<(), FileError> {
+        for (run, (start, ended_ms)) in std::mem::take(&mut self.undeclared) {
+            self.writer(run)?
+                .add(&[RunEntry::Undeclared(find_undeclared(&start, ended_ms))])?;
+        }
+        Ok(())
+    }
+
     /// Opens the record of a run, and holds its lock.
     pub fn writer(&mut self, run: u64) -> Result<&mut RecordWriter, FileError> {
         if self.writers.len() > WRITERS_MAX {
@@ -195,6 +207,13 @@ impl EndRecorder {
                     planned.identity
                 };
                 entry.command.clone_from(&planned.command);
+                if start.is_in_place && planned.outputs.is_empty() && entry.failure.is_none() {
+                    let (_, ended_ms) = self
+                        .undeclared
+                        .entry(part.run)
+                        .or_insert_with(|| (start.clone(), 0));
+                    *ended_ms = entry.ended_ms.max(*ended_ms);
+                }
             }
             if has_started {
                 self.finder.add_own(found, &files, &mut entry);

@@ -21,9 +21,8 @@ use super::stored_outputs::{CheckedOutputs, check_outputs};
 use super::{KeptTasks, RunPlan};
 use crate::describe::ensemble::TaskIdentities;
 use crate::records::earlier_runs::{EarlierRun, EarlierRuns, Submitted, TaskHistory};
-use crate::records::submitted_tasks::RunPlace;
-use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
-use crate::records::{dirs, legacy};
+use crate::records::submitted_tasks::{RunPart, RunPlace};
+use crate::records::{dirs, killed_submits, legacy};
 use crate::submit::submit_ensemble::join_blocking;
 use crate::{Client, FileError};
 
@@ -254,7 +253,7 @@ impl Resume {
         &self,
         client: &Client,
     ) -> Result<HashMap<u64, (TaskId, RunPlace)>, CommandError> {
-        let index = SubmittedTasks::read(client.numbering().await?.master)?;
+        let index = killed_submits::complete_index(client).await?;
         let by_place = index.last_tasks(
             client,
             &self.earlier.runs.iter().map(|run| run.number).collect(),
@@ -306,6 +305,7 @@ impl Resume {
         } = decision;
         if let Some(ended_ms) = first_end_ms.filter(|_| plan.start.is_in_place) {
             comparison.scan_directory(ended_ms);
+            comparison.check_undeclared_results(ended_ms);
         }
         let mut kept = comparison.kept;
         kept.has_blocked_output = self.stored.has_changed && self.resumed == Resumed::Unchanged;

@@ -98,10 +98,10 @@ impl Submitter {
             if lists_dirs && !policy.is_windowed {
                 index.hold_results();
             }
-            last = plan
-                .repeat
-                .is_none()
-                .then(|| LastSubmit::of(&start, &start.master));
+            last = plan.repeat.is_none().then(|| LastSubmit {
+                run: run.map(|part| part.run),
+                ..LastSubmit::of(&start, &start.master)
+            });
         }
         let kept = plan.adoption.kept_tasks.into_iter();
         let mut submitter = Submitter {

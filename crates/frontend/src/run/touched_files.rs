@@ -16,7 +16,7 @@ use crate::records::fingerprint::{
     self, FileSet, InputsByPath, MISSING, Touch, TouchedFile, UNCOMPARED,
 };
 use crate::records::recorded_tasks::TaskInRun;
-use crate::records::run_record::TaskEntry;
+use crate::records::run_record::{RunStart, TaskEntry};
 
 /// Looks at the files of ended tasks.
 #[derive(Default)]
@@ -254,5 +254,23 @@ impl<'a> Search<'a> {
     }
 }
 
-/// The difference between the clocks of a worker and a file server that is borne.
+/// Returns the visible files in a run's directory that were modified between its start and
+/// `ended_ms`. They are probably results, but nothing tells which task wrote them.
+pub(super) fn find_undeclared(start: &RunStart, ended_ms: u64) -> Vec<String> {
+    let is_hidden = |path: &str| path.starts_with('.') || path.contains("/.");
+    fingerprint::files_below(
+        &start.locate(""),
+        fingerprint::NAMED_ENTRIES_MAX,
+        &is_hidden,
+    )
+    .files
+    .into_iter()
+    .filter(|(_, found)| {
+        found.is_file() && start.is_during((found.mtime(), found.mtime_nsec()), ended_ms)
+    })
+    .map(|(path, _)| path)
+    .collect()
+}
+
+/// The tolerated difference between the clocks of a worker and a file server.
 const CLOCK_SKEW_MS: u64 = 20;

@@ -107,6 +107,10 @@ fn warnings(kept: &KeptTasks) -> Vec<String> {
             "changed while the earlier tasks ran, so it is taken for a log file or a result; if it is an input, run the tasks without a resume option",
         ),
         (
+            &kept.undeclared,
+            "written while the tasks ran, and now missing or replaced; to compute results again, run without a resume option, or declare them with --output",
+        ),
+        (
             &kept.too_large,
             "not compared, because the directory has too many files; to compare it, declare it with --input",
         ),
