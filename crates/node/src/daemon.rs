@@ -54,7 +54,9 @@ pub use standby_driver::backup;
 pub use state::host_name;
 pub use store_dir::{OWNER_LINK, STORE_DIR, STORES_DIR, clean_stopped_foreman};
 pub use task_log::task_log_files;
-pub use worker::{FileSource, ParentSource, WorkerOptions, lock_state_dir, run_worker};
+pub use worker::{
+    FileSource, ParentSource, ParentState, WorkerOptions, lock_state_dir, run_worker,
+};
 
 /// Options of every daemon.
 #[derive(Clone, Debug)]

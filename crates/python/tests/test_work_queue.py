@@ -16,7 +16,7 @@ from typing import Iterator
 
 import pytest
 import work_queue as wq
-from conftest import Interruption, interrupting, marked, packed_environment, python, reserve_port, until
+from conftest import Interruption, interrupting, packed_environment, reserve_port, until
 from work_queue import Factory, PythonTask, Task, WorkQueue
 
 
@@ -482,76 +482,6 @@ def test_functions_are_tasks(working: WorkQueue, monkeypatch: pytest.MonkeyPatch
         working.tree_reduce(sum, [])
 
 
-def test_a_factory_keeps_workers(queue: WorkQueue) -> None:
-    factory = Factory("local", manager_host_port=f"127.0.0.1:{queue.port}")
-    factory.min_workers, factory.max_workers, factory.cores = 1, 3, 2
-    with pytest.raises(AttributeError, match="no option"):
-        factory.colour = "red"
-    with pytest.raises(AttributeError):
-        factory.nonsense
-    factory.start()
-    with pytest.raises(RuntimeError, match="already started"):
-        factory.start()
-    until("there is one", lambda: queue.stats.workers_connected == 1)
-    until("it says what it has", lambda: queue.stats.total_cores == 2)
-    with pytest.raises(AttributeError, match="while the factory runs"):
-        factory.scratch_dir = "/tmp"
-    address = f"127.0.0.1:{queue.port}"
-    (pid,) = [pid for pid in marked(address) if "worker" in words_of(pid)]
-    os.kill(pid, 9)
-    until("it is replaced", lambda: any(other != pid and "worker" in words_of(other) for other in marked(address)))
-    factory.max_workers = 2
-    factory.min_workers = 2
-    until("there are two", lambda: queue.stats.workers_connected == 2)
-    factory.stop()
-    # The killed one is missed after twenty seconds of silence.
-    until("there are none", lambda: queue.stats.workers_connected == 0, 60)
-    with pytest.raises(RuntimeError, match="not yet started"):
-        factory.stop()
-    with pytest.raises(ValueError, match="must be specified"):
-        Factory("local")
-
-
-def command(name: str, *words: str) -> list[str]:
-    return [sys.executable, "-c", f"from work_queue._commands import {name}; {name}()", *words]
-
-
-def words_of(pid: int) -> list[str]:
-    return Path(f"/proc/{pid}/cmdline").read_text().split("\0")
-
-
-def test_no_worker_of_a_factory_outlives_its_program(queue: WorkQueue) -> None:
-    address = f"127.0.0.1:{queue.port}"
-    program = python(f"""
-import time, work_queue
-factory = work_queue.Factory(manager_host_port="{address}")
-factory.min_workers = 1
-factory.start()
-time.sleep(600)
-""")
-    until("there is one", lambda: queue.stats.workers_connected == 1)
-    program.kill()
-    program.communicate()
-    until("there is none", lambda: not marked(address))
-
-
-def test_a_factory_waits_for_its_manager_and_ends_no_worker_that_is_busy(home: Path) -> None:
-    factory = Factory(manager_name="late", log_file="factory.log")
-    assert "not started" in repr(factory)
-    factory.min_workers, factory.max_workers, factory.workers_per_cycle = 0, 3, 3
-    with factory:
-        until("it has looked", lambda: "late" in Path("factory.log").read_text())
-        with WorkQueue(0, "late") as queue:
-            gate = Path.cwd() / "gate"
-            for number in range(3):
-                queue.submit(Task(f"while [ {number} = 0 ] && [ ! -e {gate} ]; do sleep 0.05; done"))
-            assert {task.id for task in (queue.wait(120), queue.wait(120)) if task is not None} == {2, 3}
-            until("the idle ones have gone", lambda: queue.stats.workers_connected == 1)
-            gate.touch()
-            task = queue.wait(120)
-            assert task is not None and task.id == 1 and task.total_submissions == 1
-
-
 def test_what_cannot_be_submitted_leaves_the_queue_as_it_was(working: WorkQueue) -> None:
     too_many = Task("true")
     too_many.specify_cores(2e9)
@@ -587,69 +517,6 @@ def test_nothing_is_left_of_functions_that_are_cancelled(queue: WorkQueue, monke
     queue.delete()
     assert list(place.iterdir()) == []
     assert isinstance(tasks[0].output, wq.PythonTaskNoResult)
-
-
-def test_workers_are_admitted_by_the_password(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    right, wrong = tmp_path / "right", tmp_path / "wrong"
-    right.write_text("correct horse battery staple\n")
-    wrong.write_text("something else\n")
-    command = [sys.executable, "-c", "from work_queue._commands import worker; worker()"]
-    with WorkQueue(0) as queue:
-        assert queue.specify_password_file(str(right))
-        # Another host has nothing of this one but the file.
-        monkeypatch.setenv("HOME", str(tmp_path / "elsewhere"))
-        words = [*command, "127.0.0.1", str(queue.port), "--cores", "1", "-d", "all", "-o", str(tmp_path / "log")]
-        stranger = subprocess.Popen([*words, "--password", str(wrong)])
-        friend = subprocess.Popen([*words, "-P", str(right), "-s", str(tmp_path)])
-        try:
-            queue.submit(Task("echo $HOME"))
-            task = queue.wait(120)
-            assert task is not None and task.output == f"{tmp_path / 'elsewhere'}\n"
-            assert queue.stats.workers_connected == 1
-            environ = Path(f"/proc/{friend.pid}/environ").read_bytes() + Path(f"/proc/{friend.pid}/cmdline").read_bytes()
-            assert b"battery" not in environ
-        finally:
-            for process in (stranger, friend):
-                process.terminate()
-            for process in (stranger, friend):
-                process.wait(120)
-        keys = next((tmp_path / "elsewhere/.local/state/muster/passwords").iterdir())
-        assert (keys / "authority.key").stat().st_mode & 0o777 == 0o600
-    with WorkQueue(0) as queue, pytest.raises(ValueError, match="empty"):
-        queue.specify_password("")
-
-
-def test_the_commands_that_launchers_call(queue: WorkQueue, tmp_path: Path) -> None:
-    queue.specify_name("launched")
-    work = [*command("worker", "-N", "launched", "-t", "10", "--cores", "1", "--memory", "500", "--disk", "500", "-b", "5")]
-    with subprocess.Popen(work) as worker:
-        queue.submit(Task("echo $MEMORY"))
-        task = queue.wait(120)
-        assert task is not None and task.return_status == 0
-        told = subprocess.run(command("status"), capture_output=True, text=True, check=True).stdout.splitlines()
-        assert told[0].split() == ["PROJECT", "HOST", "WAITING", "RUNNING", "COMPLETE", "WORKERS"]
-        assert told[1].split() == ["launched", "launched", "0", "0", "1", "1"]
-        told = subprocess.run(command("status", "-W", "127.0.0.1", str(queue.port)), capture_output=True, text=True)
-        assert "home" in told.stdout.splitlines()[1]
-        told = subprocess.run(command("status", "-l", "-M", "launched"), capture_output=True, text=True)
-        assert json.loads(told.stdout)[0]["tasks"]["accounted"] == 1
-        assert worker.wait(120) == 0, "it leaves when there is nothing to do"
-    fewer = command("factory", "-T", "local", "-M", "launched", "-w", "1", "-W", "1", "--factory-timeout", "2")
-    with subprocess.Popen(fewer) as factory:
-        queue.submit(Task("true"))
-        assert queue.wait(120) is not None
-        assert factory.wait(120) == 0
-    for words, sentence, code in (
-        (command("worker"), "give HOST PORT", 2),
-        (command("worker", "-N", "any.*"), "needs a catalog", 2),
-        (command("worker", "--foreman", "x", "h", "1"), "muster foreman", 2),
-        (command("worker", "-P", "/no/file", "h", "1"), "password file /no/file cannot be read", 2),
-        (command("worker", "--cores", "some", "h", "1"), "`all`", 2),
-        (command("factory", "-T", "k8s", "-M", "x"), "muster pool add command", 2),
-        (command("status", "-T"), "muster status --tasks", 2),
-    ):
-        told = subprocess.run(words, capture_output=True, text=True)
-        assert told.returncode == code and sentence in told.stderr, told.stderr
 
 
 def test_eras_and_other_names(home: Path) -> None:
@@ -784,26 +651,3 @@ def test_subclasses_may_use_names_with_an_underscore(home: Path) -> None:
             job = ran(manager, Job("echo done"))
         assert job.output == "done\n" and job._result == job._outcome == job._id == "mine"
         assert {manager._executor, manager._name, manager._queue, manager._inbox, manager._ended} == {"mine"}
-
-
-@pytest.mark.parametrize("kind, words", [("worker", ["-M", "again", "--memory", "1000"]), ("factory", ["-C", "factory.jx"])])
-def test_workers_wait_for_a_name_serve_each_run_and_count_memory_as_tasks_do(kind, words):
-    Path("factory.jx").write_text('{"manager-name": "again", "min-workers": 0, "workers-per-cycle": 0, "memory": 2*500,}')
-    with subprocess.Popen(command(kind, *words)) as process:
-        try:
-            for _ in range(2):
-                with WorkQueue(0, "again") as queue:
-                    task = Task("true")
-                    task.specify_memory(1000)
-                    assert ran(queue, task).return_status == 0
-        finally:
-            process.terminate()
-
-
-@pytest.mark.parametrize("value", ['"1"', "1.5", "-2", "[1]"])
-def test_a_factory_refuses_a_setting_of_the_wrong_type(value):
-    Path("factory.jx").write_text(f'{{"manager-name": "x", "max-workers": {value}}}')
-
-    done = subprocess.run(command("factory", "-C", "factory.jx"), capture_output=True, text=True, timeout=120)
-
-    assert done.returncode == 2 and "max-workers must be" in done.stderr

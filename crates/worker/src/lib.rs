@@ -80,6 +80,7 @@ pub struct WorkerConfig {
 pub struct Worker {
     config: WorkerConfig,
     parent: Option<ParentLink>,
+    has_lost_parent: bool,
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
     /// The greatest epoch of each master, and the time since which it is known.
     epochs: SmallMap<MasterId, (Epoch, Time)>,
@@ -137,6 +138,7 @@ impl Worker {
     pub fn new(config: WorkerConfig, files: impl IntoIterator<Item = FileRef>) -> Self {
         Self {
             parent: None,
+            has_lost_parent: false,
             templates: BTreeMap::new(),
             epochs: SmallMap::new(),
             attempts: BTreeMap::new(),
@@ -200,6 +202,11 @@ impl Worker {
     /// Whether its parent is connected.
     pub fn has_parent(&self) -> bool {
         self.parent.is_some()
+    }
+
+    /// Returns whether a connection to a parent has ever ended.
+    pub fn has_lost_parent(&self) -> bool {
+        self.has_lost_parent
     }
 
     /// Returns the level of its processor; 0 if that is not known.
@@ -402,6 +409,7 @@ impl Worker {
     fn disconnect(&mut self, link: LinkId) {
         if self.link() == Some(link) {
             self.parent = None;
+            self.has_lost_parent = true;
             self.cache.disconnect(link);
             self.outbox.disconnect(link);
         }

@@ -794,12 +794,12 @@ void work_queue_specify_manager_mode(struct work_queue *_queue, int _mode);
 void work_queue_specify_estimate_capacity_on(struct work_queue *_queue, int _on);
 
 /**
- * Returns 1: tasks are always measured. With a directory it is refused, and returns 0.
+ * Returns 1: tasks are always measured. With a directory it warns that no files are written.
  */
 int work_queue_enable_monitoring(struct work_queue *_queue, const char *directory, int _watchdog);
 
 /**
- * Refused.
+ * Returns 1, and warns that no time series are written.
  */
 int work_queue_enable_monitoring_full(struct work_queue *_queue, const char *_directory, int _watchdog);
 

@@ -29,7 +29,7 @@ pub extern "C" fn work_queue_specify_manager_mode(_queue: Option<&work_queue>, _
 pub extern "C" fn work_queue_specify_estimate_capacity_on(_queue: Option<&work_queue>, _on: c_int) {
 }
 
-/// Returns 1: tasks are always measured. With a directory it is refused, and returns 0.
+/// Returns 1: tasks are always measured. With a directory it warns that no files are written.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_enable_monitoring(
     _queue: Option<&work_queue>,
@@ -39,10 +39,10 @@ pub extern "C" fn work_queue_enable_monitoring(
     if directory.bytes().is_some() {
         refuse("enable_monitoring", "enable_monitoring with a directory");
     }
-    directory.bytes().is_none().into()
+    1
 }
 
-/// Refused.
+/// Returns 1, and warns that no time series are written.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_enable_monitoring_full(
     _queue: Option<&work_queue>,
@@ -50,7 +50,7 @@ pub extern "C" fn work_queue_enable_monitoring_full(
     _watchdog: c_int,
 ) -> c_int {
     refuse("enable_monitoring_full", "enable_monitoring_full");
-    0
+    1
 }
 
 /// Refused.

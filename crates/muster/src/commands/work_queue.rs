@@ -15,7 +15,9 @@ use clap::error::ErrorKind;
 use clap::{Args, Command};
 use muster_frontend::connect::find_master::MasterLocation;
 use muster_frontend::work_queue::keys_of_password;
+use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::CommandError;
+use rustix::process::{Signal, set_parent_process_death_signal};
 
 pub use factory::{WorkQueueFactoryArgs, factory};
 pub use status::{WorkQueueStatusArgs, status};
@@ -84,4 +86,10 @@ fn exit_with_usage(what: &str) -> ! {
     Command::new("work_queue")
         .error(ErrorKind::ValueValidation, what)
         .exit()
+}
+
+/// Asks the kernel for SIGTERM when the parent process exits. The request survives `exec`.
+fn exit_with_parent() -> Result<(), DaemonError> {
+    set_parent_process_death_signal(Some(Signal::TERM))
+        .map_err(|error| DaemonError::System(error.into()))
 }

@@ -11,7 +11,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::Args;
@@ -22,7 +22,8 @@ use muster_frontend::describe::task_options::values::parse_resource;
 use muster_frontend::records::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{
-    self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, WorkerOptions,
+    self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, ParentState,
+    WorkerOptions,
 };
 use muster_node::host::{self, gpu_features, host_features};
 use muster_node::task_runner::TaskProtection;
@@ -70,6 +71,9 @@ pub struct WorkerArgs {
     /// Exit when the process that has locked this file ends
     #[arg(long, value_name = "FILE", hide = true)]
     while_locked: Option<PathBuf>,
+    /// Exit when the first connection to a parent ends
+    #[arg(long, hide = true)]
+    single_shot: bool,
     /// Name of the worker's site
     #[arg(long, value_name = "NAME", default_value = "home", value_parser = parse_name)]
     site: String,
@@ -166,7 +170,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let ends = args.time_left().map(|left| clock.now() + left);
     let parent = args.parent()?;
     let identity = args.identity(&parent)?;
-    let has_parent = args.start_timers(clock, ends);
+    let parent_state = args.start_timers(clock, ends);
     let gpus = Gpus::detect(args.gpus);
     let executable = env::current_exe().map_err(DaemonError::System)?;
     let mut fork_server = Command::new(executable);
@@ -187,7 +191,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         site: args.site.clone(),
         name: args.name.clone(),
         identity,
-        has_parent,
+        parent_state,
         counted: counted_resources(&args.resource)?,
         parent,
         shape,
@@ -269,18 +273,20 @@ impl WorkerArgs {
             .map(usable_time)
     }
 
-    /// Starts the timers that end the worker. Returns the flag by which they learn of its parent, if they need one.
-    fn start_timers(&self, clock: Clock, ends: Option<Time>) -> Option<Arc<AtomicBool>> {
-        let has_parent = Arc::new(AtomicBool::new(false));
+    /// Starts the timers that end the worker. Returns the state by which they learn of its parent, if they need one.
+    fn start_timers(&self, clock: Clock, ends: Option<Time>) -> Option<Arc<ParentState>> {
+        let parent_state = Arc::new(ParentState::default());
         if let Some(timeout) = self.idle_timeout {
-            let (stays, has_parent) = (self.stay_while_connected, Arc::clone(&has_parent));
+            let (stays, parent_state) = (self.stay_while_connected, Arc::clone(&parent_state));
             timed_exit::exit_after(timeout, move || {
-                stays && has_parent.load(Ordering::Relaxed) || timed_exit::has_task()
+                stays && parent_state.is_connected.load(Ordering::Relaxed) || timed_exit::has_task()
             });
         }
         if let Some(timeout) = self.parent_timeout {
-            let has_parent = Arc::clone(&has_parent);
-            timed_exit::exit_after(timeout, move || has_parent.load(Ordering::Relaxed));
+            let parent_state = Arc::clone(&parent_state);
+            timed_exit::exit_after(timeout, move || {
+                parent_state.is_connected.load(Ordering::Relaxed)
+            });
         }
         if let Some(path) = &self.while_locked {
             timed_exit::exit_when_unlocked(path.clone());
@@ -288,7 +294,14 @@ impl WorkerArgs {
         if let Some(ends) = ends {
             timed_exit::exit_at(clock, ends);
         }
-        (self.stay_while_connected || self.parent_timeout.is_some()).then_some(has_parent)
+        if self.single_shot {
+            let state = Arc::clone(&parent_state);
+            timed_exit::exit_after(Span::millis(1), move || {
+                !state.was_lost.load(Ordering::Relaxed)
+            });
+        }
+        (self.single_shot || self.stay_while_connected || self.parent_timeout.is_some())
+            .then_some(parent_state)
     }
 
     /// Returns the features that were given, and those of the host.

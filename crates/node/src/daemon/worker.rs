@@ -54,8 +54,8 @@ pub struct WorkerOptions {
     pub shape: Resources,
     /// Its counted resources.
     pub counted: Counted,
-    /// Is kept set while its parent is connected, if the caller wants to know that.
-    pub has_parent: Option<Arc<AtomicBool>>,
+    /// Is kept up to date, if the caller wants to know about the parent.
+    pub parent_state: Option<Arc<ParentState>>,
     /// Bytes of its cache beyond what running and waiting tasks need.
     pub cache_bytes_max: u64,
     /// The source of large files.
@@ -297,16 +297,30 @@ fn load_identity(options: &WorkerOptions, name: Option<&str>) -> Result<Credenti
     state::load_or_issue_identity(&options.common, &wanted, &parents)
 }
 
-/// Returns an observer that also keeps `has_parent` up to date.
+/// What other threads may know about a worker's connection to its parent.
+#[derive(Debug, Default)]
+pub struct ParentState {
+    /// Whether the parent is connected.
+    pub is_connected: AtomicBool,
+    /// Whether a connection to a parent has ever ended.
+    pub was_lost: AtomicBool,
+}
+
+/// Returns an observer that also keeps `parent_state` up to date.
 fn observe_parent(
     mut other: Option<Observer<Worker>>,
-    has_parent: Option<Arc<AtomicBool>>,
+    parent_state: Option<Arc<ParentState>>,
 ) -> Option<Observer<Worker>> {
-    let Some(has_parent) = has_parent else {
+    let Some(state) = parent_state else {
         return other;
     };
     let observe = move |worker: &Worker| {
-        has_parent.store(worker.has_parent(), Ordering::Relaxed);
+        state
+            .was_lost
+            .store(worker.has_lost_parent(), Ordering::Relaxed);
+        state
+            .is_connected
+            .store(worker.has_parent(), Ordering::Relaxed);
         if let Some(other) = &mut other {
             (other.observe)(worker);
         }
@@ -358,7 +372,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             parents,
             acceptor,
             copies: None,
-            observer: observe_parent(observer, options.has_parent.clone()),
+            observer: observe_parent(observer, options.parent_state.clone()),
             effects: TaskRunner::new(
                 fork_server,
                 base_env,

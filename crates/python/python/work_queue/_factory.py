@@ -32,7 +32,7 @@ _OPTIONS: dict[str, Any] = {
 #: Those that have a meaning here.
 _MEANT = frozenset(
     "cores disk gpus manager_name max_workers memory min_workers password scratch_dir timeout factory_timeout "
-    "workers_per_cycle catalog debug debug_file batch_options env wrapper tasks_per_worker condor_requirements".split()
+    "workers_per_cycle catalog debug debug_file batch_options env wrapper tasks_per_worker condor_requirements extra_options".split()
 )
 #: Those that the command reads again while it runs: numbers, in its configuration file.
 _NUMBERS = ("min_workers", "max_workers", "workers_per_cycle", "cores", "memory", "disk", "gpus", "factory_timeout", "tasks_per_worker")
@@ -124,7 +124,7 @@ class Factory:
             words += ["--scratch-dir", self._muster_scratch.name]
         if self.batch_options:
             words += [f"--batch-options={self.batch_options}"]
-        for name in ("env", "wrapper", "condor_requirements"):
+        for name in ("env", "wrapper", "condor_requirements", "extra_options"):
             if self._muster_options[name]:
                 words += [f"--{name.replace('_', '-')}={self._muster_options[name]}"]
         if self.password:

@@ -7,7 +7,7 @@ use std::os::fd::AsFd as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Parser as _};
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_frontend::describe::task_options::values::parse_resource;
@@ -16,18 +16,18 @@ use muster_pool::BatchSystem;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::escape::escape_control;
 use muster_transport::clock::Clock;
-use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
 
 use super::factory_file::apply_file;
 use super::pool::FactoryPool;
-use super::{ManagerArgs, exit_with_usage};
+use super::worker::WorkerOffer;
+use super::{ManagerArgs, exit_with_parent, exit_with_usage};
 use crate::runtime::{Interrupt, runtime};
 
 /// Keep workers running with the options of `work_queue_factory`
 #[derive(Args, Clone, Debug)]
-#[command(version, disable_version_flag = true)]
+#[command(version, disable_version_flag = true, args_override_self = true)]
 pub struct WorkQueueFactoryArgs {
     #[command(flatten)]
     pub(super) manager: ManagerArgs,
@@ -63,6 +63,9 @@ pub struct WorkQueueFactoryArgs {
     /// Feature of each worker; may be repeated
     #[arg(long, value_name = "NAME")]
     pub(super) feature: Vec<String>,
+    /// Options of each worker: --cores, --memory, --disk, --gpus and --feature
+    #[arg(short = 'E', long, value_name = "OPTIONS", allow_hyphen_values = true)]
+    pub(super) extra_options: Vec<String>,
     /// Put this before the command of each worker
     #[arg(long, value_name = "COMMAND")]
     pub(super) wrapper: Option<String>,
@@ -85,8 +88,8 @@ pub struct WorkQueueFactoryArgs {
     )]
     _ignored: Vec<String>,
     /// Options without a meaning here.
-    #[arg(short = 'E', long = "extra-options", short_alias = 'F', allow_hyphen_values = true, hide = true,
-        aliases = ["foremen-name", "worker-binary", "wrapper-input", "amazon-config", "k8s-image", "k8s-worker-image"])]
+    #[arg(short = 'F', long = "foremen-name", allow_hyphen_values = true, hide = true,
+        aliases = ["worker-binary", "wrapper-input", "amazon-config", "k8s-image", "k8s-worker-image"])]
     without_effect: Vec<String>,
     /// Options without a meaning here that take no value. Workers follow the tasks, and links are encrypted.
     #[arg(short = 'c', long = "capacity", action = clap::ArgAction::Count, hide = true,
@@ -140,12 +143,22 @@ pub fn factory(given: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
     if args.manager.address().is_none() && args.manager.name.is_none() {
         exit_with_usage("give HOST PORT, or the manager's name by -M");
     }
-    if let Some(value) = args.without_effect.first() {
+    if args.manager.address().is_none()
+        && !args
+            .manager
+            .name
+            .as_deref()
+            .is_some_and(muster_proto::peer::is_name)
+    {
+        exit_with_usage(
+            "a factory serves one manager, so -M needs its exact name and not a pattern; to share workers between projects, use `muster up`",
+        );
+    }
+    for value in &args.without_effect {
         eprintln!("muster: warning: the option with the value {value:?} has no effect");
     }
     if args.parent_death {
-        set_parent_process_death_signal(Some(Signal::TERM))
-            .map_err(|error| DaemonError::System(error.into()))?;
+        exit_with_parent()?;
     }
     FactoryPool::check(&args, &system)?;
     let mut pool = None;
@@ -165,10 +178,34 @@ impl WorkQueueFactoryArgs {
     /// Returns the options with those that the configuration file has now, or what is wrong with it.
     fn with_file(&self) -> Result<Result<WorkQueueFactoryArgs, String>, FileError> {
         let Some(path) = &self.config_file else {
-            return Ok(Ok(self.clone()));
+            return Ok(Ok(self.clone().with_extra_options()));
         };
         let contents = fs::read(path).map_err(|source| FileError::new(path, source))?;
-        Ok(apply_file(self, path, &contents))
+        Ok(apply_file(self, path, &contents).map(Self::with_extra_options))
+    }
+
+    /// Applies `--extra-options`. The pool has to know what its workers offer, so it cannot just
+    /// pass them on.
+    fn with_extra_options(mut self) -> WorkQueueFactoryArgs {
+        let line = self.extra_options.join(" ");
+        let words = shlex::split(&line).unwrap_or_else(|| vec![line]);
+        for option in words.chunk_by(|_, next| !next.starts_with('-')) {
+            let Ok(offer) = WorkerOffer::try_parse_from([&String::new()].into_iter().chain(option))
+            else {
+                self.without_effect.push(option.join(" "));
+                continue;
+            };
+            let sizes = &mut self.sizes;
+            sizes.cores = offer.cores.map_or(sizes.cores, u64::from);
+            sizes.memory = offer.memory.filter(|size| *size > 0).or(sizes.memory);
+            sizes.disk = offer.disk.filter(|size| *size > 0).or(sizes.disk);
+            sizes.gpus = offer
+                .gpus
+                .and_then(|gpus| u64::try_from(gpus).ok())
+                .or(sizes.gpus);
+            self.feature.extend(offer.features);
+        }
+        self
     }
 }
 

@@ -68,6 +68,7 @@ fn set(args: &mut WorkQueueFactoryArgs, name: &str, value: &Value) -> Result<(),
         "factory-timeout" => sizes.factory_timeout = Some(number?),
         "manager-name" | "master-name" => args.manager.name = Some(text?),
         "condor-requirements" => args.condor_requirements.push(text?),
+        "worker-extra-options" => args.extra_options.push(text?),
         _ => {}
     }
     Ok(())

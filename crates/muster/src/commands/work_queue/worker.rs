@@ -2,17 +2,20 @@
 
 use std::env;
 use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Parser};
 use muster_frontend::FileError;
 use muster_node::daemon::DaemonError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
-use super::{ManagerArgs, exit_with_usage};
+use super::{ManagerArgs, exit_with_parent, exit_with_usage};
 use crate::args::values::{parse_name, parse_span};
 
 /// Run a worker with the options of `work_queue_worker`
@@ -37,21 +40,17 @@ pub struct WorkQueueWorkerArgs {
     /// End within this time, and take no task that would last longer
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     wall_time: Option<Span>,
-    /// Cores to use [default: all]
-    #[arg(long, value_name = "N", value_parser = parse_cores)]
-    cores: Option<u32>,
-    /// Memory to use
-    #[arg(long, value_name = "MB")]
-    memory: Option<u64>,
-    /// Disk to use
-    #[arg(long, value_name = "MB")]
-    disk: Option<u64>,
-    /// GPUs to use
-    #[arg(long, value_name = "N")]
-    gpus: Option<u32>,
-    /// Take tasks that need this feature; may be repeated
-    #[arg(long = "feature", value_name = "NAME", value_parser = parse_name)]
-    features: Vec<String>,
+    /// Exit after this time without a manager
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    connect_timeout: Option<Span>,
+    /// Exit when the first manager disconnects
+    #[arg(long)]
+    single_shot: bool,
+    /// Exit when the parent process exits
+    #[arg(long)]
+    parent_death: bool,
+    #[command(flatten)]
+    offer: WorkerOffer,
     /// A program that runs the tasks of RemoteTask
     #[arg(long, value_name = "PROGRAM")]
     coprocess: Option<PathBuf>,
@@ -88,12 +87,33 @@ pub struct WorkQueueWorkerArgs {
         short = 'a',
         long = "advertise",
         aliases = [
-            "parent-death", "single-shot", "disable-symlinks", "ssl", "idle-timeout-disable", "keep-files", "catalog-update",
+            "disable-symlinks", "ssl", "idle-timeout-disable", "keep-files", "catalog-update",
         ],
         action = clap::ArgAction::Count,
         hide = true
     )]
     _ignored_flags: u8,
+}
+
+// The options of a worker that a factory accepts in `--extra-options` too.
+#[derive(Parser, Debug)]
+#[command(args_override_self = true)]
+pub(super) struct WorkerOffer {
+    /// Cores to use [default: all]
+    #[arg(long, value_name = "N", value_parser = parse_cores)]
+    pub cores: Option<u32>,
+    /// Memory to use
+    #[arg(long, value_name = "MB")]
+    pub memory: Option<u64>,
+    /// Disk to use
+    #[arg(long, value_name = "MB")]
+    pub disk: Option<u64>,
+    /// GPUs to use
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub gpus: Option<i32>,
+    /// Take tasks that need this feature; may be repeated
+    #[arg(long = "feature", value_name = "NAME", value_parser = parse_name)]
+    pub features: Vec<String>,
 }
 
 /// Becomes `muster worker`. Returns only if that fails.
@@ -113,25 +133,34 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     let sizes = [
         whole(
             "cores",
-            args.cores.filter(|cores| *cores > 0).map(u64::from),
+            args.offer.cores.filter(|cores| *cores > 0).map(u64::from),
             "",
         ),
-        whole("memory", args.memory.filter(|size| *size > 0), "M"),
-        whole("disk", args.disk.filter(|size| *size > 0), "M"),
-        whole("gpus", args.gpus.map(u64::from), ""),
+        whole("memory", args.offer.memory.filter(|size| *size > 0), "M"),
+        whole("disk", args.offer.disk.filter(|size| *size > 0), "M"),
+        whole(
+            "gpus",
+            args.offer.gpus.and_then(|gpus| u64::try_from(gpus).ok()),
+            "",
+        ),
     ];
     command.args(sizes.into_iter().flatten().flatten());
-    args.features.iter().for_each(|feature| {
+    args.offer.features.iter().for_each(|feature| {
         command.args(["--feature", feature]);
     });
     let times = [
         ("idle-timeout", Some(args.idle_timeout)),
+        ("parent-timeout", args.connect_timeout),
         ("time-limit", args.wall_time),
     ];
     for (option, time) in times {
         if let Some(time) = time.filter(|time| *time > Span::ZERO) {
             command.arg(format!("--{option}={}us", time.0));
         }
+    }
+    command.args(args.single_shot.then_some("--single-shot"));
+    if args.parent_death {
+        exit_with_parent()?;
     }
     if let Some(dir) = &args.workdir {
         command.arg("--state-below").arg(dir);
@@ -151,7 +180,7 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
 /// Returns the words that say where the worker finds its manager.
 fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
     if let Some(address) = args.manager.address() {
-        return vec![address];
+        return vec![address.replace(';', ",")];
     }
     let Some(name) = &args.manager.name else {
         exit_with_usage("give HOST PORT, or the manager's name by -M");
@@ -160,16 +189,45 @@ fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
         .catalog
         .clone()
         .or_else(|| env::var("MUSTER_CATALOG").ok());
-    if let Some(catalog) = catalog.filter(|catalog| !catalog.is_empty()) {
+    if let Some(catalog) =
+        catalog.filter(|catalog| !catalog.is_empty() && !skip_foreign_catalog(catalog))
+    {
         let words = ["--catalog", &catalog, "--project", name];
         return words.map(str::to_owned).into();
     }
     if !muster_proto::peer::is_name(name) {
         exit_with_usage(
-            "a pattern as the manager's name needs a catalog: give -C, or the exact name",
+            "a pattern as the manager's name needs a catalog of Muster: give -C, or the exact name",
         );
     }
     vec![format!("--manager-name={name}")]
+}
+
+/// Returns whether `address` is a catalog of Work Queue, and warns if it is. That catalog answers
+/// HTTP on its port, and Muster's managers do not register there.
+fn skip_foreign_catalog(address: &str) -> bool {
+    let ask = |address| {
+        let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
+        stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
+        stream.write_all(b"GET /query.json HTTP/1.0\r\n\r\n")?;
+        let mut head = String::new();
+        stream
+            .take(PROBE_BYTES)
+            .read_to_string(&mut head)
+            .map(|_| head)
+    };
+    let mut answers = address
+        .to_socket_addrs()
+        .into_iter()
+        .flatten()
+        .flat_map(ask);
+    let is_foreign = answers.any(|head| head.contains("Server: catalog_server"));
+    if is_foreign {
+        eprintln!(
+            "muster: warning: {address} is a catalog of Work Queue, which does not list Muster's managers; looking for the manager in this home directory instead. For other hosts, run `muster catalog`"
+        );
+    }
+    is_foreign
 }
 
 fn open_log(path: &Path) -> Result<File, CommandError> {
@@ -194,3 +252,7 @@ fn parse_cores(text: &str) -> Result<u32, String> {
             .map_err(|_| "expected a number, or `all`".to_owned()),
     }
 }
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Enough for the status line and the first headers of a catalog's answer.
+const PROBE_BYTES: u64 = 120;
