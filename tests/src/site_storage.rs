@@ -271,6 +271,33 @@ fn a_directory_of_objects_is_an_input_unless_a_task_will_write_there() {
 }
 
 #[test]
+fn a_foreman_reports_at_its_start_why_it_cannot_read_a_remote() {
+    if !require_program("object store", "rclone") {
+        return;
+    }
+    let mut fixture = Fixture::new();
+    let _server = serve_bucket(&mut fixture);
+    let configuration = fixture.path("rclone.conf");
+    let settings = fs::read_to_string(&configuration).unwrap();
+    fs::write(configuration, settings.replace(SECRET, "another")).unwrap();
+    let mut master = Daemon::master(&fixture, "p");
+
+    let mut foreman = site(
+        &fixture,
+        "a",
+        &master.address(),
+        "--remote-data d=test:bucket",
+    );
+
+    foreman.address();
+    let log = foreman.log();
+    assert!(
+        log.contains("cannot read the data d") && log.contains("403"),
+        "{log}"
+    );
+}
+
+#[test]
 fn arguments_stay_text_in_the_name_and_the_place_of_an_output() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");

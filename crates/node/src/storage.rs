@@ -8,6 +8,7 @@ mod archive;
 mod directory;
 mod ledger;
 mod rclone;
+mod rclone_command;
 #[cfg(test)]
 mod tests;
 
@@ -84,8 +85,13 @@ trait Backend: fmt::Debug + Send + Sync {
     /// Copies the contents of a file to `out`.
     fn read(&self, path: &Path, out: &mut dyn io::Write, abort: &AtomicBool) -> io::Result<()>;
 
-    /// Returns the files below a directory by their paths there, each with whether it may be executed.
-    fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, bool>>;
+    /// Returns the files below a directory by their paths there.
+    fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>>;
+
+    /// Copies a whole directory to a local one, if that is faster than reading its files one by one.
+    fn download(&self, _dir: &Path, _target: &Path, _abort: &AtomicBool) -> io::Result<()> {
+        Ok(())
+    }
 
     fn hash(&self, path: &Path, abort: &AtomicBool) -> io::Result<Digest> {
         let mut hasher = blake3::Hasher::new();
@@ -98,6 +104,12 @@ trait Backend: fmt::Debug + Send + Sync {
     /// # Errors
     /// `AlreadyExists` if another file than the replaced one has the name.
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()>;
+}
+
+/// A file in the listing of a directory.
+struct ListedFile {
+    bytes: u64,
+    is_executable: bool,
 }
 
 /// A file in a storage.
@@ -153,6 +165,7 @@ impl SiteStorage {
         state_dir: &Path,
         writer: &str,
     ) -> SiteStorage {
+        archive::remove_leftovers(store);
         let open = |(name, offer): (&String, &DataOffer)| {
             let backend: Box<dyn Backend> = match offer.location.clone() {
                 DataLocation::Directory(root) => Box::new(Directory {

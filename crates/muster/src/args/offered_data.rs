@@ -125,6 +125,12 @@ impl OfferedDataArgs {
                 .filter(|_| file.ends_with("rclone/rclone.conf"));
             register_hidden(own_dir.unwrap_or(&file));
         }
+        for (name, remote) in &self.remote_data {
+            // This is no error, because a foreman must also start during an outage of the store.
+            if let Err(error) = remote.probe() {
+                eprintln!("muster: warning: cannot read the data {name} at {remote}: {error}");
+            }
+        }
         Ok(offers)
     }
 }

@@ -1,11 +1,12 @@
 //! Packs a directory of a site's storage as an input. The same files give the same archive at each site.
 
+use std::fs::{self, File};
 use std::io::{self, Seek as _};
-use std::path::Path;
+use std::path::{Component, Path};
 use std::sync::atomic::AtomicBool;
 
 use muster_proto::task::FileRef;
-use muster_proto::wire::DataUnavailable;
+use muster_proto::wire::{DataUnavailable, StorageKind};
 use muster_store::ContentStore;
 
 use super::{Backend, check_abort, store_file};
@@ -18,36 +19,88 @@ pub(super) fn import(
     expected: Option<FileRef>,
     abort: &AtomicBool,
 ) -> Result<FileRef, DataUnavailable> {
-    let pack = || {
-        let files = backend.list(dir, abort)?;
-        if files.is_empty() {
-            return Err(io::Error::from(io::ErrorKind::NotFound));
-        }
-        let mut archive = tar::Builder::new(tempfile::tempfile_in(store.root())?);
-        for (name, is_executable) in files {
-            check_abort(abort)?;
-            let mut header = tar::Header::new_gnu();
-            header.set_mode(if is_executable { 0o755 } else { 0o644 });
-            header.set_mtime(MODIFIED_S);
-            let mut entry = archive.append_writer(&mut header, &name)?;
-            backend.read(&dir.join(&name), &mut entry, abort)?;
-            entry.finish()?;
-        }
-        let mut file = archive.into_inner()?;
-        file.rewind()?;
+    let import = || {
+        let file = pack(backend, dir, store, abort)?;
         let (digest, bytes) = store_file(&file, file.metadata()?.len(), store, expected)?;
         Ok(FileRef { digest, bytes })
     };
-    pack().map_err(|error| {
+    import().map_err(|error: io::Error| {
         if muster_store::is_full(&error) {
             return DataUnavailable::NoRoom;
         }
-        if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(?dir, %error, "cannot offer a directory");
+        if error.kind() == io::ErrorKind::NotFound {
+            return DataUnavailable::NoFile;
         }
-        DataUnavailable::NoFile
+        tracing::warn!(?dir, %error, "cannot offer a directory");
+        if matches!(backend.kind(), StorageKind::Bucket(_)) {
+            DataUnavailable::Storage
+        } else {
+            DataUnavailable::NoFile
+        }
     })
 }
 
+/// Removes the downloads of a foreman that was killed.
+pub(super) fn remove_leftovers(store: &ContentStore) {
+    // Usually there are none.
+    fs::remove_dir_all(store.root().join(DOWNLOADS)).ok();
+}
+
+/// Returns a temporary file with the archive. Fails if a file's length is not the listed one.
+fn pack(
+    backend: &dyn Backend,
+    dir: &Path,
+    store: &ContentStore,
+    abort: &AtomicBool,
+) -> io::Result<File> {
+    let files = backend.list(dir, abort)?;
+    if files.is_empty() {
+        return Err(io::ErrorKind::NotFound.into());
+    }
+    let disk = rustix::fs::statvfs(store.root())?;
+    let bytes = files
+        .values()
+        .map(|file| file.bytes)
+        .fold(0, u64::saturating_add);
+    if disk.f_blocks > 0 && bytes > disk.f_bavail.saturating_mul(disk.f_frsize) {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    fs::create_dir_all(store.root().join(DOWNLOADS))?;
+    let copies = tempfile::tempdir_in(store.root().join(DOWNLOADS))?;
+    backend.download(dir, copies.path(), abort)?;
+    let file = tempfile::tempfile_in(store.root())?;
+    let mut archive = tar::Builder::new(file);
+    for (name, listed) in files {
+        check_abort(abort)?;
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(if listed.is_executable { 0o755 } else { 0o644 });
+        header.set_mtime(MODIFIED_S);
+        let mut entry = archive.append_writer(&mut header, &name)?;
+        let copy = copies.path().join(&name);
+        // rclone gives the copies of objects with unusual names other names, so those are read again.
+        if name
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)))
+            && copy.is_file()
+        {
+            io::copy(&mut File::open(&copy)?, &mut entry)?;
+            fs::remove_file(copy)?;
+        } else {
+            backend.read(&dir.join(&name), &mut entry, abort)?;
+        }
+        entry.finish()?;
+        if header.size()? != listed.bytes {
+            return Err(io::Error::other(format!(
+                "{name:?} was changed or deleted while its directory was read"
+            )));
+        }
+    }
+    let mut file = archive.into_inner()?;
+    file.rewind()?;
+    Ok(file)
+}
+
+/// The directory below a store in which downloaded files wait until they are packed.
+const DOWNLOADS: &str = "downloads";
 /// The time of all files: the year 2000. Zip refuses times before 1980.
 const MODIFIED_S: u64 = 946_684_800;

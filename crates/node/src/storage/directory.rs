@@ -15,7 +15,7 @@ use muster_store::{ContentError, ContentStore};
 use rustix::fs::{AtFlags, Mode, OFlags, RenameFlags, XattrFlags};
 use rustix::io::Errno;
 
-use super::{Backend, ExistingFile, NewFile, StampedMark, check_abort, store_file};
+use super::{Backend, ExistingFile, ListedFile, NewFile, StampedMark, check_abort, store_file};
 
 #[derive(Debug)]
 pub(super) struct Directory {
@@ -84,7 +84,7 @@ impl Backend for Directory {
         io::copy(&mut File::open(file)?, out).map(drop)
     }
 
-    fn list(&self, dir: &Path, _: &AtomicBool) -> io::Result<BTreeMap<PathBuf, bool>> {
+    fn list(&self, dir: &Path, _: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>> {
         let top = self.resolve(dir).ok_or(io::ErrorKind::NotFound)?;
         let mut files = BTreeMap::new();
         for entry in walkdir::WalkDir::new(&top).min_depth(1).follow_links(true) {
@@ -99,7 +99,14 @@ impl Backend for Directory {
             let is_draft = name.starts_with(b".muster-") && name.ends_with(b".part");
             if entry.file_type().is_file() && !is_draft {
                 let path = entry.path().strip_prefix(&top).map_err(io::Error::other)?;
-                files.insert(path.to_owned(), entry.metadata()?.mode() & 0o100 != 0);
+                let found = entry.metadata()?;
+                files.insert(
+                    path.to_owned(),
+                    ListedFile {
+                        bytes: found.len(),
+                        is_executable: found.mode() & 0o100 != 0,
+                    },
+                );
             }
         }
         Ok(files)

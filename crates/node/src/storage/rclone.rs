@@ -1,16 +1,13 @@
 //! An object store as a site's storage, through the `rclone` program.
 //!
 //! rclone repeats failed requests and checks uploads by their hashes. Buckets show an object only
-//! when it is whole; on SFTP and FTP rclone renames a partial file. Its messages may hold signed
-//! URLs and names of keys, so only its exit codes reach the log.
+//! when it is whole; on SFTP and FTP rclone renames a partial file.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
-use std::io::{self, Read as _};
-use std::os::unix::process::CommandExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::str::FromStr;
 use std::sync::atomic::AtomicBool;
 
@@ -20,11 +17,10 @@ use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, StorageKind};
 use muster_store::ContentStore;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::Deserialize;
 
-use super::{Backend, ExistingFile, Mark, NewFile, check_abort};
+use super::rclone_command::{output_of, rclone, run};
+use super::{Backend, ExistingFile, ListedFile, Mark, NewFile};
 
 /// A remote of rclone's configuration, and a path there: `REMOTE:BUCKET/PATH`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,15 +180,32 @@ impl Backend for Remote {
         )
     }
 
-    fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, bool>> {
+    fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>> {
         let words = ["lsjson", "--recursive", "--files-only", "--metadata"];
         let printed = output_of(rclone().args(words).arg(self.object(dir)), abort)?;
         let files = serde_json::from_slice::<Vec<Listed>>(&printed)?.into_iter();
         let is_executable =
             |mode: &String| u32::from_str_radix(mode, 8).is_ok_and(|it| it & 0o100 != 0);
         Ok(files
-            .map(|it| (it.path, it.metadata.get("mode").is_some_and(is_executable)))
+            .map(|file| {
+                (
+                    file.path,
+                    ListedFile {
+                        bytes: file.size,
+                        is_executable: file.metadata.get("mode").is_some_and(is_executable),
+                    },
+                )
+            })
             .collect())
+    }
+
+    fn download(&self, dir: &Path, target: &Path, abort: &AtomicBool) -> io::Result<()> {
+        let mut command = rclone();
+        command
+            .args(["copy", "--transfers=16", "--use-server-modtime"])
+            .arg(self.object(dir))
+            .arg(std::path::absolute(target)?);
+        run(&mut command, abort, &mut |_| Ok(()))
     }
 
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()> {
@@ -218,87 +231,29 @@ impl Backend for Remote {
 }
 
 impl Remote {
+    /// Tries the kind of request that tasks will cause, and waits a few seconds at most.
+    ///
+    /// # Errors
+    /// Fails if rclone is too old, or if the store refuses the credentials or cannot be reached.
+    pub fn probe(&self) -> io::Result<()> {
+        let mut command = rclone();
+        command
+            .args([
+                "lsjson",
+                "--stat",
+                "--metadata",
+                "--contimeout=2s",
+                "--timeout=2s",
+                "--low-level-retries=1",
+            ])
+            .arg(self.to_string());
+        output_of(&mut command, &AtomicBool::new(false)).map(drop)
+    }
+
     fn object(&self, path: &Path) -> OsString {
         let mut object = OsString::from(format!("{}:", self.name));
         object.push(Path::new(&self.path).join(path));
         object
-    }
-}
-
-fn rclone() -> Command {
-    let mut command = Command::new("rclone");
-    // The master repeats a write that fails. Progress would be printed among the contents.
-    command.args([
-        "--ask-password=false",
-        "--retries=1",
-        "--low-level-retries=4",
-        "--progress=false",
-    ]);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null());
-    // SAFETY: the closure makes one system call. An upload must not outlive its foreman.
-    unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
-    command
-}
-
-fn output_of(command: &mut Command, abort: &AtomicBool) -> io::Result<Vec<u8>> {
-    let mut printed = Vec::new();
-    run(command, abort, &mut |chunk| {
-        io::Write::write_all(&mut printed, chunk)
-    })?;
-    Ok(printed)
-}
-
-/// Takes a chunk of what rclone prints.
-type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
-
-/// Runs rclone to its end, unless the request is given up.
-fn run(command: &mut Command, abort: &AtomicBool, sink: Sink<'_>) -> io::Result<()> {
-    let mut child = command
-        .spawn()
-        .map_err(|error| io::Error::other(format!("cannot run rclone: {error}")))?;
-    let read = read_all(&mut child, abort, sink);
-    if read.is_err() {
-        // After SIGTERM rclone removes its partial upload.
-        rustix::process::kill_process(rustix::process::Pid::from_child(&child), Signal::TERM).ok();
-    }
-    let status = child.wait()?;
-    read?;
-    match status.code() {
-        Some(0) => Ok(()),
-        Some(DIRECTORY_NOT_FOUND | FILE_NOT_FOUND) => Err(io::ErrorKind::NotFound.into()),
-        Some(NOTHING_TRANSFERRED) => Err(io::ErrorKind::AlreadyExists.into()),
-        Some(_) | None => {
-            let words = command
-                .get_args()
-                .filter(|it| !it.as_encoded_bytes().starts_with(b"--"));
-            let line = Vec::from_iter(words.map(|it| format!("{it:?}"))).join(" ");
-            Err(io::Error::other(format!(
-                "`rclone {line}` has failed ({status}); run it to see why"
-            )))
-        }
-    }
-}
-
-fn read_all(child: &mut Child, abort: &AtomicBool, sink: Sink<'_>) -> io::Result<()> {
-    let mut stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
-    let mut chunk = vec![0; muster_transfer::CHUNK_BYTES];
-    loop {
-        check_abort(abort)?;
-        if poll(
-            &mut [PollFd::new(&stdout, PollFlags::IN)],
-            Some(&ABORT_INTERVAL),
-        )
-        .unwrap_or(0)
-            > 0
-        {
-            match stdout.read(&mut chunk)? {
-                0 => return Ok(()),
-                count => sink(&chunk[..count])?,
-            }
-        }
     }
 }
 
@@ -311,10 +266,3 @@ const NO_NEW_BUCKETS: [&str; 3] = [
 ];
 /// The key of an object's metadata. Azure allows no hyphen there.
 const MARK_KEY: &str = "muster";
-const DIRECTORY_NOT_FOUND: i32 = 3;
-const FILE_NOT_FOUND: i32 = 4;
-const NOTHING_TRANSFERRED: i32 = 9;
-const ABORT_INTERVAL: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 100_000_000,
-};

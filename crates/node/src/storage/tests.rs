@@ -33,6 +33,26 @@ fn only_files_of_an_offered_directory_are_found() {
 }
 
 #[test]
+fn a_directory_is_refused_if_a_file_does_not_have_its_listed_length() {
+    let site = Site::new();
+    // The kernel lists these files with a length of 0.
+    let backend = Directory {
+        root: "/proc/sys/kernel".into(),
+        writer: String::new(),
+    };
+
+    let packed = archive::import(
+        &backend,
+        Path::new("random"),
+        &site.storage.store,
+        None,
+        &AtomicBool::new(false),
+    );
+
+    assert_eq!(packed, Err(DataUnavailable::NoFile));
+}
+
+#[test]
 fn nothing_is_written_through_a_link() {
     let site = Site::new();
     fs::create_dir(site.path("../outside")).unwrap();
