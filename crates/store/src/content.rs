@@ -44,6 +44,7 @@ mod writer;
 
 pub use checkout::{COPIED_BYTES_MAX, CheckoutMode, ExclusiveLink, FileUse, cannot_link};
 pub use error::ContentError;
+pub use seal::seal;
 
 pub use hash_cache::{HashCache, SETTLED_NS, Stamp};
 pub use interleave::ProofInterleaver;

@@ -58,7 +58,7 @@ pub(crate) mod write_files;
 pub use data_finder::DataFinder;
 pub(crate) use data_finder::find_site_input;
 pub use error::ClientError;
-pub(crate) use local_store::buffer_name;
+pub(crate) use local_store::{buffer_name, is_buffer};
 pub use master_address::Relocation;
 pub use muster_proto::task_set::TaskRange;
 pub use muster_transfer::host_share::ShareDir;

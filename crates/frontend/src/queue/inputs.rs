@@ -1,18 +1,19 @@
 //! Inputs of a queue's tasks. They are hashed when a task is submitted, so that it gets the contents of that moment.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_executor::glob::ExcludedPaths;
 use muster_proto::task::{FileRef, InputKind};
 use muster_proto::{Digest, os_text};
+use muster_store::content::{hash_open_file, seal};
 use muster_store::{DiskHashCache, HashCache, Stamp};
 use muster_transport::clock::wall_ms;
 
 use super::packed_directories::{KnownArchive, PackedDirectories, stamp_of};
-use crate::connect::client::buffer_name;
+use crate::connect::client::{buffer_name, is_buffer};
 use crate::describe::ensemble::directory_files::{
     ArchiveEntry, DirectoryFiles, attributes_of, list_directory,
 };
@@ -22,6 +23,8 @@ use crate::describe::ensemble::generated_files::{copy_piece, write_archive};
 #[derive(Debug)]
 pub struct QueueInputs {
     hashes: HashCache,
+    /// The digests of buffers that the library has written itself. Their names are never used again.
+    library_buffers: BTreeMap<PathBuf, Digest>,
     /// The directory for contents from memory until the master has them.
     dir: PathBuf,
     /// Number of tasks that are not submitted yet and need each content from memory.
@@ -48,6 +51,7 @@ impl QueueInputs {
     pub fn new(dir: PathBuf) -> QueueInputs {
         QueueInputs {
             hashes: HashCache::new(HASHED_FILES_MAX),
+            library_buffers: BTreeMap::new(),
             dir,
             buffers: BTreeMap::new(),
             directories: PackedDirectories::default(),
@@ -71,6 +75,7 @@ impl QueueInputs {
         let stamp = Stamp::of(&metadata);
         let (digest, bytes) = match self.hashes.get(path, stamp) {
             Some(digest) => (digest, metadata.len()),
+            None if is_buffer(path) => (self.hash_library_buffer(path)?, metadata.len()),
             None => {
                 let started_ns = i128::from(wall_ms()) * 1_000_000;
                 let (digest, bytes) = DiskHashCache::default().hash(path)?;
@@ -84,6 +89,21 @@ impl QueueInputs {
             kind: InputKind::File(attributes_of(&metadata)),
             is_buffer: false,
         })
+    }
+
+    fn hash_library_buffer(&mut self, path: &Path) -> io::Result<Digest> {
+        if let Some(digest) = self.library_buffers.get(path) {
+            return Ok(*digest);
+        }
+        let file = File::open(path)?;
+        let (digest, _) = hash_open_file(file.try_clone()?)?;
+        // Without the seal, the master's store only hashes the file again.
+        seal(&file, digest).ok();
+        if self.library_buffers.len() >= HASHED_FILES_MAX {
+            self.library_buffers.clear();
+        }
+        self.library_buffers.insert(path.to_owned(), digest);
+        Ok(digest)
     }
 
     /// Adds a directory with all that is below it. Returns the inputs with their names in it; archives, which are unpacked
@@ -154,7 +174,9 @@ impl QueueInputs {
         let path = self.buffer_path(digest);
         let count = self.buffers.entry(digest).or_default();
         if *count == 0 {
-            fs::write(&path, bytes)?;
+            let mut file = File::create(&path)?;
+            io::Write::write_all(&mut file, bytes)?;
+            seal(&file, digest).ok();
         }
         *count += 1;
         let file = FileRef {

@@ -41,14 +41,14 @@ class Handle:
         number = next(_numbers)
         self._name = f"{_runner.HIDDEN}{uuid.uuid4().hex}-{number}"
         self._kind = type(value).__name__
-        descriptor, self._path = tempfile.mkstemp(prefix="muster-object-")
+        # The suffix tells the queue that the file never changes, so a master on this host links it instead of copying it.
+        descriptor, self._path = tempfile.mkstemp(prefix=f"muster-object-{number}-", suffix=".muster-buffer")
         _live[number] = None
         weakref.finalize(self, _release, number, self._path, os.getpid())
         with open(descriptor, "wb") as file:
             _runner.write_parts(file, [memoryview(data), *(buffer.raw() for buffer in buffers)])
             #: The size of the stored copy in bytes.
             self.size: int = file.tell()
-        mark_as_final(self._path)
 
     def __reduce__(self) -> Any:
         raise TypeError("a handle can only be given to the calls of a muster.Executor")

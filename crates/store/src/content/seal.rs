@@ -93,8 +93,11 @@ impl SourceFile {
     }
 }
 
-/// Seals a file, and returns whether the seal is valid.
-fn seal(file: &File, digest: Digest) -> io::Result<bool> {
+/// Seals a file that the caller has just hashed, and returns whether the seal is valid.
+///
+/// # Errors
+/// Fails if the file's modification time cannot be set.
+pub fn seal(file: &File, digest: Digest) -> io::Result<bool> {
     let second = one_second_ago();
     let Some(nanoseconds) = nanoseconds(digest, file.metadata()?.len(), second) else {
         return Ok(false);

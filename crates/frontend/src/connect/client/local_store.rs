@@ -118,7 +118,7 @@ fn copy_to_store(
     arriving_bytes: &AtomicU64,
 ) -> io::Result<()> {
     let bytes = std::fs::metadata(path)?.len();
-    if path.ends_with(buffer_name(digest)) && store.link_in(path, digest).is_ok() {
+    if is_buffer(path) && store.link_in(path, digest).is_ok() {
         sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         return Ok(());
     }
@@ -184,7 +184,13 @@ fn copy_group(
 /// Returns the name of a file with contents from memory. Nothing writes to such a file again, so
 /// the store takes a link to it.
 pub(crate) fn buffer_name(digest: Digest) -> String {
-    format!("{digest}.muster-buffer")
+    format!("{digest}.{BUFFER_EXTENSION}")
+}
+
+/// Returns whether a file has contents from memory. Python's `put` names its files in this way too.
+pub(crate) fn is_buffer(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|extension| extension == BUFFER_EXTENSION)
 }
 
 fn copy_from_store(
@@ -207,6 +213,7 @@ fn copy_from_store(
     Ok(file)
 }
 
+const BUFFER_EXTENSION: &str = "muster-buffer";
 /// Files that are copied at once on a large host.
 const THREADS_MAX: usize = 4;
 /// Bytes of a file whose copy takes much longer than the start of a thread.
