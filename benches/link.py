@@ -1,5 +1,6 @@
-"""Compares one hop of a large input with scp, between two network namespaces. Usage: link.py MUSTER [MIB [MTU]]
+"""Compares one hop of a large input with scp, between two network namespaces. Usage: link.py MUSTER [MIB [MTU [udp|tcp]]]
 
+The last argument is a protocol that nftables blocks at Muster's port.
 Needs root, iproute2 and OpenSSH. The files are in memory. Muster's time runs from the start of a worker to the end of its task.
 """
 
@@ -29,22 +30,27 @@ def main() -> None:
             subprocess.run([*unshare, sys.executable, *sys.argv], env={"PATH": os.environ["PATH"], "HOME": home}, check=True)
         return
     muster = shlex.quote(os.path.abspath(sys.argv[1]))
-    mib, mtu = map(int, [*sys.argv[2:], *["1024", "1500"][len(sys.argv) - 2 :]])
+    mib, mtu = map(int, [*sys.argv[2:4], *["1024", "1500"][len(sys.argv) - 2 :]])
     connect_hosts(mtu)
+    for protocol in sys.argv[4:]:
+        rules = f"table inet bench {{ chain input {{ type filter hook input priority 0; iif wire {protocol} dport 9123 drop; }}; }}"
+        shell(f"nft {shlex.quote(rules)}")
     costs: dict[str, list[tuple[float, float]]] = {"scp": [], "muster": []}
     with running(f"{muster} master --project link --share none --listen {SENDER}:9123"):
         for _ in range(ROUNDS):
             shell(f"head -c {mib}M /dev/urandom > input")
+            warm_memory(mib)
             with measured(costs["scp"]):
                 shell(f"{RECEIVER} scp -q -F ssh_config {SENDER}:$HOME/input copy")
             shell(f"cmp input copy && rm copy && {muster} submit --input input -- test -s input > /dev/null")
+            warm_memory(mib)
             with running(f"{RECEIVER} {muster} worker {SENDER}:9123 --share none --state-dir worker"), measured(costs["muster"]):
                 shell(f"{muster} wait last 2> wait.log")
             shell("rm -r worker")
     medians = {name: [statistics.median(column) for column in zip(*rows)] for name, rows in costs.items()}
     for name, (seconds, processor) in medians.items():
         ratios = f"{seconds / medians['scp'][0]:.2f} and {processor / medians['scp'][1]:.2f} of scp"
-        print(f"{name}: {seconds:.2f} s, and {processor * 1024 / mib:.2f} s of processor time for a GiB; {ratios}")
+        print(f"{name}: {seconds:.2f} s, and {processor * 1024 / mib:.2f} s of CPU time for a GiB; {ratios}")
 
 
 def connect_hosts(mtu: int) -> None:
@@ -60,6 +66,11 @@ def connect_hosts(mtu: int) -> None:
     Path("ssh_config").write_text(f"IdentityFile {home}/key\nUserKnownHostsFile {home}/known\nCiphers aes128-gcm@openssh.com\n")
     Path("sshd_config").write_text(f"HostKey {home}/key\nAuthorizedKeysFile {home}/key.pub\nStrictModes no\nSubsystem sftp internal-sftp\n")
     shell("/usr/sbin/sshd -f $HOME/sshd_config")
+
+
+def warm_memory(mib: int) -> None:
+    """Touches the memory that the next copy will use. In a virtual machine, a page's first use can cost more than its transfer."""
+    shell(f"head -c {mib * 5 // 4}M /dev/zero > warm && rm warm")
 
 
 def shell(line: str) -> None:
@@ -79,14 +90,14 @@ def running(line: str) -> Iterator[None]:
 
 @contextmanager
 def measured(costs: list[tuple[float, float]]) -> Iterator[None]:
-    """Adds the time of a block, and the processor time of the whole host meanwhile."""
+    """Adds the time of a block, and the CPU time of the whole host meanwhile."""
     began, busy = time.monotonic(), busy_seconds()
     yield
     costs.append((time.monotonic() - began, busy_seconds() - busy))
 
 
 def busy_seconds() -> float:
-    """Returns the host's processor time, with that of interrupts."""
+    """Returns the host's CPU time, with that of interrupts."""
     user, nice, system, _idle, _waiting, hard, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
     return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
 

@@ -9,6 +9,7 @@ mod driver {
     pub mod toy;
 
     mod bulk;
+    mod carriers;
     mod client;
     mod lies;
     mod links;

@@ -10,6 +10,7 @@ use muster_store::content::HashTree;
 use muster_transport::tasks::spawn_blocking;
 use quinn::{RecvStream, SendStream};
 
+use super::carrier::{Source, Streams};
 use super::fetch_queue::FetchBatch;
 use super::parts;
 use super::push::Pushes;
@@ -122,21 +123,17 @@ pub async fn send_request(
     link: &Link,
     request: &BulkRequest,
 ) -> Result<(SendStream, RecvStream), TransferError> {
-    let (mut sending, receiving) = link
-        .open()
-        .await
-        .map_err(|_| TransferError::ConnectionLost)?;
-    sending.set_priority(stream::REQUEST_PRIORITY).ok();
-    stream::write(&mut sending, &request.encode()).await?;
-    sending
-        .finish()
-        .map_err(|_| TransferError::ConnectionLost)?;
-    Ok((sending, receiving))
+    let Streams {
+        mut sending,
+        receiving,
+    } = Streams::request(link, request).await?;
+    sending.finish();
+    Ok((sending.quic, receiving.quic))
 }
 
 /// Reads `bytes` of contents into `file`.
 pub async fn receive(
-    stream: &mut RecvStream,
+    stream: &mut impl Source,
     bytes: u64,
     file: &mut IncomingFile,
 ) -> Result<(), ReceiveError> {

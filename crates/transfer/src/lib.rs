@@ -1,7 +1,7 @@
 //! Transfers files between processes over bulk connections.
 //!
-//! A pair of processes has one bulk connection, opened by the process that opens their control connection. A fast
-//! path gets [`parallel`] connections for large contents.
+//! A pair of processes has one bulk connection, opened by the process that opens their control connection. Large
+//! contents use TCP streams beside it ([`carrier`]), or [`parallel`] QUIC connections on a fast path without TCP.
 //! Either side sends requests on it: each transfer is a stream that begins with one
 //! [`BulkRequest`](muster_proto::wire::bulk::BulkRequest). `fetch` sends requests and `serve` answers them; both use `parts`
 //! for large contents, and `push` sends small ones ahead of their requests. All changes of the content store go through one [`StoreHandle`], in order. Workers of a site
@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use muster_transport::endpoint::{Link, LinkStatistics};
 
+pub mod carrier;
 pub mod curl;
 pub mod fetch;
 pub mod fetch_queue;

@@ -18,10 +18,10 @@ use muster_proto::{Digest, Peer, Role};
 use muster_store::ContentError;
 use muster_store::content::{HashTree, Partial, PartsReader};
 use muster_transport::tasks::BoxFuture;
-use quinn::SendStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::carrier::Sink;
 use super::fetch::{CONNECTION_TIMEOUT, ReceiveError};
 use super::serve::RequestError;
 use super::store_handle::{HostLookup, StoreHandle, blocking};
@@ -241,7 +241,7 @@ pub(super) async fn send(
     groups: &[Groups],
     store: &StoreHandle,
     link: &Link,
-    sending: &mut SendStream,
+    sending: &mut impl Sink,
 ) -> Result<(), RequestError> {
     let ranges: Vec<Range<u64>> = groups.iter().map(range).collect();
     let (mut reader, mut growth) = loop {

@@ -15,6 +15,7 @@ use muster_transport::endpoint::CloseReason;
 use quinn::{RecvStream, SendStream};
 use tokio::time::sleep;
 
+use super::carrier::{Direction, Source as _, Streams};
 use super::fetch::{ReceiveError, receive};
 use super::parts::{self, POLL_INTERVAL};
 use super::push::Pushes;
@@ -22,7 +23,7 @@ use super::ranges::{RangeReader, begin_range};
 use super::store_handle::{FileReader, OutgoingFile, StoreHandle, StoreResult};
 use super::stream::{self, RefusalReason, TransferError};
 use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, PACK_FILES, SMALL_BYTES};
-use muster_transport::endpoint::{Link, RateLimiter, SendCredit};
+use muster_transport::endpoint::{Link, RateLimiter, SendCredit, on_transfer_thread};
 use muster_transport::tasks::{BoxFuture, Tasks};
 
 /// Answers the requests of a peer on its bulk connection until that ends.
@@ -45,7 +46,7 @@ pub fn serve(
             number: NEXT_SENDER.fetch_add(1, Ordering::Relaxed),
             was_refused: AtomicBool::new(false),
         });
-        while let Ok((sending, receiving)) = link.accept().await {
+        while let Ok(accepted) = link.accept().await {
             let handler = RequestHandler {
                 sender: Arc::clone(&sender),
                 link: link.clone(),
@@ -53,9 +54,7 @@ pub fn serve(
                 store: store.clone(),
                 pushes: pushes.clone(),
             };
-            streams.spawn("bulk stream", async move {
-                handler.handle(sending, receiving).await;
-            });
+            streams.spawn("bulk stream", handler.handle(Streams::quic(accepted)));
         }
         if link.peer().role.may_submit() {
             let has_closed = matches!(link.closed().await, CloseReason::Closed(_));
@@ -112,33 +111,48 @@ struct RequestHandler {
 }
 
 impl RequestHandler {
-    /// Handles one request. A peer that violates the protocol costs one line of log and its stream.
-    async fn handle(&self, mut sending: SendStream, mut receiving: RecvStream) {
-        let role = self.link.peer().role;
-        let answered = match stream::read_request(&mut receiving).await {
-            Ok(request) => self.respond(request, &mut sending, &mut receiving).await,
+    /// Handles the request of one stream.
+    async fn handle(self, mut streams: Streams) {
+        let request = stream::read_request(&mut streams.receiving).await;
+        if !matches!(request, Ok(BulkRequest::OverTcp)) {
+            return self.answer(request, streams).await;
+        }
+        on_transfer_thread(Box::pin(async move {
+            if let Some(request) = streams.accept_tcp(&self.link).await {
+                self.answer(Ok(request), streams).await;
+            }
+        }))
+        .await;
+    }
+
+    /// Answers a request. A peer that violates the protocol costs one line of log and its stream.
+    async fn answer(&self, request: Result<BulkRequest, TransferError>, mut streams: Streams) {
+        let answered = match request {
+            Ok(request) => {
+                self.respond(request, &mut streams.sending, &mut streams.receiving)
+                    .await
+            }
             Err(error) => Err(error.into()),
         };
         match answered {
-            Ok(()) => {
-                // The peer may be gone, and will request again.
-                sending.finish().ok();
-            }
+            Ok(()) => streams.sending.finish(),
+            // This is no refusal, so the peer requests the rest again.
+            Err(RequestError::Peer(error)) if streams.fall_back_after(error) => {}
             Err(RequestError::Peer(error)) => {
                 if error == TransferError::Protocol {
-                    tracing::warn!(%role, "a peer violated the transfer protocol");
+                    tracing::warn!(role = %self.link.peer().role, "a peer violated the transfer protocol");
                 }
-                stream::refuse(&mut sending, &mut receiving, RefusalReason::Protocol);
+                streams.refuse(RefusalReason::Protocol);
             }
-            Err(RequestError::Local(why)) => stream::refuse(&mut sending, &mut receiving, why),
+            Err(RequestError::Local(why)) => streams.refuse(why),
         }
     }
 
     async fn respond(
         &self,
         request: BulkRequest,
-        sending: &mut SendStream,
-        receiving: &mut RecvStream,
+        sending: &mut Direction<SendStream>,
+        receiving: &mut Direction<RecvStream>,
     ) -> Result<(), RequestError> {
         let RequestHandler {
             sender,
@@ -152,7 +166,7 @@ impl RequestHandler {
             BulkRequest::Get(digests) => {
                 // Small contents take priority over others on the connection. This fails only for a stream that has
                 // ended.
-                sending.set_priority(1).ok();
+                sending.quic.set_priority(1).ok();
                 let credit = link.is_distant().then(|| link.window().send(PACK_BYTES));
                 self.answer_get(&digests, sending).await?;
                 finish_answer(sending, credit).await;
@@ -160,7 +174,7 @@ impl RequestHandler {
             }
             BulkRequest::Push => {
                 let pushes = pushes.as_ref().ok_or(TransferError::Protocol)?;
-                Ok(pushes.receive(receiving, link).await?)
+                Ok(pushes.receive(&mut receiving.quic, link).await?)
             }
             BulkRequest::Parts { digest, groups } => {
                 self.answer_parts(digest, &groups, sending, receiving).await
@@ -201,6 +215,7 @@ impl RequestHandler {
                 Ok(stream::write(sending, &[1]).await?)
             }
             BulkRequest::SitePeers { .. }
+            | BulkRequest::OverTcp
             | BulkRequest::Put(_)
             | BulkRequest::Offer(_)
             | BulkRequest::SourceUrl(_)
@@ -213,19 +228,22 @@ impl RequestHandler {
         &self,
         digest: Digest,
         groups: &[Groups],
-        sending: &mut SendStream,
-        receiving: &mut RecvStream,
+        sending: &mut Direction<SendStream>,
+        receiving: &mut Direction<RecvStream>,
     ) -> Result<(), RequestError> {
         let bytes = groups
             .iter()
             .map(|it| u64::from(it.count) * GROUP_BYTES)
             .sum();
-        let _credit = self.link.window().send(bytes);
+        let _credit = sending
+            .tcp
+            .is_none()
+            .then(|| self.link.window().send(bytes));
         let mut sent = parts::send(digest, groups, &self.store, &self.link, sending).await;
         if sent.is_ok() {
-            sending.finish().ok();
+            sending.finish();
             // The parts may be on a slow path for long, so only the connection's timeout applies.
-            let answer = stream::read_arrived(receiving, 1, &mut Vec::new()).await;
+            let answer = receiving.read_arrived(1, &mut Vec::new()).await;
             sent = answer.map(drop).map_err(Into::into);
         }
         if let Err(RequestError::Peer(TransferError::Refused(RefusalReason::WrongContents))) = sent
@@ -240,7 +258,7 @@ impl RequestHandler {
         digest: Digest,
         offset: u64,
         bytes: u64,
-        sending: &mut SendStream,
+        sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
         let credit = self.link.window().send(bytes);
         let Some(OutgoingFile::Large(mut file)) = read(&self.store, vec![digest], self.link.peer())
@@ -249,7 +267,7 @@ impl RequestHandler {
         else {
             return Ok(stream::write(sending, &ABSENT.to_le_bytes()).await?);
         };
-        begin_range(sending, file.remaining(), offset).await?;
+        begin_range(&mut sending.quic, file.remaining(), offset).await?;
         file.limit_to(offset, bytes)
             .map_err(|_| RequestError::Local(RefusalReason::Disk))?;
         send_large(file, &self.link, sending).await?;
@@ -272,7 +290,7 @@ impl RequestHandler {
     async fn answer_have(
         &self,
         digests: Vec<Digest>,
-        sending: &mut SendStream,
+        sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
         if self.link.peer().role.may_submit() {
             self.store.report_announced(&digests, self.sender.number);
@@ -287,7 +305,7 @@ impl RequestHandler {
     async fn answer_get(
         &self,
         digests: &[Digest],
-        sending: &mut SendStream,
+        sending: &mut Direction<SendStream>,
     ) -> Result<(), RequestError> {
         let Some(pushes) = &self.pushes else {
             return send_files(digests, &self.store, &self.link, sending).await;
@@ -296,7 +314,7 @@ impl RequestHandler {
         let numbers = pushes.note_transfers(digests);
         if numbers.iter().all(Option::is_some) {
             // The numbers are a few bytes, and the peer uses the first pushes when it has them.
-            sending.set_priority(3).ok();
+            sending.quic.set_priority(3).ok();
         }
         for (at, number) in numbers.into_iter().enumerate() {
             if let Some(number) = number {
@@ -328,7 +346,7 @@ async fn send_files(
     digests: &[Digest],
     store: &StoreHandle,
     link: &Link,
-    sending: &mut SendStream,
+    sending: &mut Direction<SendStream>,
 ) -> Result<(), RequestError> {
     let mut left = digests;
     while !left.is_empty() {
@@ -340,7 +358,7 @@ async fn send_files(
                 OutgoingFile::Absent(_) => stream::write(sending, &ABSENT.to_le_bytes()).await?,
                 OutgoingFile::Small(contents) => {
                     stream::write(sending, &(contents.len() as u64).to_le_bytes()).await?;
-                    stream::write_paced(sending, &contents, link.rate_limiter()).await?;
+                    stream::write_owned(sending, contents, link.rate_limiter()).await?;
                 }
                 OutgoingFile::Large(file) => {
                     stream::write(sending, &file.remaining().to_le_bytes()).await?;
@@ -355,7 +373,7 @@ async fn send_files(
 async fn send_large(
     mut file: FileReader,
     link: &Link,
-    sending: &mut SendStream,
+    sending: &mut Direction<SendStream>,
 ) -> Result<(), RequestError> {
     while file.remaining() > 0 {
         let chunk = file.read(CHUNK_BYTES).await;
@@ -366,9 +384,10 @@ async fn send_large(
 }
 
 /// Ends an answer, and keeps its credit until the peer has all of it.
-async fn finish_answer(sending: &mut SendStream, credit: Option<SendCredit>) {
-    if sending.finish().is_ok() && credit.is_some() {
-        sending.stopped().await.ok();
+async fn finish_answer(sending: &mut Direction<SendStream>, credit: Option<SendCredit>) {
+    sending.finish();
+    if credit.is_some() {
+        sending.quic.stopped().await.ok();
     }
 }
 
@@ -402,7 +421,7 @@ async fn receive_files(
     digests: Vec<Digest>,
     store: &StoreHandle,
     sender: &Sender,
-    receiving: &mut RecvStream,
+    receiving: &mut Direction<RecvStream>,
 ) -> Result<(), RequestError> {
     let mut pack = Vec::new();
     let mut gathered = 0;

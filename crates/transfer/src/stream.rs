@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use muster_proto::wire::bulk::{BulkRequest, REQUEST_BYTES_MAX};
-use quinn::{ReadError, ReadExactError, RecvStream, SendStream, VarInt, WriteError};
-use tokio::io::AsyncReadExt as _;
+use quinn::{RecvStream, SendStream, VarInt};
 use tokio::time::timeout;
 
 use super::STALL_TIMEOUT;
+use super::carrier::{Sink, Source};
 use muster_transport::endpoint::RateLimiter;
 
 /// The reason why a transfer failed.
@@ -43,8 +43,9 @@ pub enum RefusalReason {
     Disk = 3,
 }
 
-impl RefusalReason {
-    fn from_code(code: VarInt) -> Option<RefusalReason> {
+impl TransferError {
+    /// Returns the error for the code with which the peer has reset or stopped a stream.
+    pub(crate) fn of_code(code: VarInt) -> TransferError {
         let code = code.into_inner();
         [
             RefusalReason::Protocol,
@@ -53,6 +54,7 @@ impl RefusalReason {
         ]
         .into_iter()
         .find(|refused| *refused as u64 == code)
+        .map_or(TransferError::ConnectionLost, TransferError::Refused)
     }
 }
 
@@ -65,14 +67,14 @@ pub fn refuse(sending: &mut SendStream, receiving: &mut RecvStream, why: Refusal
 }
 
 /// Reads the request that opens a stream.
-pub async fn read_request(stream: &mut RecvStream) -> Result<BulkRequest, TransferError> {
+pub async fn read_request(stream: &mut impl Source) -> Result<BulkRequest, TransferError> {
     let bytes = read_framed(stream, REQUEST_BYTES_MAX).await?;
     BulkRequest::decode(&bytes).ok_or(TransferError::Protocol)
 }
 
 /// Reads bytes that follow their length, which is `bytes_max` at most.
 pub async fn read_framed(
-    stream: &mut RecvStream,
+    stream: &mut impl Source,
     bytes_max: usize,
 ) -> Result<Vec<u8>, TransferError> {
     let mut length = [0; 4];
@@ -81,13 +83,11 @@ pub async fn read_framed(
     if length > bytes_max {
         return Err(TransferError::Protocol);
     }
-    let mut bytes = vec![0; length];
-    read_exact(stream, &mut bytes).await?;
-    Ok(bytes)
+    read_small(stream, length as u64, &RateLimiter::default()).await
 }
 
 /// Reads a length.
-pub async fn read_length(stream: &mut RecvStream) -> Result<u64, TransferError> {
+pub async fn read_length(stream: &mut impl Source) -> Result<u64, TransferError> {
     let mut bytes = [0; 8];
     read_exact(stream, &mut bytes).await?;
     Ok(u64::from_le_bytes(bytes))
@@ -95,7 +95,7 @@ pub async fn read_length(stream: &mut RecvStream) -> Result<u64, TransferError> 
 
 /// Reads contents into memory. The caller limits `bytes`.
 pub async fn read_small(
-    stream: &mut RecvStream,
+    stream: &mut impl Source,
     bytes: u64,
     rate_limiter: &RateLimiter,
 ) -> Result<Vec<u8>, TransferError> {
@@ -113,7 +113,7 @@ pub async fn read_small(
 
 /// Appends the next bytes of the stream to `contents`: at least one, and `most` at most.
 pub async fn read_some(
-    stream: &mut RecvStream,
+    stream: &mut impl Source,
     most: u64,
     contents: &mut Vec<u8>,
 ) -> Result<(), TransferError> {
@@ -134,96 +134,39 @@ pub enum ReadStatus {
 
 /// Appends the next bytes of the stream to `contents`, `most` at most, unless the stream has ended.
 pub async fn read_more(
-    stream: &mut RecvStream,
+    stream: &mut impl Source,
     most: u64,
     contents: &mut Vec<u8>,
 ) -> Result<ReadStatus, TransferError> {
-    with_timeout(STALL_TIMEOUT, read_arrived(stream, most, contents)).await?
-}
-
-/// Does the same without a timeout. All packets that have arrived are taken at once; cancel safe.
-pub async fn read_arrived(
-    stream: &mut RecvStream,
-    most: u64,
-    contents: &mut Vec<u8>,
-) -> Result<ReadStatus, TransferError> {
-    match stream.take(most).read_buf(contents).await {
-        Ok(0) => Ok(ReadStatus::Finished),
-        Ok(_) => Ok(ReadStatus::Data),
-        Err(error) => Err(error
-            .downcast()
-            .map_or(TransferError::ConnectionLost, convert_read_error)),
-    }
+    with_timeout(STALL_TIMEOUT, stream.read_arrived(most, contents)).await?
 }
 
 /// Fills `bytes`.
-pub async fn read_exact(stream: &mut RecvStream, bytes: &mut [u8]) -> Result<(), TransferError> {
-    match with_timeout(STALL_TIMEOUT, stream.read_exact(bytes)).await? {
-        Ok(()) => Ok(()),
-        Err(ReadExactError::FinishedEarly(_)) => Err(TransferError::ConnectionLost),
-        Err(ReadExactError::ReadError(error)) => Err(convert_read_error(error)),
-    }
+pub async fn read_exact(stream: &mut impl Source, bytes: &mut [u8]) -> Result<(), TransferError> {
+    bytes.copy_from_slice(&read_small(stream, bytes.len() as u64, &RateLimiter::default()).await?);
+    Ok(())
 }
 
 /// Writes contents without copying them. Each chunk must be accepted within the timeout.
 pub async fn write_owned(
-    stream: &mut SendStream,
+    stream: &mut impl Sink,
     bytes: Vec<u8>,
     rate_limiter: &RateLimiter,
 ) -> Result<(), TransferError> {
     let mut left = Bytes::from(bytes);
     while !left.is_empty() {
-        let mut chunk = [left.split_to(rate_limiter.chunk_bytes(left.len()))];
-        rate_limiter.wait_to_send(chunk[0].len()).await;
-        while !chunk[0].is_empty() {
-            let written = with_timeout(STALL_TIMEOUT, stream.write_chunks(&mut chunk)).await?;
-            written.map_err(convert_write_error)?;
-        }
-    }
-    Ok(())
-}
-
-/// Writes contents at the rate of their link.
-pub async fn write_paced(
-    stream: &mut SendStream,
-    bytes: &[u8],
-    rate_limiter: &RateLimiter,
-) -> Result<(), TransferError> {
-    for chunk in bytes.chunks(rate_limiter.chunk_bytes(super::CHUNK_BYTES)) {
+        let mut chunk = left.split_to(rate_limiter.chunk_bytes(left.len()));
         rate_limiter.wait_to_send(chunk.len()).await;
-        write(stream, chunk).await?;
-    }
-    Ok(())
-}
-
-/// Writes `bytes` in chunks small enough to be accepted within the timeout.
-pub async fn write(stream: &mut SendStream, bytes: &[u8]) -> Result<(), TransferError> {
-    for chunk in bytes.chunks(super::CHUNK_BYTES) {
-        let written = with_timeout(STALL_TIMEOUT, stream.write_all(chunk)).await?;
-        written.map_err(convert_write_error)?;
-    }
-    Ok(())
-}
-
-fn convert_write_error(error: WriteError) -> TransferError {
-    match error {
-        WriteError::Stopped(code) => RefusalReason::from_code(code)
-            .map_or(TransferError::ConnectionLost, TransferError::Refused),
-        WriteError::ConnectionLost(_) | WriteError::ClosedStream | WriteError::ZeroRttRejected => {
-            TransferError::ConnectionLost
+        while !chunk.is_empty() {
+            with_timeout(STALL_TIMEOUT, stream.write_some(&mut chunk)).await??;
         }
     }
+    Ok(())
 }
 
-fn convert_read_error(error: ReadError) -> TransferError {
-    match error {
-        ReadError::Reset(code) => RefusalReason::from_code(code)
-            .map_or(TransferError::ConnectionLost, TransferError::Refused),
-        ReadError::ConnectionLost(_)
-        | ReadError::ClosedStream
-        | ReadError::IllegalOrderedRead
-        | ReadError::ZeroRttRejected => TransferError::ConnectionLost,
-    }
+/// Writes a copy of `bytes`, without a rate limit.
+pub async fn write(stream: &mut impl Sink, bytes: &[u8]) -> Result<(), TransferError> {
+    write_owned(stream, bytes.to_vec(), &RateLimiter::default()).await
 }
 
 /// Waits for `work`, for `limit` at most.
@@ -240,6 +183,6 @@ pub async fn with_timeout<T>(
 }
 
 /// Memory that is allocated because of a length that a peer has sent.
-const PREALLOCATED_BYTES_MAX: u64 = 64 << 10;
+const PREALLOCATED_BYTES_MAX: u64 = super::CHUNK_BYTES as u64;
 /// The priority of requests. They are short, and must not wait for contents that go the same way.
 pub(crate) const REQUEST_PRIORITY: i32 = 1;

@@ -5,6 +5,7 @@
 //! [`CloseCode`] and costs one line of log. A pair has two kinds of connection, distinguished by their ALPN names:
 //! *control*, one stream of frames opened by the dialer, and *bulk*, one stream per transfer, opened by either side.
 //! They share nothing, so a broken transfer does not affect frames. Where UDP is blocked, packets go through TCP.
+//! Large files may use a [`TcpTransfer`] beside the bulk connection.
 //!
 //! Frames, versions and permissions of roles are checked by the user of a [`Link`].
 
@@ -30,6 +31,7 @@ mod listen;
 mod proxy;
 mod rate_limiter;
 mod stateless_reset;
+mod tcp_streams;
 pub mod tls;
 mod transfer_threads;
 pub mod trust_exchange;
@@ -46,7 +48,8 @@ pub use listen::{Listener, listen};
 pub use proxy::{Proxy, ProxyError, remember_host_name, set_ssh_tunnel_file};
 pub use rate_limiter::LinkRate;
 pub use rate_limiter::RateLimiter;
-pub use transfer_threads::transfer_threads;
+pub use tcp_streams::TcpTransfer;
+pub use transfer_threads::{next_runtime, on_transfer_thread, transfer_threads};
 pub use tuning::{FAST_BYTES_PER_S, SIMULATED_HOST};
 pub(crate) use unanswered_tries::TCP_DELAY;
 pub use window::{PathWindow, ReceiveCredit, SendCredit};
@@ -76,7 +79,7 @@ impl LinkKind {
     fn alpn(self) -> Vec<Vec<u8>> {
         let names: &[&[u8]] = match self {
             LinkKind::Control => &[b"muster/1"],
-            LinkKind::Bulk => &[BULK_ALPN, b"muster-bulk/2"],
+            LinkKind::Bulk => &[BULK_ALPN, RANGES_ALPN, b"muster-bulk/2"],
             LinkKind::Certificates => &[CERTIFICATES_ALPN],
             LinkKind::Copies => &[b"muster-copies/1"],
         };
@@ -85,8 +88,10 @@ impl LinkKind {
 }
 
 const CERTIFICATES_ALPN: &[u8] = b"muster-certificates/1";
-/// The name of bulk connections since wire version 10, which adds ranges and parallel connections.
-const BULK_ALPN: &[u8] = b"muster-bulk/3";
+/// The name of bulk connections since wire version 11, which adds TCP streams.
+const BULK_ALPN: &[u8] = b"muster-bulk/4";
+/// Their name in wire version 10, which adds ranges and parallel connections.
+const RANGES_ALPN: &[u8] = b"muster-bulk/3";
 
 /// The reason why an endpoint cannot be created, independent of any peer.
 #[derive(Debug, thiserror::Error)]

@@ -1,10 +1,16 @@
 //! Settings of the C library's allocator.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// Whether the settings are Muster's. A library must not change the allocator of its host program.
+static IS_TUNED: AtomicBool = AtomicBool::new(false);
+
 /// Makes the allocator return every large buffer to the system as soon as it is freed.
 ///
 /// By itself it keeps buffers of sizes that were freed before. A connection's socket has buffers of 13 MB that are hardly used,
 /// so a process that dials a parent that is away would come to hold some 30 MB.
 pub fn return_large_buffers() {
+    IS_TUNED.store(true, Relaxed);
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     set_threshold(libc::M_MMAP_THRESHOLD, 256 << 10);
 }
@@ -14,7 +20,7 @@ pub fn return_large_buffers() {
 /// The process then holds some megabytes more, so only one with fast transfers does this.
 pub(crate) fn keep_chunks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    {
+    if IS_TUNED.load(Relaxed) {
         set_threshold(libc::M_MMAP_THRESHOLD, 1 << 20);
         set_threshold(libc::M_TRIM_THRESHOLD, 16 << 20);
     }

@@ -103,6 +103,13 @@ async fn sent_after_a_death(bytes: &[u8]) -> u64 {
 /// X5: corrupt contents are detected by the receiver, removed by the sender, and reported to its state machine.
 #[tokio::test]
 async fn corrupt_contents_are_found_removed_and_reported() {
+    // The first length uses QUIC, and the second one TCP.
+    for large in [3 << 20, 5 << 20] {
+        check_corrupt_contents(large).await;
+    }
+}
+
+async fn check_corrupt_contents(large: usize) {
     let world = World::new();
     let mut master = world.master();
     let mut worker = world.worker("w", &master);
@@ -112,12 +119,12 @@ async fn corrupt_contents_are_found_removed_and_reported() {
     for _ in 0..2 {
         master.hears_up().await;
     }
-    let (fresh, served) = (pattern(3, 3 << 20), pattern(4, 3 << 20));
+    let (fresh, served) = (pattern(3, large), pattern(4, large));
     let small = pattern(5, 900);
     let (fresh, served) = (hold(&master.store, &fresh), hold(&master.store, &served));
     let small = hold(&master.store, &small);
 
-    ask(&other, other_to_master, served, 3 << 20).await;
+    ask(&other, other_to_master, served, large).await;
     ends(&mut other, served, FetchResult::Stored).await;
     // An interrupted writer or a full disk leaves a store like this.
     let name = fresh.to_string();
@@ -127,8 +134,8 @@ async fn corrupt_contents_are_found_removed_and_reported() {
         flip(&master.store.path(digest), 600);
     }
     for (digest, length, how) in [
-        (fresh, 3 << 20, FetchResult::Absent),
-        (served, 3 << 20, FetchResult::Failed),
+        (fresh, large, FetchResult::Absent),
+        (served, large, FetchResult::Failed),
         (small, 900, FetchResult::Absent),
     ] {
         ask(&worker, to_master, digest, length).await;
@@ -227,7 +234,7 @@ fn behind(world: &World, name: &str, proxy: &UdpProxy) -> Node {
     world.node(Role::Worker, name, plan)
 }
 
-async fn ask(node: &Node, link: LinkId, digest: Digest, length: usize) {
+pub async fn ask(node: &Node, link: LinkId, digest: Digest, length: usize) {
     let bytes = length as u64;
     let fetch = Output::Fetch {
         link,
@@ -249,7 +256,7 @@ async fn end(node: &mut Node, wanted: Digest) -> FetchResult {
     }
 }
 
-async fn ends(node: &mut Node, wanted: Digest, how: FetchResult) {
+pub async fn ends(node: &mut Node, wanted: Digest, how: FetchResult) {
     assert_eq!(end(node, wanted).await, how);
 }
 

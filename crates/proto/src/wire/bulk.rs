@@ -99,6 +99,8 @@ pub enum BulkRequest {
     },
     /// Offers large contents, which the receiver requests as ranges. Since version 10.
     Offer(FileRef),
+    /// Both sides connect a TCP stream. The next request follows, and its contents use that stream.
+    OverTcp,
 }
 
 /// A worker that has some contents or is about to, as its parent sees it.
@@ -167,6 +169,7 @@ impl BulkRequest {
             | BulkRequest::SourceUrl(_)
             | BulkRequest::PutSourceUrl(..)
             | BulkRequest::Range { .. }
+            | BulkRequest::OverTcp
             | BulkRequest::Push => true,
             BulkRequest::Offer(file) => file.bytes <= FILE_BYTES_MAX,
         };

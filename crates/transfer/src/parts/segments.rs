@@ -1,7 +1,8 @@
 //! Requests the missing parts of contents in segments, a stream for each.
 //!
-//! Segments are requested in order, as many as the window of a connection has room for. Each runs
-//! on the thread of its connection, and hands its bytes to other threads that verify and write them.
+//! Segments are requested in order. Over TCP they are long, and there is one for each transfer thread.
+//! Over QUIC there are as many as the window of a connection has room for. Each segment hands its
+//! bytes to other threads that verify and write them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -14,14 +15,14 @@ use muster_proto::machine::FetchResult;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest, GROUP_BYTES};
 use muster_store::ContentError;
 use muster_store::content::{VerifiedWriter, WriteProgress};
-use muster_transport::endpoint::{Link, ReceiveCredit, transfer_threads};
+use muster_transport::endpoint::{Link, ReceiveCredit, next_runtime, transfer_threads};
 use muster_transport::tasks::Tasks;
-use quinn::RecvStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::{IncomingParts, PARTS_CHUNK_BYTES, groups, log_disk_error};
 use crate::SEGMENT_BYTES;
+use crate::carrier::{Source, Streams};
 use crate::fetch::ReceiveError;
 use crate::store_handle::{StoreHandle, blocking};
 use crate::stream::{self, ReadStatus, RefusalReason, TransferError};
@@ -38,18 +39,62 @@ pub(super) async fn fetch_all(
         writers: Semaphore::new(transfer_threads()),
         is_first: AtomicBool::new(true),
     });
-    let mut missing = VecDeque::from(incoming.partial.missing());
+    let missing = incoming.partial.missing();
+    let groups: u64 = missing.iter().map(|range| range.end - range.start).sum();
+    if link.prefers_tcp(groups * GROUP_BYTES) {
+        match fetch_segments(link, &target, StreamKind::Tcp).await? {
+            SegmentEnd::Received => return Ok(FetchResult::Stored),
+            SegmentEnd::Absent => return Ok(FetchResult::Absent),
+            SegmentEnd::NoTcp => {}
+        }
+    }
+    Ok(
+        match fetch_segments(link, &target, StreamKind::Quic).await? {
+            SegmentEnd::Received => FetchResult::Stored,
+            SegmentEnd::Absent | SegmentEnd::NoTcp => FetchResult::Absent,
+        },
+    )
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StreamKind {
+    Quic,
+    Tcp,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SegmentEnd {
+    Received,
+    /// The peer does not have the contents.
+    Absent,
+    /// No TCP stream could be connected.
+    NoTcp,
+}
+
+/// Fetches the missing parts over streams of one kind, until a segment is not received.
+async fn fetch_segments(
+    link: &Link,
+    target: &Arc<Destination>,
+    kind: StreamKind,
+) -> Result<SegmentEnd, ReceiveError> {
+    let mut missing = VecDeque::from(target.incoming.partial.missing());
     let (sender, mut ended) = mpsc::channel(1);
-    let (mut tasks, mut open, mut result) = (Tasks::new(), 0, Ok(FetchResult::Stored));
+    let (mut tasks, mut open, mut result) = (Tasks::new(), 0, Ok(SegmentEnd::Received));
     loop {
         while !missing.is_empty()
-            && let Some(link) = choose_link(link, open)
+            && let Some(link) = choose_link(link, kind, open)
         {
-            let (runtime, sender) = (link.runtime(), sender.clone());
-            let segment = Segment::take(&mut missing, link, &target);
+            let runtime = match kind {
+                StreamKind::Quic => link.runtime(),
+                StreamKind::Tcp => next_runtime(),
+            };
+            let (segment, sender) = (
+                Segment::take(&mut missing, link, kind, target),
+                sender.clone(),
+            );
             open += 1;
             tasks.spawn_on(&runtime, "segment", async move {
-                sender.send(segment.fetch().await).await.ok();
+                sender.send(segment.fetch(kind).await).await.ok();
             });
         }
         if open == 0 {
@@ -57,7 +102,7 @@ pub(super) async fn fetch_all(
         }
         if let Ok(Some(end)) = timeout(REFILL_INTERVAL, ended.recv()).await {
             open -= 1;
-            if end != Ok(FetchResult::Stored) {
+            if end != Ok(SegmentEnd::Received) {
                 missing.clear();
                 result = result.and(end);
             }
@@ -66,7 +111,10 @@ pub(super) async fn fetch_all(
 }
 
 /// Returns the connection for the next segment of a file that has `open` ones, if one has room.
-fn choose_link(link: &Link, open: usize) -> Option<Link> {
+fn choose_link(link: &Link, kind: StreamKind, open: usize) -> Option<Link> {
+    if kind == StreamKind::Tcp {
+        return (open < transfer_threads()).then(|| link.clone());
+    }
     let parallel = link
         .parallel_links()
         .into_iter()
@@ -89,14 +137,25 @@ struct Destination {
 struct Segment {
     groups: Vec<Range<u64>>,
     link: Link,
-    credit: ReceiveCredit,
+    /// Its share of the QUIC connection's window.
+    credit: Option<ReceiveCredit>,
     target: Arc<Destination>,
 }
 
 impl Segment {
-    fn take(missing: &mut VecDeque<Range<u64>>, link: Link, target: &Arc<Destination>) -> Segment {
-        // A near stream does not wait for its window, and fewer requests cost less.
-        let most = SEGMENT_BYTES / GROUP_BYTES * if link.is_distant() { 1 } else { 2 };
+    fn take(
+        missing: &mut VecDeque<Range<u64>>,
+        link: Link,
+        kind: StreamKind,
+        target: &Arc<Destination>,
+    ) -> Segment {
+        let bytes_max = match kind {
+            StreamKind::Tcp => TCP_SEGMENT_BYTES,
+            StreamKind::Quic if link.is_distant() => SEGMENT_BYTES,
+            // A near stream does not wait for its window, and fewer requests cost less.
+            StreamKind::Quic => 2 * SEGMENT_BYTES,
+        };
+        let most = bytes_max / GROUP_BYTES;
         let (mut groups, mut count) = (Vec::new(), 0);
         while count < most
             && groups.len() < PARTS_PER_REQUEST_MAX
@@ -109,7 +168,7 @@ impl Segment {
                 missing.push_front(end..range.end);
             }
         }
-        let credit = link.window().receive(count * GROUP_BYTES);
+        let credit = (kind == StreamKind::Quic).then(|| link.window().receive(count * GROUP_BYTES));
         Segment {
             groups,
             link,
@@ -118,57 +177,74 @@ impl Segment {
         }
     }
 
-    async fn fetch(mut self) -> Result<FetchResult, ReceiveError> {
+    async fn fetch(mut self, kind: StreamKind) -> Result<SegmentEnd, ReceiveError> {
         let tree = self.target.incoming.partial.tree();
         let request = BulkRequest::Parts {
             digest: tree.digest,
             groups: self.groups.iter().map(groups).collect(),
         };
-        let opened = self.link.open().await;
-        let (mut sending, mut receiving) = opened.map_err(|_| TransferError::ConnectionLost)?;
-        sending.set_priority(stream::REQUEST_PRIORITY).ok();
-        stream::write(&mut sending, &request.encode()).await?;
-        let received = match stream::read_length(&mut receiving).await? {
-            ABSENT => return Ok(FetchResult::Absent),
-            bytes if bytes == tree.bytes => self.receive(&mut receiving).await,
+        let opened = match kind {
+            StreamKind::Quic => Some(Streams::request(&self.link, &request).await?),
+            StreamKind::Tcp => Box::pin(Streams::request_over_tcp(&self.link, &request)).await,
+        };
+        let Some(mut streams) = opened else {
+            return Ok(SegmentEnd::NoTcp);
+        };
+        let received = self.receive(&mut streams.receiving).await;
+        match received {
+            Err(ReceiveError::WrongContents) => streams.refuse(RefusalReason::WrongContents),
+            Err(ReceiveError::Disk) => streams.refuse(RefusalReason::Disk),
+            Err(ReceiveError::Stream(error)) => drop(streams.fall_back_after(error)),
+            Ok(_) => {}
+        }
+        received
+    }
+
+    async fn receive(&mut self, stream: &mut impl Source) -> Result<SegmentEnd, ReceiveError> {
+        let tree = self.target.incoming.partial.tree();
+        match stream::read_length(stream).await? {
+            ABSENT => return Ok(SegmentEnd::Absent),
+            bytes if bytes == tree.bytes => {}
             bytes => {
                 // The peer's file was truncated or overwritten. It is told, and checks the file.
                 tracing::warn!(digest = %tree.digest, bytes, "the peer reports a different size for the file");
-                Err(ReceiveError::WrongContents)
+                return Err(ReceiveError::WrongContents);
             }
-        };
-        let mut refuse = |why| stream::refuse(&mut sending, &mut receiving, why);
-        match received {
-            Err(ReceiveError::WrongContents) => refuse(RefusalReason::WrongContents),
-            Err(ReceiveError::Disk) => refuse(RefusalReason::Disk),
-            Ok(()) | Err(ReceiveError::Stream(_)) => {}
         }
-        received.map(|()| FetchResult::Stored)
-    }
-
-    async fn receive(&mut self, stream: &mut RecvStream) -> Result<(), ReceiveError> {
         let mut writer = self.target.incoming.partial.writer(&self.groups);
+        let mut chunk = Vec::new();
+        let mut status = self.read_chunk(stream, &mut chunk).await;
         loop {
-            let mut chunk = Vec::new();
-            let status = self.read_chunk(stream, &mut chunk).await;
-            let bytes = chunk.len();
+            let (bytes, mut next) = (chunk.len(), Vec::new());
             self.link.rate_limiter().wait_after_receive(bytes).await;
             // Bytes that arrived before an interruption are valid.
-            let Some(unfinished) = self.target.write(writer, chunk).await? else {
-                return Ok(());
+            let write = self.target.write(writer, chunk);
+            // The next chunk is decrypted meanwhile. `Err` ends the segment, also after its last write.
+            let written = async { write.await.map_err(Err)?.ok_or(Ok(SegmentEnd::Received)) };
+            let read = async {
+                Ok(match status {
+                    Ok(ReadStatus::Data) => self.read_chunk(stream, &mut next).await,
+                    end => end,
+                })
             };
-            writer = unfinished;
-            self.credit.consume(bytes as u64);
+            let (unfinished, next_status) = match tokio::try_join!(written, read) {
+                Ok(both) => both,
+                Err(end) => return end,
+            };
+            if let Some(credit) = &mut self.credit {
+                credit.consume(bytes as u64);
+            }
             if status? == ReadStatus::Finished {
                 return Err(TransferError::ConnectionLost.into());
             }
+            (writer, chunk, status) = (unfinished, next, next_status);
         }
     }
 
     /// Reads a chunk: a small one that is soon written on a slow path, and a large one on a fast path.
     async fn read_chunk(
         &self,
-        stream: &mut RecvStream,
+        stream: &mut impl Source,
         chunk: &mut Vec<u8>,
     ) -> Result<ReadStatus, TransferError> {
         let mut status = loop {
@@ -184,7 +260,9 @@ impl Segment {
         chunk.reserve_exact(most);
         let fill = async {
             while status == ReadStatus::Data && chunk.len() < most {
-                status = stream::read_arrived(stream, (most - chunk.len()) as u64, chunk).await?;
+                status = stream
+                    .read_arrived((most - chunk.len()) as u64, chunk)
+                    .await?;
             }
             Ok(status)
         };
@@ -230,6 +308,8 @@ impl Destination {
     }
 }
 
+/// The length of a segment over TCP. Its handshake and slow start are then a small part of its time.
+const TCP_SEGMENT_BYTES: u64 = 256 << 20;
 /// Segments that a file may have open whatever other files take of the window.
 const SEGMENTS_MIN: usize = 2;
 /// The interval at which the window is looked at while no segment ends.

@@ -1,5 +1,6 @@
-//! Accepts connections by TCP, from networks that block UDP.
+//! Accepts connections by TCP: tunnels from networks that block UDP, and the streams of large files.
 
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use super::link::Carrier;
 use super::listen::{Arrived, HandshakeContext};
 use super::tuning::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
-use super::{EndpointError, log_refusal, stateless_reset, tls, tunnel};
+use super::{EndpointError, log_refusal, stateless_reset, tcp_streams, tls, tunnel};
 use crate::tasks::Tasks;
 
 /// Listens by TCP at the address that UDP has.
@@ -54,7 +55,7 @@ impl AcceptTunnels {
         stop: watch::Receiver<Option<CloseCode>>,
     ) -> Result<AcceptTunnels, EndpointError> {
         Ok(AcceptTunnels {
-            acceptor: tls::tunnel_server(&context.credentials)?,
+            acceptor: tls::acceptor(&context.credentials)?,
             config: stateless_reset::endpoint_config(&context.credentials),
             context,
             listener,
@@ -116,16 +117,24 @@ impl Tunnel {
     /// Accepts its link, and waits until that has ended.
     async fn serve(mut self, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let secured = async {
-            let mut stream = self.acceptor.accept(stream).await?;
+            let mut stream = self.acceptor.accept(tls::prepare_socket(stream)).await?;
+            if stream.get_ref().1.alpn_protocol() == Some(tcp_streams::ALPN) {
+                return tcp_streams::deliver(stream.into()).await.map(|()| None);
+            }
             stream.write_u8(tunnel::VERSION).await?;
             stream.flush().await?;
-            Ok::<_, std::io::Error>(stream)
+            Ok(Some(stream))
         };
         let secured = timeout(HANDSHAKE_TIMEOUT, secured).await;
         let stream = match secured {
-            Ok(Ok(stream)) => stream,
-            // Others look whether the port is open.
-            Ok(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => return,
+            Ok(Ok(Some(stream))) => stream,
+            Ok(Ok(None)) => return,
+            // The peer has only checked that the port is open, or has got an answer by UDP meanwhile.
+            Ok(Err(error))
+                if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) =>
+            {
+                return;
+            }
             Ok(Err(error)) => return log_refusal(self.remote.ip(), &error),
             Err(_) => return log_refusal(self.remote.ip(), &"the handshake took too long"),
         };

@@ -10,17 +10,16 @@ use muster_proto::certificates::life_cycle::Need;
 use muster_proto::wire::CloseCode;
 use quinn::{ClientConfig, ConnectError, ConnectionError, Endpoint};
 use rustls::CertificateError;
-use rustls::pki_types::ServerName;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::link::{Carrier, CloseReason, Link, OTHER_FEDERATION};
 use super::proxy::Proxy;
 use super::transfer_threads::next_runtime;
 use super::tuning::{self, HANDSHAKE_TIMEOUT, Route};
-use super::unanswered_tries::{KNOWN_TCP_DELAY, Reached, TCP_DELAY, tries_of};
+use super::unanswered_tries::{KNOWN_TCP_DELAY, Reached, TCP_DELAY, UDP_PROBE_TIME, tries_of};
 use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
@@ -119,7 +118,8 @@ pub fn dial_parallel(
 pub(crate) struct Patience {
     /// The time after which to give up if the peer has sent nothing.
     pub answer: Duration,
-    /// The time after which to try TCP as well. By default it is tried when UDP has failed several times.
+    /// The time after which to try TCP as well, if the address has answered by UDP before. By default
+    /// TCP is then tried only when UDP has failed several times.
     pub before_tcp: Option<Duration>,
 }
 
@@ -174,12 +174,7 @@ pub(super) async fn dial_once(
         expected,
         thread: None,
     };
-    // Workers share the foreman's home directory, but not its host.
-    let ssh_tunnel = if credentials.peer().role == Role::Worker {
-        None
-    } else {
-        Proxy::of_ssh_tunnel()
-    };
+    let ssh_tunnel = ssh_tunnel_of(credentials);
     let before_tcp = match ssh_tunnel {
         Some(_) => Some(KNOWN_TCP_DELAY),
         None => tries_of(credentials.peer())
@@ -192,11 +187,21 @@ pub(super) async fn dial_once(
             Some(delay) => sleep(delay).await,
             None => return Err(DialError::NoAnswer { address }),
         }
+        let (proxy, began) = (
+            ssh_tunnel.or_else(|| Proxy::for_peer(address)),
+            Instant::now(),
+        );
+        let tunnel = target.open_tunnel(proxy, patience.answer).await?;
+        // The peer may have started after the first UDP packets. Now that it runs, UDP gets another chance.
+        let probe = timeout(
+            UDP_PROBE_TIME + began.elapsed(),
+            Box::pin(answers_by_udp(address, credentials)),
+        );
+        if before_tcp != Some(KNOWN_TCP_DELAY) && probe.await == Ok(true) {
+            return Err(DialError::NoAnswer { address });
+        }
         target
-            .dial_tcp(
-                ssh_tunnel.or_else(|| Proxy::for_peer(address)),
-                patience.answer,
-            )
+            .connect(&tunnel, Carrier::Tcp, HANDSHAKE_TIMEOUT)
             .await
     };
     tokio::pin!(udp, tcp);
@@ -235,6 +240,32 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
     dialled.is_ok()
 }
 
+/// Returns the ssh tunnel of this account, if this process can use it.
+pub(super) fn ssh_tunnel_of(credentials: &Credentials) -> Option<Proxy> {
+    // Workers share the foreman's home directory, but not its host.
+    if credentials.peer().role == Role::Worker {
+        None
+    } else {
+        Proxy::of_ssh_tunnel()
+    }
+}
+
+/// Opens a TCP connection through the proxy, or directly if there is none or if it fails.
+pub(super) async fn connect_tcp(
+    address: SocketAddr,
+    proxy: Option<Proxy>,
+    limit: Duration,
+) -> io::Result<TcpStream> {
+    let direct = async { timeout(limit, TcpStream::connect(address)).await? };
+    let Some(proxy) = proxy else {
+        return direct.await;
+    };
+    match proxy.connect(address).await {
+        Ok(socket) => Ok(socket),
+        Err(why) => direct.await.inspect_err(|_| why.log_once(address)),
+    }
+}
+
 /// Whom to dial.
 struct Target<'a> {
     address: SocketAddr,
@@ -263,29 +294,17 @@ impl Target<'_> {
         self.connect(&endpoint, Carrier::Udp, answer_timeout).await
     }
 
-    async fn dial_tcp(
+    async fn open_tunnel(
         &self,
         proxy: Option<Proxy>,
         answer_timeout: Duration,
-    ) -> Result<Link, DialError> {
+    ) -> Result<Endpoint, DialError> {
         let address = self.address;
         let no_answer = || DialError::NoAnswer { address };
-        let proxied = match proxy {
-            Some(proxy) => proxy.connect(address).await.map_err(Some),
-            None => Err(None),
-        };
-        let stream = match proxied {
-            Ok(stream) => stream,
-            Err(why) => {
-                let connected = timeout(answer_timeout, TcpStream::connect(address)).await;
-                if let Some(why) = why.filter(|_| !matches!(connected, Ok(Ok(_)))) {
-                    why.log_once(address);
-                }
-                connected.ok().and_then(Result::ok).ok_or_else(no_answer)?
-            }
-        };
-        let name = ServerName::try_from(SERVER_NAME).expect("it is a host's name");
-        let secured = tls::tunnel_client(self.credentials, self.kind)?.connect(name, stream);
+        let socket = connect_tcp(address, proxy, answer_timeout)
+            .await
+            .map_err(|_| no_answer())?;
+        let secured = tls::connect(self.credentials, self.kind, tunnel::ALPN, socket)?;
         let secured = async {
             let mut stream = secured.await?;
             // The first byte comes when the peer has accepted this process.
@@ -304,8 +323,7 @@ impl Target<'_> {
             None,
         )
         .map_err(|source| EndpointError::Socket { address, source })?;
-        self.connect(&endpoint, Carrier::Tcp, HANDSHAKE_TIMEOUT)
-            .await
+        Ok(endpoint)
     }
 
     /// The reason for which a tunnel could not be made.
@@ -388,7 +406,13 @@ impl Target<'_> {
             trusted: Arc::clone(credentials.trusted()),
         };
         match policy.admit(&connection) {
-            Ok(admitted) => Ok(Link::new(connection, admitted, carrier, thread.cloned())),
+            Ok(admitted) => Ok(Link::new(
+                connection,
+                admitted,
+                carrier,
+                thread.cloned(),
+                Some(credentials.clone()),
+            )),
             Err(rejection) => Err(DialError::Denied { address, rejection }),
         }
     }

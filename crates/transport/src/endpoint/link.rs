@@ -1,6 +1,7 @@
 //! A connection to an accepted peer, and the reasons for which connections end.
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +11,10 @@ use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 
-use super::{Admitted, BULK_ALPN, LinkKind, LinkRate, PathWindow, RateLimiter, alpn_of, tuning};
+use super::tcp_streams::TcpPath;
+use super::{
+    Admitted, BULK_ALPN, LinkKind, LinkRate, PathWindow, RANGES_ALPN, RateLimiter, alpn_of, tuning,
+};
 use crate::identity::{Credentials, TrustedKeys};
 
 /// A connection to a peer whose certificate and role have been checked.
@@ -18,13 +22,14 @@ use crate::identity::{Credentials, TrustedKeys};
 /// Clones share the connection. It closes when the last clone and the last of its streams are dropped.
 #[derive(Clone, Debug)]
 pub struct Link {
-    connection: Connection,
+    pub(super) connection: Connection,
+    pub(super) tcp: Arc<TcpPath>,
     peer: Peer,
     kind: LinkKind,
     carrier: Carrier,
     rate_limiter: Arc<RateLimiter>,
     /// The digests of the peer's keys.
-    keys: Arc<[Digest]>,
+    pub(super) keys: Arc<[Digest]>,
     /// The certificate that it has shown.
     certificate: Arc<CertificateDer<'static>>,
     trusted: Arc<TrustedKeys>,
@@ -66,8 +71,10 @@ impl Link {
         admitted: Admitted,
         carrier: Carrier,
         thread: Option<Handle>,
+        dialer: Option<Credentials>,
     ) -> Link {
         Link {
+            tcp: Arc::new(TcpPath::new(dialer)),
             window: Arc::new(PathWindow::new(connection.clone())),
             thread,
             parallel: Arc::default(),
@@ -160,7 +167,7 @@ impl Link {
 
     /// Whether the peer of a bulk connection knows ranges and parallel connections.
     pub fn has_current_bulk_protocol(&self) -> bool {
-        alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN)
+        alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN || name == RANGES_ALPN)
     }
 
     /// Whether it is a parallel connection.
@@ -206,8 +213,8 @@ impl Link {
     fn own_statistics(&self) -> LinkStatistics {
         let stats = self.connection.stats();
         LinkStatistics {
-            sent_bytes: stats.udp_tx.bytes,
-            received_bytes: stats.udp_rx.bytes,
+            sent_bytes: stats.udp_tx.bytes + self.tcp.sent_bytes.load(Relaxed),
+            received_bytes: stats.udp_rx.bytes + self.tcp.received_bytes.load(Relaxed),
             rtt: stats.path.rtt,
             sent_packets: stats.path.sent_packets,
             lost_packets: stats.path.lost_packets,
@@ -329,9 +336,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Traffic over a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkStatistics {
-    /// UDP payload sent, with QUIC's overhead and repetitions.
+    /// Bytes sent: UDP payload with QUIC's overhead and retransmissions, and the contents of TCP streams.
     pub sent_bytes: u64,
-    /// UDP payload received.
+    /// Bytes received, counted in the same way.
     pub received_bytes: u64,
     /// The smoothed round trip time.
     pub rtt: Duration,

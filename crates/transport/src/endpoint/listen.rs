@@ -255,7 +255,7 @@ impl HandshakeContext {
                 let limits = tuning::streams_from_dialer(admitted.kind);
                 connection.set_max_concurrent_bi_streams(limits.bidirectional);
                 connection.set_max_concurrent_uni_streams(limits.unidirectional);
-                let link = Link::new(connection, admitted, carrier, thread);
+                let link = Link::new(connection, admitted, carrier, thread, None);
                 // Commands of the owner have a new key each, and workers are on other hosts.
                 let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
                 if let Some(key) = link

@@ -54,6 +54,13 @@ impl RateLimiter {
         }))
     }
 
+    /// Returns whether there is a limit, and it is less than `bytes_per_s`.
+    pub(super) fn is_below(&self, bytes_per_s: u64) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|directions| directions.rate.0.get() < bytes_per_s)
+    }
+
     /// Returns how many of `bytes` may be sent at once: so few that all transfers of a link get their turns.
     pub fn chunk_bytes(&self, bytes: usize) -> usize {
         self.0.as_ref().map_or(bytes, |directions| {

@@ -17,10 +17,12 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
     SignatureScheme, version,
 };
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio::io::BufReader;
+use tokio::net::TcpStream;
+use tokio_rustls::{Connect, TlsAcceptor, TlsConnector};
 
-use super::{CERTIFICATES_ALPN, EndpointError, LinkKind, tunnel};
-use crate::identity::{Credentials, TrustedKeys, is_applicant};
+use super::{CERTIFICATES_ALPN, EndpointError, LinkKind, tcp_streams, tunnel};
+use crate::identity::{Credentials, SERVER_NAME, TrustedKeys, is_applicant};
 
 /// Creates a QUIC server that requires client certificates of our authority.
 pub(super) fn server(credentials: &Credentials) -> Result<Arc<QuicServerConfig>, EndpointError> {
@@ -73,21 +75,34 @@ pub fn client_config(
     Ok(config)
 }
 
-/// The configuration of a tunnel's end that listens.
-pub(super) fn tunnel_server(credentials: &Credentials) -> Result<TlsAcceptor, EndpointError> {
+/// A TLS stream. Until it carries a large file, its read buffer has one byte, so reads bypass it.
+pub(super) type TlsOverTcp = tokio_rustls::TlsStream<BufReader<TcpStream>>;
+
+/// Returns the acceptor for the TCP port, which serves tunnels and the streams of large files.
+pub(super) fn acceptor(credentials: &Credentials) -> Result<TlsAcceptor, EndpointError> {
     let mut config = server_config(credentials)?;
-    config.alpn_protocols = vec![tunnel::ALPN.to_vec()];
+    config.alpn_protocols = vec![tunnel::ALPN.to_vec(), tcp_streams::ALPN.to_vec()];
     Ok(Arc::new(config).into())
 }
 
-/// The configuration of a tunnel's end that dials.
-pub(super) fn tunnel_client(
+/// Begins the handshake of a client on a TCP connection.
+pub(super) fn connect(
     credentials: &Credentials,
     kind: LinkKind,
-) -> Result<TlsConnector, EndpointError> {
+    alpn: &[u8],
+    socket: TcpStream,
+) -> Result<Connect<BufReader<TcpStream>>, EndpointError> {
     let mut config = client_config(credentials, kind)?;
-    config.alpn_protocols = vec![tunnel::ALPN.to_vec()];
-    Ok(Arc::new(config).into())
+    config.alpn_protocols = vec![alpn.to_vec()];
+    let name = ServerName::try_from(SERVER_NAME).expect("it is a host's name");
+    Ok(TlsConnector::from(Arc::new(config)).connect(name, prepare_socket(socket)))
+}
+
+/// Prepares a TCP connection for a handshake.
+pub(super) fn prepare_socket(socket: TcpStream) -> BufReader<TcpStream> {
+    // This fails only for a closed connection, which the handshake reports.
+    socket.set_nodelay(true).ok();
+    BufReader::with_capacity(1, socket)
 }
 
 /// Given explicitly, because any library could change the process-wide default.

@@ -1,4 +1,4 @@
-//! The threads that drive parallel connections, so that fast transfers leave the event loop alone.
+//! The threads that drive parallel connections and TCP streams, so that fast transfers leave the event loop alone.
 //!
 //! They start when they are first needed, and end with the process.
 
@@ -7,6 +7,8 @@ use std::thread;
 
 use tokio::runtime::{Builder, Handle};
 
+use crate::tasks::{BoxFuture, Tasks};
+
 /// Returns the number of threads: half of the cores, because the other half hashes and writes.
 pub fn transfer_threads() -> usize {
     static COUNT: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
@@ -14,8 +16,20 @@ pub fn transfer_threads() -> usize {
     *COUNT.get_or_init(|| (cores() / 2).clamp(1, THREADS_MAX))
 }
 
+/// Runs `work` on a transfer thread, and aborts it if the caller stops waiting.
+///
+/// # Panics
+/// Panics if `work` does.
+pub async fn on_transfer_thread<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
+    let (mut task, (sender, result)) = (Tasks::new(), tokio::sync::oneshot::channel());
+    task.spawn_on(&next_runtime(), "transfer", async move {
+        sender.send(work.await).ok();
+    });
+    result.await.expect("a transfer thread outlives its tasks")
+}
+
 /// Returns the runtime for a new connection; the caller's if the system provides no thread.
-pub(super) fn next_runtime() -> Handle {
+pub fn next_runtime() -> Handle {
     let mut threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
     if threads.process != std::process::id() {
         // A forked process has none of its parent's threads.

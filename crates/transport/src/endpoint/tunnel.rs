@@ -17,11 +17,10 @@ use quinn::{
     UdpPoller,
 };
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsStream;
 use tracing::instrument::WithSubscriber as _;
 use tracing::subscriber::NoSubscriber;
 
+use super::tls::TlsOverTcp;
 use super::tuning::allow_large_packets;
 
 /// The ALPN name of the outer TLS stream.
@@ -39,16 +38,15 @@ const LENGTH_BYTES: usize = 2;
 
 /// Creates an endpoint for the one connection that a stream carries. `remote` is the peer's address, also behind a proxy.
 pub(super) fn endpoint(
-    stream: TlsStream<TcpStream>,
+    stream: TlsOverTcp,
     remote: SocketAddr,
     mut config: EndpointConfig,
     server: Option<ServerConfig>,
 ) -> io::Result<Endpoint> {
     allow_large_packets(&mut config);
     let (tcp, _) = stream.get_ref();
-    tcp.set_nodelay(true)?;
     let socket = TunnelSocket {
-        local: tcp.local_addr()?,
+        local: tcp.get_ref().local_addr()?,
         remote,
         tunnel: Mutex::new(Tunnel {
             stream,
@@ -71,7 +69,7 @@ struct TunnelSocket {
 
 #[derive(Debug)]
 struct Tunnel {
-    stream: TlsStream<TcpStream>,
+    stream: TlsOverTcp,
     /// Begins with the first packet that was not taken.
     received: Vec<u8>,
     unsent: Vec<u8>,

@@ -7,12 +7,17 @@ use std::time::Duration;
 
 use muster_proto::{Peer, Role};
 
-/// Tries by UDP after which TCP is tried as well. Before, a parent is more likely to restart than to be behind a firewall.
+/// The time after which TCP is tried as well, for an address that has never answered.
+const FIRST_TCP_DELAY: Duration = Duration::from_millis(200);
+/// The time for which an open tunnel waits for a last answer by UDP, beyond its own set-up time.
+pub(super) const UDP_PROBE_TIME: Duration = Duration::from_millis(100);
+/// Failed tries after which TCP is tried for an address that has answered by UDP before. Until then,
+/// a restart is more likely than a new firewall, and thousands of workers would all dial twice.
 const UDP_TRIES: u32 = 3;
-/// The time that UDP has before TCP is tried as well.
+/// The time after which TCP is tried as well in that case.
 pub(crate) const TCP_DELAY: Duration = Duration::from_secs(1);
-/// The same for addresses that were reached by TCP only.
-pub(super) const KNOWN_TCP_DELAY: Duration = Duration::from_millis(200);
+/// The same time for an address that was last reached by TCP.
+pub(super) const KNOWN_TCP_DELAY: Duration = Duration::from_millis(50);
 /// Addresses to remember. Beyond it all are forgotten: the next tries take longer.
 const ADDRESSES_MAX: usize = 10_000;
 
@@ -28,7 +33,7 @@ pub(super) fn tries_of(peer: &Peer) -> Arc<UnansweredTries> {
     )
 }
 
-/// For each address, how often it was tried without an answer by UDP. A link by TCP counts as [`u32::MAX`] tries.
+/// For each address that has answered, the failed tries since then. A link by TCP counts as [`u32::MAX`] tries.
 #[derive(Debug, Default)]
 pub(super) struct UnansweredTries(Mutex<BTreeMap<SocketAddr, u32>>);
 
@@ -44,9 +49,10 @@ impl UnansweredTries {
     /// The time after which to try TCP as well; `None` if it is too early.
     pub(super) fn tcp_delay(&self, address: SocketAddr) -> Option<Duration> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match known.get(&address)? {
-            &u32::MAX => Some(KNOWN_TCP_DELAY),
-            tries => (*tries >= UDP_TRIES).then_some(TCP_DELAY),
+        match known.get(&address) {
+            None => Some(FIRST_TCP_DELAY),
+            Some(&u32::MAX) => Some(KNOWN_TCP_DELAY),
+            Some(tries) => (*tries >= UDP_TRIES).then_some(TCP_DELAY),
         }
     }
 
@@ -57,11 +63,12 @@ impl UnansweredTries {
             known.clear();
         }
         match reached {
-            Reached::ByUdp => drop(known.remove(&address)),
+            Reached::ByUdp => drop(known.insert(address, 0)),
             Reached::ByTcp => drop(known.insert(address, u32::MAX)),
             Reached::Not => {
-                let tries = known.entry(address).or_default();
-                *tries = tries.saturating_add(1);
+                known
+                    .entry(address)
+                    .and_modify(|tries| *tries = tries.saturating_add(1));
             }
         }
     }
@@ -75,6 +82,9 @@ mod tests {
     fn tcp_is_tried_when_udp_has_failed_several_times() {
         let known = UnansweredTries(Mutex::new(BTreeMap::new()));
         let address = SocketAddr::from(([127, 0, 0, 1], 9_123));
+        known.note(address, Reached::Not);
+        assert_eq!(known.tcp_delay(address), Some(FIRST_TCP_DELAY));
+        known.note(address, Reached::ByUdp);
         let delays = [Reached::Not; 3].map(|reached| {
             let delay = known.tcp_delay(address);
             known.note(address, reached);

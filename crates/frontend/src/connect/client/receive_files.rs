@@ -8,13 +8,12 @@ use muster_proto::RelPath;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest};
 use muster_store::Durability;
-use muster_transfer::fetch::send_request;
+use muster_transfer::carrier::Streams;
 use muster_transfer::ranges::{RangeReader, is_sent_in_ranges};
 use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, RefusalReason, TransferError};
 use muster_transfer::{CHUNK_BYTES, PACK_BYTES, PACK_FILES, SMALL_BYTES};
-use muster_transport::endpoint::{Link, RateLimiter};
-use quinn::RecvStream;
+use muster_transport::endpoint::{Link, RateLimiter, on_transfer_thread};
 
 use super::ClientError;
 use super::files::{TransferFailure, file_error};
@@ -134,6 +133,14 @@ impl<'a> Download<'a> {
             count += 1;
         }
         let pack = &self.remaining[..count];
+        if let [only] = pack
+            && link.prefers_tcp(only.bytes())
+            && let Some(received) = self.receive_over_tcp(link, only).await
+        {
+            received?;
+            self.skip();
+            return Ok(());
+        }
         let mut answer = match pack {
             [only] if is_sent_in_ranges(link, only.bytes()) => {
                 let (digest, bytes) = (only.digest(), only.bytes());
@@ -141,7 +148,7 @@ impl<'a> Download<'a> {
             }
             _ => {
                 let request = BulkRequest::Get(pack.iter().map(ResultFile::digest).collect());
-                Answer::Stream(send_request(link, &request).await?.1)
+                Answer::Stream(Streams::request(link, &request).await?)
             }
         };
         let mut left = pack;
@@ -150,6 +157,33 @@ impl<'a> Download<'a> {
             left = &left[batch.len()..];
         }
         Ok(())
+    }
+
+    /// Downloads a large file on a transfer thread. Returns `None` if there is no TCP stream.
+    async fn receive_over_tcp(
+        &self,
+        link: &Link,
+        file: &ResultFile,
+    ) -> Option<Result<(), TransferFailure>> {
+        let (link, batch) = (link.clone(), [file.clone()]);
+        let (root, path) = (Arc::clone(&self.root), self.path.clone());
+        let request = BulkRequest::Get(vec![file.digest()]);
+        on_transfer_thread(Box::pin(async move {
+            let mut answer = Answer::Stream(Streams::request_over_tcp(&link, &request).await?);
+            let mut download = Download {
+                root,
+                path,
+                remaining: &batch,
+            };
+            let received = download.receive_batch(&mut answer, &batch).await;
+            if let (Err(TransferFailure::Connection(error)), Answer::Stream(streams)) =
+                (&received, answer)
+            {
+                streams.fall_back_after(*error);
+            }
+            Some(received)
+        }))
+        .await
     }
 
     /// Receives the next files up to the first that fails, and publishes them together.
@@ -217,7 +251,7 @@ impl<'a> Download<'a> {
 /// The source of the requested files.
 enum Answer {
     /// One stream with each file's length and contents.
-    Stream(RecvStream),
+    Stream(Streams),
     /// The ranges of one file.
     Ranges(Box<RangeReader>),
 }
@@ -237,7 +271,7 @@ impl Answer {
         };
         let answer = match self {
             Answer::Ranges(ranges) => return ranges.read().await?.ok_or_else(missing),
-            Answer::Stream(answer) => answer,
+            Answer::Stream(streams) => &mut streams.receiving,
         };
         let mut most = CHUNK_BYTES as u64;
         if remaining == file.bytes() {

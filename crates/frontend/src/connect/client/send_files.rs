@@ -11,12 +11,13 @@ use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::BulkRequest;
 use muster_store::Stamp;
+use muster_transfer::carrier::{Sink, Source as _, Streams};
 use muster_transfer::fetch::send_request;
 use muster_transfer::ranges::{accept_range, is_sent_in_ranges};
 use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, RefusalReason, TransferError};
 use muster_transfer::{CHUNK_BYTES, PACK_BYTES, SMALL_BYTES};
-use muster_transport::endpoint::{Link, RateLimiter};
+use muster_transport::endpoint::{Link, RateLimiter, on_transfer_thread};
 use rustix::fs::OFlags;
 
 use super::ClientError;
@@ -45,6 +46,12 @@ pub(super) async fn send_missing(
     }
     let mut outgoing = outgoing.into_iter().peekable();
     while let Some(first) = outgoing.next() {
+        if link.prefers_tcp(first.bytes)
+            && let Some(sent) = send_over_tcp(link, &first, sent_bytes).await
+        {
+            sent?;
+            continue;
+        }
         if is_sent_in_ranges(link, first.bytes) {
             let _alone = offer_lock.lock().await;
             offer_file(link, &first, sent_bytes).await?;
@@ -58,7 +65,8 @@ pub(super) async fn send_missing(
             bytes += next.bytes;
             pack.push(next);
         }
-        send_files(link, pack, sent_bytes).await?;
+        let request = BulkRequest::Put(pack.iter().map(|file| file.digest).collect());
+        send_files(Streams::request(link, &request).await?, &pack, sent_bytes).await?;
     }
     Ok(())
 }
@@ -77,6 +85,7 @@ async fn find_missing(
 }
 
 /// A file to send.
+#[derive(Clone)]
 struct OutgoingFile {
     digest: Digest,
     path: PathBuf,
@@ -104,35 +113,48 @@ impl OutgoingFile {
     }
 }
 
-async fn send_files(
+/// Uploads a large file on a transfer thread. Returns `None` if there is no TCP stream.
+async fn send_over_tcp(
     link: &Link,
-    files: Vec<OutgoingFile>,
+    file: &OutgoingFile,
+    sent_bytes: &Arc<AtomicU64>,
+) -> Option<Result<(), TransferFailure>> {
+    let (link, file, sent_bytes) = (link.clone(), file.clone(), Arc::clone(sent_bytes));
+    on_transfer_thread(Box::pin(async move {
+        let streams =
+            Streams::request_over_tcp(&link, &BulkRequest::Put(vec![file.digest])).await?;
+        Some(send_files(streams, &[file], &sent_bytes).await)
+    }))
+    .await
+}
+
+/// Sends the contents that follow a `Put` request, and waits for the master's answer.
+async fn send_files(
+    mut streams: Streams,
+    files: &[OutgoingFile],
     sent_bytes: &AtomicU64,
 ) -> Result<(), TransferFailure> {
-    let request = BulkRequest::Put(files.iter().map(|file| file.digest).collect());
-    let (mut sending, mut answer) = link
-        .open()
-        .await
-        .map_err(|_| TransferError::ConnectionLost)?;
     let sent = async {
-        stream::write(&mut sending, &request.encode()).await?;
-        for file in &files {
-            stream::write(&mut sending, &file.bytes.to_le_bytes()).await?;
+        for file in files {
+            stream::write(&mut streams.sending, &file.bytes.to_le_bytes()).await?;
             let mut source = InputReader::open(file).await?;
-            source.send(&mut sending, file.bytes, sent_bytes).await?;
+            source
+                .send(&mut streams.sending, file.bytes, sent_bytes)
+                .await?;
         }
-        sending
-            .finish()
-            .map_err(|_| TransferError::ConnectionLost)?;
         Ok(())
     }
     .await;
     if let Err(failure) = sent {
-        stream::refuse(&mut sending, &mut answer, RefusalReason::WrongContents);
+        if let TransferFailure::Connection(error) = failure {
+            streams.fall_back_after(error);
+        }
+        streams.refuse(RefusalReason::WrongContents);
         return Err(failure);
     }
+    streams.sending.finish();
     let mut accepted = [0];
-    stream::read_exact(&mut answer, &mut accepted).await?;
+    stream::read_exact(&mut streams.receiving, &mut accepted).await?;
     match accepted {
         [1] => Ok(()),
         _ => Err(TransferError::Protocol.into()),
@@ -165,7 +187,7 @@ async fn offer_file(
     let mut accepted = Vec::new();
     tokio::select! {
         Err(failure @ (TransferFailure::Permanent(_) | TransferFailure::Connection(TransferError::Stalled))) = send => return Err(failure),
-        answered = stream::read_arrived(&mut answer, 1, &mut accepted) => answered?,
+        answered = answer.read_arrived(1, &mut accepted) => answered?,
     };
     match accepted[..] {
         [1] => Ok(()),
@@ -202,7 +224,7 @@ impl<'a> InputReader<'a> {
     /// Sends the next `bytes` of the file.
     async fn send(
         &mut self,
-        sending: &mut quinn::SendStream,
+        sending: &mut impl Sink,
         mut bytes: u64,
         sent_bytes: &AtomicU64,
     ) -> Result<(), TransferFailure> {

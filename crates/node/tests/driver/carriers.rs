@@ -1,0 +1,289 @@
+//! Large files cross a firewall that blocks, cuts or corrupts one kind of stream. Whatever it does,
+//! the received bytes must equal the sent ones, and the firewall's own count tells what has carried them.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use muster_frontend::{Client, ClientOptions, DownloadTarget, Relocation, ShareDir};
+use muster_proto::machine::FetchResult;
+use muster_proto::rng::Rng;
+use muster_proto::task::FileRef;
+use muster_proto::wire::CloseCode;
+use muster_proto::wire::bulk::BulkRequest;
+use muster_proto::{RelPath, Role};
+use muster_transfer::carrier::Streams;
+use muster_transfer::netbench::UdpProxy;
+use muster_transfer::{RefusalReason, TransferError, stream};
+use muster_transport::endpoint::{LinkKind, RateLimiter};
+use muster_transport::tasks::Tasks;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::parts::{ask, ends};
+use super::toy::{Plan, World, digest_of, hold, pattern};
+
+/// What the firewall does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rule {
+    Open,
+    NoUdp,
+    /// Closes each TCP connection after so many bytes.
+    CutTcp(usize),
+    /// Changes a byte of each TCP connection after so many.
+    CorruptTcp(usize),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Route {
+    ToWorker,
+    FromWorker,
+    ToUser,
+    FromUser,
+}
+
+#[tokio::test]
+async fn files_reach_workers_through_any_firewall() {
+    check_route(Route::ToWorker).await;
+}
+
+#[tokio::test]
+async fn files_leave_workers_through_any_firewall() {
+    check_route(Route::FromWorker).await;
+}
+
+#[tokio::test]
+async fn users_download_through_any_firewall() {
+    check_route(Route::ToUser).await;
+}
+
+#[tokio::test]
+async fn users_upload_through_any_firewall() {
+    check_route(Route::FromUser).await;
+}
+
+#[tokio::test]
+async fn uploads_over_tcp_need_the_right_role_and_contents() {
+    let world = World::new();
+    let master = world.master();
+    let (contents, other) = (pattern(1, 2 << 20), pattern(2, 2 << 20));
+    let digest = digest_of(&contents);
+    for (role, sent, refusal) in [
+        (Role::Worker, &contents, Some(RefusalReason::Protocol)),
+        (Role::User, &other, Some(RefusalReason::WrongContents)),
+        (Role::User, &contents, None),
+    ] {
+        let link = world.dial(role, "u", &master, LinkKind::Bulk).await;
+        let mut streams = Streams::request_over_tcp(&link, &BulkRequest::Put(vec![digest]))
+            .await
+            .unwrap();
+
+        stream::write(
+            &mut streams.sending,
+            &[&(sent.len() as u64).to_le_bytes()[..], sent].concat(),
+        )
+        .await
+        .ok();
+        let answer = stream::read_exact(&mut streams.receiving, &mut [0]).await;
+
+        assert_eq!(answer.err(), refusal.map(TransferError::Refused));
+        assert_eq!(master.store.contains(digest).is_some(), refusal.is_none());
+    }
+}
+
+/// A revocation closes the link, so it ends the link's TCP streams too.
+#[tokio::test]
+async fn a_tcp_stream_ends_with_its_link() {
+    let world = World::new();
+    let master = world.master();
+    let request = BulkRequest::Get(vec![hold(&master.store, &pattern(1, 2 << 20))]);
+    let link = world.dial(Role::User, "u", &master, LinkKind::Bulk).await;
+    let mut streams = Streams::request_over_tcp(&link, &request).await.unwrap();
+    let bytes = stream::read_length(&mut streams.receiving).await.unwrap();
+
+    link.close(CloseCode::Revoked);
+
+    let rest = stream::read_small(&mut streams.receiving, bytes, &RateLimiter::default()).await;
+    assert_eq!(rest.err(), Some(TransferError::ConnectionLost));
+}
+
+async fn check_route(route: Route) {
+    let mut rng = Rng::new(route as u64);
+    let at = 20_000 + rng.below(4_000_000) as usize;
+    for rule in [
+        Rule::Open,
+        Rule::NoUdp,
+        Rule::CutTcp(1),
+        Rule::CutTcp(at),
+        Rule::CorruptTcp(at),
+    ] {
+        let contents = pattern(1, (4 << 20) + rng.below(100_000) as usize);
+        let expected = match rule {
+            Rule::Open | Rule::NoUdp => contents.len(),
+            Rule::CutTcp(at) | Rule::CorruptTcp(at) => at,
+        };
+        // On a busy host a new link may seem distant, and then it rightly uses QUIC.
+        let mut attempts = 0..30;
+        while transfer(route, rule, &contents).await < expected {
+            assert!(attempts.next().is_some(), "{rule:?}: TCP is never used");
+        }
+    }
+}
+
+/// Transfers and compares a file. Returns the number of bytes that plain TLS streams have carried.
+async fn transfer(route: Route, rule: Rule, contents: &[u8]) -> usize {
+    let world = World::new();
+    let mut master = world.master();
+    let firewall = Firewall::start(master.address.unwrap(), rule);
+    let (digest, dir) = (digest_of(contents), world.dir.path());
+    let worker = || {
+        world.node(
+            Role::Worker,
+            "w",
+            Plan {
+                parent: Some(firewall.address),
+                ..Plan::default()
+            },
+        )
+    };
+    let received = match route {
+        Route::ToWorker | Route::FromWorker => {
+            let mut worker = worker();
+            let (from, to) = if matches!(route, Route::ToWorker) {
+                (&master, &mut worker)
+            } else {
+                (&worker, &mut master)
+            };
+            hold(&from.store, contents);
+            let (link, ..) = to.hears_up().await;
+            ask(to, link, digest, contents.len()).await;
+            ends(to, digest, FetchResult::Stored).await;
+            to.store.path(digest)
+        }
+        Route::ToUser => {
+            let file = FileRef {
+                digest: hold(&master.store, contents),
+                bytes: contents.len() as u64,
+            };
+            let target = DownloadTarget {
+                name: RelPath::new("file").unwrap(),
+                file,
+                executable: false,
+            };
+            connect(&world, firewall.address)
+                .await
+                .get_files(dir, &[target])
+                .await
+                .unwrap();
+            dir.join("file")
+        }
+        Route::FromUser => {
+            fs::write(dir.join("file"), contents).unwrap();
+            connect(&world, firewall.address)
+                .await
+                .put_files(&[(digest, dir.join("file"))])
+                .await
+                .unwrap();
+            master.store.path(digest)
+        }
+    };
+    assert!(fs::read(received).unwrap() == contents, "{rule:?}");
+    firewall.stream_bytes.load(Relaxed)
+}
+
+async fn connect(world: &World, address: SocketAddr) -> Client {
+    let options = ClientOptions {
+        durability: muster_store::Durability::Unsynced,
+        relocation: Relocation::None,
+        role: Role::Master,
+        project: None,
+        address,
+        credentials: world.credentials(Role::User, "u"),
+        reconnect_timeout: Duration::from_secs(60),
+        share_dir: ShareDir::PerUser,
+    };
+    Client::connect(options).await.unwrap()
+}
+
+struct Firewall {
+    address: SocketAddr,
+    stream_bytes: Arc<AtomicUsize>,
+    _udp: Option<UdpProxy>,
+    _tcp: Tasks,
+}
+
+impl Firewall {
+    fn start(target: SocketAddr, rule: Rule) -> Firewall {
+        let (udp, listener) = (0..100)
+            .find_map(|_| {
+                let udp = UdpProxy::start(target, 1).unwrap();
+                let listener = std::net::TcpListener::bind(udp.address()).ok()?;
+                Some((udp, listener))
+            })
+            .expect("a port is free for both UDP and TCP");
+        listener.set_nonblocking(true).unwrap();
+        let listener = TcpListener::from_std(listener).unwrap();
+        let (mut tcp, stream_bytes) = (Tasks::new(), Arc::default());
+        let count = Arc::clone(&stream_bytes);
+        tcp.spawn("firewall", async move {
+            let mut connections = Tasks::new();
+            while let Ok((near, _)) = listener.accept().await {
+                let count = Arc::clone(&count);
+                connections.spawn("connection", async move {
+                    relay(near, target, rule, &count).await.ok();
+                });
+            }
+        });
+        Firewall {
+            address: udp.address(),
+            stream_bytes,
+            _udp: (rule != Rule::NoUdp).then_some(udp),
+            _tcp: tcp,
+        }
+    }
+}
+
+async fn relay(
+    mut near: TcpStream,
+    target: SocketAddr,
+    rule: Rule,
+    count: &AtomicUsize,
+) -> std::io::Result<()> {
+    let (mut far, mut hello) = (TcpStream::connect(target).await?, [0; 1024]);
+    far.set_nodelay(true)?;
+    near.set_nodelay(true)?;
+    near.peek(&mut hello).await?;
+    // The first TLS message names the protocol in plain text. Tunnels pass unchanged.
+    if !String::from_utf8_lossy(&hello).contains("muster-stream") {
+        return tokio::io::copy_bidirectional(&mut near, &mut far)
+            .await
+            .map(drop);
+    }
+    let (near, far) = (near.split(), far.split());
+    tokio::select! {
+        end = pass(near.0, far.1, rule, count) => end,
+        end = pass(far.0, near.1, rule, count) => end,
+    }
+}
+
+async fn pass(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    rule: Rule,
+    count: &AtomicUsize,
+) -> std::io::Result<()> {
+    let (mut buffer, mut passed) = (vec![0; 64 << 10], 0);
+    while let length @ 1.. = from.read(&mut buffer).await? {
+        count.fetch_add(length, Relaxed);
+        passed += length;
+        match rule {
+            Rule::CutTcp(at) if passed > at => break,
+            Rule::CorruptTcp(at) if passed > at => buffer[length / 2] ^= 1,
+            _ => {}
+        }
+        to.write_all(&buffer[..length]).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,215 @@
+//! The two kinds of stream that carry the contents of a transfer: QUIC, and TLS over TCP.
+//!
+//! Every transfer has a QUIC stream for its request and for the reason of an abort. A TCP stream only
+//! replaces the direction in which the contents flow, and fails when the QUIC connection is closed.
+//! So permissions, revocation and verification are the same for both kinds.
+
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use muster_proto::wire::bulk::BulkRequest;
+use muster_transport::endpoint::{Link, TcpTransfer};
+use quinn::{ReadError, RecvStream, SendStream, WriteError};
+use tokio::io::AsyncReadExt as _;
+use tokio::time::timeout;
+
+use crate::stream::{self, ReadStatus, TransferError};
+
+/// A stream that a transfer reads.
+pub trait Source: Send {
+    /// Appends up to `most` bytes to `contents`. It has no timeout, and is cancel safe.
+    fn read_arrived(
+        &mut self,
+        most: u64,
+        contents: &mut Vec<u8>,
+    ) -> impl Future<Output = Result<ReadStatus, TransferError>> + Send;
+}
+
+/// A stream that a transfer writes.
+pub trait Sink: Send {
+    /// Writes and removes the beginning of `bytes`. It has no timeout.
+    fn write_some(
+        &mut self,
+        bytes: &mut Bytes,
+    ) -> impl Future<Output = Result<(), TransferError>> + Send;
+}
+
+/// One direction of a transfer: a [`SendStream`] or a [`RecvStream`], and perhaps its replacement.
+#[derive(Debug)]
+pub struct Direction<S> {
+    /// The QUIC stream.
+    pub quic: S,
+    /// The TCP stream that carries the bytes instead.
+    pub tcp: Option<TcpTransfer>,
+}
+
+/// Both directions of a transfer.
+#[derive(Debug)]
+pub struct Streams {
+    /// The direction to the peer.
+    pub sending: Direction<SendStream>,
+    /// The direction from the peer.
+    pub receiving: Direction<RecvStream>,
+}
+
+impl Streams {
+    /// Uses only a QUIC stream.
+    pub fn quic((sending, receiving): (SendStream, RecvStream)) -> Streams {
+        Streams {
+            sending: Direction {
+                quic: sending,
+                tcp: None,
+            },
+            receiving: Direction {
+                quic: receiving,
+                tcp: None,
+            },
+        }
+    }
+
+    /// Sends a request whose contents use QUIC.
+    pub async fn request(link: &Link, request: &BulkRequest) -> Result<Streams, TransferError> {
+        let mut streams = Streams::quic(
+            link.open()
+                .await
+                .map_err(|_| TransferError::ConnectionLost)?,
+        );
+        if !is_upload(request) {
+            streams
+                .sending
+                .quic
+                .set_priority(stream::REQUEST_PRIORITY)
+                .ok();
+        }
+        stream::write(&mut streams.sending, &request.encode()).await?;
+        Ok(streams)
+    }
+
+    /// Sends a request whose contents use TCP. Returns `None` if there is no TCP stream; the peer has
+    /// then not seen the request. Call this on a transfer thread.
+    pub async fn request_over_tcp(link: &Link, request: &BulkRequest) -> Option<Streams> {
+        let mut streams = Streams::request(link, &BulkRequest::OverTcp).await.ok()?;
+        let Streams { sending, receiving } = &mut streams;
+        let tcp = link
+            .connect_tcp(&mut sending.quic, &mut receiving.quic)
+            .await?;
+        stream::write(sending, &request.encode()).await.ok()?;
+        let contents = if is_upload(request) {
+            &mut sending.tcp
+        } else {
+            &mut receiving.tcp
+        };
+        *contents = Some(tcp);
+        Some(streams)
+    }
+
+    /// Connects the TCP stream after [`BulkRequest::OverTcp`], and returns the request that follows.
+    pub async fn accept_tcp(&mut self, link: &Link) -> Option<BulkRequest> {
+        let Streams { sending, receiving } = self;
+        let tcp = link
+            .connect_tcp(&mut sending.quic, &mut receiving.quic)
+            .await?;
+        let request = stream::read_request(&mut receiving.quic).await.ok()?;
+        let contents = if is_upload(&request) {
+            &mut receiving.tcp
+        } else {
+            &mut sending.tcp
+        };
+        *contents = Some(tcp);
+        Some(request)
+    }
+
+    /// Aborts the transfer in both directions.
+    pub fn refuse(&mut self, why: stream::RefusalReason) {
+        stream::refuse(&mut self.sending.quic, &mut self.receiving.quic, why);
+    }
+
+    /// Makes the next attempt use QUIC if a TCP stream was cut or has stalled, and returns whether so.
+    pub fn fall_back_after(&self, error: TransferError) -> bool {
+        let is_broken = matches!(
+            error,
+            TransferError::ConnectionLost | TransferError::Stalled
+        );
+        let tcp = self.sending.tcp.as_ref().or(self.receiving.tcp.as_ref());
+        is_broken && tcp.inspect(|tcp| tcp.pause_path(&error)).is_some()
+    }
+}
+
+fn is_upload(request: &BulkRequest) -> bool {
+    matches!(request, BulkRequest::Put(_))
+}
+
+impl Direction<SendStream> {
+    /// Ends this direction. The kernel still sends what a TCP stream has buffered.
+    pub fn finish(&mut self) {
+        self.tcp = None;
+        // If the peer has aborted the transfer, the other direction has the reason.
+        self.quic.finish().ok();
+    }
+}
+
+impl Source for RecvStream {
+    async fn read_arrived(
+        &mut self,
+        most: u64,
+        contents: &mut Vec<u8>,
+    ) -> Result<ReadStatus, TransferError> {
+        match self.take(most).read_buf(contents).await {
+            Ok(0) => Ok(ReadStatus::Finished),
+            Ok(_) => Ok(ReadStatus::Data),
+            Err(error) => Err(match error.downcast() {
+                Ok(ReadError::Reset(code)) => TransferError::of_code(code),
+                Ok(_) | Err(_) => TransferError::ConnectionLost,
+            }),
+        }
+    }
+}
+
+impl Source for Direction<RecvStream> {
+    async fn read_arrived(
+        &mut self,
+        most: u64,
+        contents: &mut Vec<u8>,
+    ) -> Result<ReadStatus, TransferError> {
+        let Some(tcp) = &mut self.tcp else {
+            return self.quic.read_arrived(most, contents).await;
+        };
+        if let Ok(1..) = tcp.read(most, contents).await {
+            return Ok(ReadStatus::Data);
+        }
+        match timeout(REASON_TIMEOUT, self.quic.read_arrived(1, &mut Vec::new())).await {
+            Ok(Ok(ReadStatus::Data)) => Err(TransferError::Protocol),
+            Ok(end) => end,
+            Err(_) => Err(TransferError::ConnectionLost),
+        }
+    }
+}
+
+impl Sink for SendStream {
+    async fn write_some(&mut self, bytes: &mut Bytes) -> Result<(), TransferError> {
+        match self.write_chunks(std::slice::from_mut(bytes)).await {
+            Ok(_) => Ok(()),
+            Err(WriteError::Stopped(code)) => Err(TransferError::of_code(code)),
+            Err(_) => Err(TransferError::ConnectionLost),
+        }
+    }
+}
+
+impl Sink for Direction<SendStream> {
+    async fn write_some(&mut self, bytes: &mut Bytes) -> Result<(), TransferError> {
+        let Some(tcp) = &mut self.tcp else {
+            return self.quic.write_some(bytes).await;
+        };
+        if let Ok(count @ 1..) = tcp.write(bytes).await {
+            bytes.advance(count);
+            return Ok(());
+        }
+        Err(match timeout(REASON_TIMEOUT, self.quic.stopped()).await {
+            Ok(Ok(Some(code))) => TransferError::of_code(code),
+            Ok(_) | Err(_) => TransferError::ConnectionLost,
+        })
+    }
+}
+
+/// The time to wait for the reason on the QUIC stream, after a TCP stream has ended.
+const REASON_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,0 +1,337 @@
+//! Plain TLS streams over TCP beside a bulk connection, which carry large files with less CPU time.
+//!
+//! Each TCP stream belongs to one QUIC stream of the bulk connection, and both ends call
+//! [`Link::connect_tcp`] for it. The process that has dialled the link also dials the TCP stream,
+//! so a site still needs only outbound connections.
+//!
+//! ```text
+//! listener -> dialer   QUIC   1 if it expects the TCP stream
+//! dialer -> listener   TCP    TLS handshake, then a token that both derive from the QUIC session
+//! listener -> dialer   TCP    1 if the token and the certificate's key are those of the link
+//! dialer -> listener   QUIC   1 if the TCP stream is connected
+//! ```
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_proto::Digest;
+use quinn::{Connection, RecvStream, SendStream};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::time::{Instant, timeout};
+
+use super::dial::{connect_tcp, ssh_tunnel_of};
+use super::tls::{self, TlsOverTcp};
+use super::tuning::{FAST_BYTES_PER_S, HANDSHAKE_TIMEOUT};
+use super::{BULK_ALPN, Carrier, Link, LinkKind, Proxy, alpn_of};
+use crate::identity::{Credentials, keys_of};
+
+/// A TLS stream that carries one transfer in one direction.
+#[derive(Debug)]
+pub struct TcpTransfer {
+    stream: Box<TlsOverTcp>,
+    /// The link's connection. The stream fails when that is closed, for example after a revocation.
+    connection: Connection,
+    path: Arc<TcpPath>,
+    _permit: SemaphorePermit<'static>,
+}
+
+/// What the TCP streams of one link share.
+#[derive(Debug, Default)]
+pub(super) struct TcpPath {
+    /// The credentials of this process, if it has dialled the link.
+    dialer: Option<Credentials>,
+    failed_at: Mutex<Option<Instant>>,
+    pub sent_bytes: AtomicU64,
+    pub received_bytes: AtomicU64,
+}
+
+impl Link {
+    /// Returns whether a transfer of so many bytes should try TCP.
+    ///
+    /// QUIC stays in use on long or lossy paths, where its congestion control does better, unless
+    /// its packets go through TCP anyway.
+    pub fn prefers_tcp(&self, bytes: u64) -> bool {
+        let bytes_min = if self.is_distant() {
+            DISTANT_BYTES_MIN
+        } else {
+            NEAR_BYTES_MIN
+        };
+        bytes >= bytes_min
+            && (self.carrier() == Carrier::Tcp || !self.is_distant())
+            && self.may_use_tcp()
+    }
+
+    /// Connects the TCP stream for a QUIC stream, and attaches it to the current runtime.
+    ///
+    /// Returns `None` if the transfer has to use QUIC. The caller then drops the QUIC stream, which
+    /// tells the peer.
+    pub async fn connect_tcp(
+        &self,
+        sending: &mut SendStream,
+        receiving: &mut RecvStream,
+    ) -> Option<TcpTransfer> {
+        if !self.may_use_tcp() {
+            return None;
+        }
+        let permit = OPEN_STREAMS.try_acquire().ok()?;
+        let (mut token, id) = (Token::default(), u64::from(sending.id()));
+        self.connection
+            .export_keying_material(&mut token, ALPN, &id.to_le_bytes())
+            .ok()?;
+        let connect = async {
+            if let Some(credentials) = &self.tcp.dialer {
+                receiving.read_u8().await.ok()?;
+                let dialled = self.dial_stream(credentials, token).await;
+                let stream = dialled.inspect_err(|why| self.tcp.pause(why)).ok()?;
+                sending.write_u8(1).await.ok()?;
+                Some(stream)
+            } else {
+                let mut expected = ExpectedStream::register(token, Arc::clone(&self.keys));
+                sending.write_u8(1).await.ok()?;
+                receiving.read_u8().await.ok()?;
+                (&mut expected.arrival).await.ok()
+            }
+        };
+        let mut stream = timeout(2 * HANDSHAKE_TIMEOUT, connect).await.ok()??;
+        attach(&mut stream).ok()?;
+        Some(TcpTransfer {
+            stream,
+            connection: self.connection.clone(),
+            path: Arc::clone(&self.tcp),
+            _permit: permit,
+        })
+    }
+
+    fn may_use_tcp(&self) -> bool {
+        let path = self.connection.stats().path;
+        let is_lossy =
+            path.lost_packets * 100 > path.sent_packets.max(PACKETS_MIN) * LOSS_PERCENT_MAX;
+        alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN)
+            && (self.carrier() == Carrier::Tcp || !is_lossy)
+            // At a low rate, full socket buffers would drain so slowly that the sender gives up.
+            && !self.rate_limiter().is_below(FAST_BYTES_PER_S)
+            && lock(&self.tcp.failed_at).is_none_or(|at| at.elapsed() > PAUSE)
+    }
+
+    async fn dial_stream(
+        &self,
+        credentials: &Credentials,
+        token: Token,
+    ) -> io::Result<Box<TlsOverTcp>> {
+        let address = self.remote_address();
+        let (proxy, connect_timeout, tls_timeout) = match self.carrier() {
+            Carrier::Tcp => (
+                ssh_tunnel_of(credentials).or_else(|| Proxy::for_peer(address)),
+                HANDSHAKE_TIMEOUT,
+                HANDSHAKE_TIMEOUT,
+            ),
+            Carrier::Udp => (
+                None,
+                NEAR_CONNECT_TIMEOUT + 4 * self.connection.rtt(),
+                NEAR_TLS_TIMEOUT,
+            ),
+        };
+        let socket = connect_tcp(address, proxy, connect_timeout).await?;
+        let secure = async {
+            let connecting = tls::connect(credentials, LinkKind::Bulk, ALPN, socket)
+                .map_err(io::Error::other)?;
+            let mut stream = Box::new(connecting.await?.into());
+            if !has_key(&stream, &self.keys) {
+                return Err(io::Error::other("another process listens at the TCP port"));
+            }
+            stream.write_all(&token).await?;
+            stream.flush().await?;
+            stream.read_u8().await?;
+            Ok(stream)
+        };
+        timeout(tls_timeout, secure).await?
+    }
+}
+
+impl TcpTransfer {
+    /// Appends up to `most` bytes to `contents`, and returns their number; cancel safe.
+    ///
+    /// # Errors
+    /// Fails if the connection was closed or broken.
+    pub async fn read(&mut self, most: u64, contents: &mut Vec<u8>) -> io::Result<usize> {
+        let mut stream = (&mut self.stream).take(most);
+        let count = while_open(&self.connection, stream.read_buf(contents)).await?;
+        self.path.received_bytes.fetch_add(count as u64, Relaxed);
+        Ok(count)
+    }
+
+    /// Passes the beginning of `bytes` to the kernel, and returns the number of bytes taken.
+    ///
+    /// # Errors
+    /// Fails if the connection was closed or broken.
+    pub async fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let count = while_open(&self.connection, self.stream.write(bytes)).await?;
+        while_open(&self.connection, self.stream.flush()).await?;
+        self.path.sent_bytes.fetch_add(count as u64, Relaxed);
+        Ok(count)
+    }
+
+    /// Makes the link's next transfers use QUIC, because this stream has failed.
+    pub fn pause_path(&self, why: &dyn std::fmt::Display) {
+        self.path.pause(why);
+    }
+}
+
+impl TcpPath {
+    pub fn new(dialer: Option<Credentials>) -> TcpPath {
+        TcpPath {
+            dialer,
+            ..TcpPath::default()
+        }
+    }
+
+    fn pause(&self, why: &dyn std::fmt::Display) {
+        tracing::debug!(%why, "TCP has failed; large files use QUIC for a while");
+        *lock(&self.failed_at) = Some(Instant::now());
+    }
+}
+
+/// Hands an accepted stream to the transfer that expects it.
+///
+/// # Errors
+/// Fails if no transfer of this peer expects it.
+pub(super) async fn deliver(mut stream: TlsOverTcp) -> io::Result<()> {
+    let mut token = Token::default();
+    stream.read_exact(&mut token).await?;
+    let expected = lock(&EXPECTED).remove(&token);
+    let Some(waiter) = expected.filter(|waiter| has_key(&stream, &waiter.keys)) else {
+        return Err(io::Error::other("no transfer expects this TCP stream"));
+    };
+    stream.write_u8(1).await?;
+    stream.flush().await?;
+    // If the transfer has ended meanwhile, the stream is closed.
+    waiter.sender.send(Box::new(stream)).ok();
+    Ok(())
+}
+
+/// An entry of [`EXPECTED`], which is removed when this is dropped.
+struct ExpectedStream {
+    token: Token,
+    arrival: oneshot::Receiver<Box<TlsOverTcp>>,
+}
+
+struct Waiter {
+    keys: Arc<[Digest]>,
+    sender: oneshot::Sender<Box<TlsOverTcp>>,
+}
+
+impl ExpectedStream {
+    fn register(token: Token, keys: Arc<[Digest]>) -> ExpectedStream {
+        let (sender, arrival) = oneshot::channel();
+        lock(&EXPECTED).insert(token, Waiter { keys, sender });
+        ExpectedStream { token, arrival }
+    }
+}
+
+impl Drop for ExpectedStream {
+    fn drop(&mut self) {
+        lock(&EXPECTED).remove(&self.token);
+    }
+}
+
+async fn while_open<T>(
+    connection: &Connection,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::select! {
+        biased;
+        error = connection.closed() => Err(error.into()),
+        result = work => result,
+    }
+}
+
+fn has_key(stream: &TlsOverTcp, keys: &[Digest]) -> bool {
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    chain
+        .first()
+        .is_some_and(|certificate| keys_of(certificate).first() == keys.first())
+}
+
+/// Moves a stream's socket to the current runtime, and gives the stream large buffers. Without them,
+/// rustls would make a system call for every 4 KiB that it reads.
+fn attach(stream: &mut TlsOverTcp) -> io::Result<()> {
+    let socket = stream.get_mut().0;
+    let moved = TcpStream::from_std(socket.get_ref().as_fd().try_clone_to_owned()?.into())?;
+    *socket = BufReader::with_capacity(BUFFER_BYTES, moved);
+    match stream {
+        TlsOverTcp::Client(client) => client.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES)),
+        TlsOverTcp::Server(server) => server.get_mut().1.set_buffer_limit(Some(BUFFER_BYTES)),
+    }
+    Ok(())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+type Token = [u8; 32];
+
+/// The transfers of this process that wait for their TCP streams.
+static EXPECTED: Mutex<BTreeMap<Token, Waiter>> = Mutex::new(BTreeMap::new());
+/// Limits the TCP streams of a process, because each has a file descriptor and socket buffers.
+static OPEN_STREAMS: Semaphore = Semaphore::const_new(64);
+
+/// The ALPN name of these streams.
+pub(super) const ALPN: &[u8] = b"muster-stream/1";
+/// The smallest transfer that saves more CPU time than a TLS handshake costs.
+const NEAR_BYTES_MIN: u64 = 4 << 20;
+/// The smallest transfer that is worth the five round trips of the set-up on a long path.
+const DISTANT_BYTES_MIN: u64 = 32 << 20;
+/// The time that a firewall costs if it drops packets. The peer's kernel answers even under load.
+const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
+const NEAR_TLS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which a link does not try TCP after a failure.
+const PAUSE: Duration = Duration::from_secs(300);
+/// A path is lossy if QUIC has lost more than this share of at least [`PACKETS_MIN`] packets.
+const LOSS_PERCENT_MAX: u64 = 2;
+const PACKETS_MIN: u64 = 200;
+const BUFFER_BYTES: usize = 128 << 10;
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::{Peer, Role};
+
+    use super::*;
+    use crate::endpoint::{dial, listen};
+    use crate::identity::Authority;
+
+    #[tokio::test]
+    async fn a_stream_needs_the_token_and_the_key_of_its_link() {
+        let authority = Authority::ephemeral().unwrap();
+        let [master, worker, other] = [Role::Master, Role::Worker, Role::User].map(|role| {
+            let (site, name) = ("campus".to_owned(), role.to_string());
+            authority.issue(&Peer { role, site, name }).unwrap()
+        });
+        let mut listener = listen(([127, 0, 0, 1], 0).into(), &master, &[Role::Worker]).unwrap();
+        let near = dial(
+            listener.local_address(),
+            &worker,
+            LinkKind::Bulk,
+            &[Role::Master],
+        )
+        .await
+        .unwrap();
+        let far = listener.accept().await.unwrap();
+
+        for (credentials, token, is_accepted) in
+            [(&other, 1, false), (&worker, 2, false), (&worker, 1, true)]
+        {
+            let _expected = ExpectedStream::register([1; 32], Arc::clone(&far.keys));
+            assert_eq!(
+                near.dial_stream(credentials, [token; 32]).await.is_ok(),
+                is_accepted
+            );
+        }
+    }
+}
