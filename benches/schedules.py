@@ -1,4 +1,4 @@
-"""Prints the table of schedule quality for docs/reference/figures.md. Usage: schedules.py MUSTER [SEEDS [WORD]]
+"""Prints the table of schedule quality for docs/reference/benchmarks.md. Usage: schedules.py MUSTER [SEEDS [WORD]]
 
 Each row divides a simulated result of Muster by a reference, so 1 is as good as the reference.
 """

@@ -53,7 +53,7 @@ __all__ = [
     "to_pandas",
     "track",
 ]
-__version__ = "0.4.0"
+__version__ = "0.5.0"
 
 #: What is imported when it is first used: it takes as long as all the rest.
 _LATER = {

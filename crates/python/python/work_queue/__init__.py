@@ -33,7 +33,7 @@ from ._refusals import Unsupported, tell  # noqa: F401 - programs may have used 
 from ._stats import Stats
 from ._task import RemoteTask, Resources, Task, compat
 
-__version__ = "7.11.0+muster.0.4.0"
+__version__ = "7.11.0+muster.0.5.0"
 
 #: A directory for files of a program, removed at its end.
 staging_directory: str = ""

@@ -28,7 +28,7 @@ pub struct Costs {
 }
 
 impl Costs {
-    /// The value of `costs = "measured"`. `docs/reference/figures.md` has the method and the machine.
+    /// The value of `costs = "measured"`. `docs/reference/benchmarks.md` has the method and the machine.
     pub const MEASURED: Costs = Costs {
         handshake: Span(3_431),
         connection: Span(55),
