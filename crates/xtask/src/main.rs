@@ -9,6 +9,7 @@ use std::process::ExitCode;
 mod cargo;
 mod clock;
 mod compare;
+mod compat;
 mod fuzz;
 mod guest;
 mod lint;
@@ -30,6 +31,7 @@ usage: cargo xtask test            all tests except the slow ones
        cargo xtask rust-tests ARGUMENT...   some Rust tests, such as `-p muster-tests disk_full`
        cargo xtask pytest ARGUMENT...       some Python tests, such as `crates/capi/tests -k lua`
        cargo xtask integrations [PYTEST_OPTION...]   Snakemake, Toil, Parsl and others on Muster
+       cargo xtask compat REVISION   opens the state of an earlier release, and runs a federation with it
        cargo xtask guest           cgroup v2 and `muster service` under systemd, in an emulated Debian
        cargo xtask release [PROCESSOR...]   tested archives, wheels and checksums in target/dist
        cargo xtask fuzz [TARGET...] [--seconds N]
@@ -56,6 +58,7 @@ fn main() -> ExitCode {
         ["pytest", selection @ ..] if !selection.is_empty() => suite::run_pytest(selection),
         [runner::SUBCOMMAND, program, arguments @ ..] => runner::run_test(program, arguments),
         ["integrations", options @ ..] => suite::run_integrations(options),
+        ["compat", revision] => compat::run(revision),
         ["guest"] => guest::run("guest"),
         ["soak", "nfs"] => guest::run("nfs"),
         ["soak", "year"] => soak::run_test("year", "year::p7_", "400 days have passed"),

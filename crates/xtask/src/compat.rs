@@ -1,0 +1,78 @@
+//! `cargo xtask compat REVISION`: builds an earlier release from git's history, and checks the
+//! working tree against it. `tests/compat/README.md` says what is checked.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::cargo;
+use crate::steps::{EarlyEnd, StepRunner};
+
+/// Builds both versions, and runs the checks.
+pub fn run(revision: &str) -> Result<ExitCode> {
+    let found = git(&[
+        "rev-parse",
+        "--verify",
+        "--quiet",
+        &format!("{revision}^{{commit}}"),
+    ])
+    .output()
+    .context("git cannot be started")?;
+    ensure!(
+        found.status.success(),
+        "git does not know {revision}; a shallow clone needs `git fetch --unshallow`."
+    );
+    let commit = String::from_utf8(found.stdout)?.trim().to_owned();
+    let sources = cargo::target()?.join("compat").join(&commit);
+    fs::create_dir_all(&sources)?;
+    let mut steps = StepRunner::default();
+    let result = run_steps(&mut steps, &commit, &sources);
+    steps.print_times();
+    result.map_or_else(EarlyEnd::ended, |()| Ok(ExitCode::SUCCESS))
+}
+
+fn run_steps(steps: &mut StepRunner, commit: &str, sources: &Path) -> Result<(), EarlyEnd> {
+    let archive = sources.with_extension("tar");
+    steps.run(
+        "export",
+        git(&["archive", commit, "--output"]).arg(&archive),
+    )?;
+    steps.run(
+        "unpack",
+        Command::new("tar")
+            .arg("-xf")
+            .arg(&archive)
+            .current_dir(sources),
+    )?;
+    let mut old = cargo::command(&[
+        "build",
+        "--locked",
+        "--package=muster",
+        "--target-dir=target",
+    ]);
+    old.args(QUICK_BUILD.map(|setting| format!("--config=profile.dev.{setting}")));
+    steps.run("build the release", old.current_dir(sources))?;
+    steps.run("build the working tree", &mut cargo::command(&["build"]))?;
+    let mut check = Command::new("python3");
+    check
+        .arg(cargo::root().join("tests/compat/check.py"))
+        .arg(sources.join("target/debug/muster"))
+        .arg(cargo::artifacts()?.muster);
+    steps.run("check", &mut check)
+}
+
+fn git(arguments: &[&str]) -> Command {
+    let mut command = Command::new("git");
+    command.args(arguments).current_dir(cargo::root());
+    command
+}
+
+/// Earlier releases optimise their development builds, which takes several times as long.
+const QUICK_BUILD: [&str; 4] = [
+    "opt-level=0",
+    "package.'*'.opt-level=0",
+    "debug=false",
+    "incremental=false",
+];
