@@ -1,0 +1,31 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      # The tests create network namespaces and mount file systems.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The compatibility check builds the previous release.
+          fetch-depth: 0
+      - name: Prepare Debian
+        run: |
+          apt-get update
+          apt-get install --yes python3-dev python3-venv
+          git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run
+      - run: cargo xtask compat f7881cc2
