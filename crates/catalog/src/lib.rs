@@ -10,6 +10,12 @@
 //! tick. Every request has a deadline and gets a response.
 //!
 //! Links, frames and client retries are in `muster-node`.
+//!
+//! # Where to change what
+//!
+//! - The replicated data: `directory.rs`.
+//! - Who owns a project's name: `directory/claims.rs`.
+//! - The use of raft-rs: read `docs/decisions/0007-catalog.md` first.
 
 mod convert;
 mod directory;

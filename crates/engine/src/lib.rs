@@ -9,6 +9,13 @@
 //!
 //! Each takes its options, a [`Place`] for its jobs and a [`Reporter`] for its messages. Each resumes
 //! after an interruption. The parts without IO are in `muster-workflow` and `muster-sand`.
+//!
+//! # Where to change what
+//!
+//! - When a Makeflow rule is up to date: `crates/workflow/src/makeflow/up_to_date.rs`.
+//! - What is deleted before a rule runs again: `makeflow/outputs.rs`.
+//! - Adopting tasks from an earlier run: `makeflow/adoption.rs`.
+//! - Intermediate files that stay at sites: `makeflow/site_files.rs`.
 
 pub mod allpairs;
 mod error;

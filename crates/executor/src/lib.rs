@@ -17,6 +17,20 @@
 //!
 //! Start reading at [`ForkServer`], then at `slot_supervisor`, the main loop of a supervisor.
 //! `docs/decisions/0002-slot-supervisor.md` records the reasons, and what tasks notice of it.
+//!
+//! # Where to change what
+//!
+//! - Which files a task sees: `sandbox.rs`, `place_inputs.rs`, `layer.rs` and `in_place.rs`.
+//! - Input directories that are unpacked once: `input_tree.rs`, `shared_trees.rs` and
+//!   `slot_trees.rs`.
+//! - Starting the program: `start_program.rs` and `line_shell.rs`. For Python calls, see
+//!   `function_server.rs`.
+//! - Disk limits: `disk_quota.rs`.
+//! - Output files and standard streams: `collect_outputs.rs` and `streams.rs`.
+//! - What a checkpoint contains: `checkpoint.rs` and `slot_supervisor/interruption.rs`. See
+//!   `docs/decisions/0015-checkpoints.md`.
+//! - Which files a task may access: `file_access.rs`. The options are in
+//!   `crates/muster/src/task_protection.rs`.
 
 mod checkpoint;
 mod clean_mark;

@@ -23,6 +23,19 @@
 //! [`Foreman`] is a set of parts that own their state. Its own methods only route an input to them
 //! (`routing`) and order their steps (`turn`). Every other function names the parts that it may
 //! touch in its parameters.
+//!
+//! # Where to change what
+//!
+//! - Accepting leases: `links/parents.rs` and `attempts/leases.rs`.
+//! - Which projects the site serves: `links/projects.rs`.
+//! - Reporting waiting tasks, so that a parent can recall them: `attempts/backlog.rs`.
+//! - Which attempt continues when a child reconnects: `attempts/long_runs.rs`.
+//! - Chains that the site runs without the master: `attempts/leases_ahead.rs`.
+//! - What is recorded when a task ends: `durable/spool.rs`. `durable/legacy.rs` reads the records
+//!   of earlier releases.
+//! - Outputs in the site's storage: `files/data_writes.rs`.
+//! - Handling a full disk: `files/full_disk.rs`.
+//! - Status and live output: `views/status.rs`.
 
 mod attempts;
 mod durable;

@@ -21,6 +21,48 @@
 //! driver's turn. So a burst of reports costs one frame of acknowledgements and one frame of new tasks for each child.
 //!
 //! The choice of a child is made in `muster-sched`. Bytes, sockets, files and clocks are the driver's.
+//!
+//! # Where to change what
+//!
+//! - Submits (`last`, `--resume`, `-j`): `users/submit_table.rs`. See
+//!   `docs/decisions/0014-task-model.md`.
+//! - Task keys: `router/submits.rs`, `users/keys.rs` and `durable/key_table.rs`.
+//! - `muster retry`: `users/retry.rs` and `users/amend.rs`.
+//! - Whether a reported result is accepted: `attempts/verdict.rs`.
+//! - What is recorded when a task ends: `router/outcomes.rs` and `durable/event.rs`.
+//!   `durable/legacy.rs` reads the records of earlier releases.
+//! - Lost and interrupted attempts: `attempts/losses.rs` and `attempts/checkpoints.rs`.
+//! - Automatic retries with more resources: `attempts/second_tries.rs`. For tasks that outlast
+//!   their batch jobs, see `attempts/job_ends.rs`.
+//! - Which attempt continues when a site reconnects: `attempts/returned_runs.rs`.
+//! - Dependencies between tasks: `chains/dependents.rs`, `chains/made_inputs.rs`,
+//!   `files/output_cache.rs` and `files/intermediate_outputs.rs`.
+//! - Chains that a site runs without the master: `chains/leases_ahead.rs`,
+//!   `attempts/successor_attempts.rs`, `attempts/ahead_table.rs` and `durable/predecessor_runs.rs`.
+//!   See `docs/decisions/0016-leases-ahead.md`.
+//! - Outputs in a site's storage: `attempts/data_writes.rs`.
+//! - Deleting files: `files/deletion.rs`, `files/file_collector.rs` and `files/full_disk.rs`.
+//! - Task states for `wait` and `explain`: `views/task_states.rs` and `views/explain.rs`.
+//!   `router/questions.rs` routes queries and relays live output.
+//! - Recovery after a restart: `attempts/recovery.rs`.
+//! - Numbering after a restore or failover: `attempts/starts.rs` and `durable/identity.rs`. See
+//!   `docs/decisions/0013-identifiers.md`.
+//! - The order of steps in a turn: `finish_turn` in `router/turn.rs`.
+//!
+//! # The steps of a task
+//!
+//! | step | routed by | decided in | journal record |
+//! |---|---|---|---|
+//! | submitted | `router::submits` | `users::accept_submit` | `Submitted` |
+//! | predecessors ended | `router::turn` | `chains::dependents`, `attempts::queues` | `Ready` |
+//! | leased to a child | `router::turn` | `attempts::leases` | none for the task |
+//! | result accepted | `router::reports` | `attempts::verdict`, `attempts::results` | none |
+//! | outputs stored | `router::outcomes` | `attempts::results` | `Accounted` |
+//! | outcome delivered | `router::outcomes` | `users::delivery` | `Delivered` |
+//! | files unreferenced | `router::turn` | `files::deletion` | `Freed`, for site outputs |
+//!
+//! After delivery, the master forgets the task unless a retry or a key needs it. A function can
+//! write a record only if it takes `&mut MasterJournal`.
 
 mod attempts;
 mod chains;

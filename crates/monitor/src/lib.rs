@@ -2,6 +2,12 @@
 //!
 //! Both ask the master through a [`ProjectFollower`], and only while they are looked at. The pages,
 //! figures and metrics that they show are computed by `muster_report::live`, without IO.
+//!
+//! # Where to change what
+//!
+//! - The contents of web pages: `crates/report/src/live/`.
+//! - The HTTP server: `web/server.rs`.
+//! - The state and key bindings of `muster top`: `top/view.rs`.
 
 mod catalog_follower;
 mod poll;

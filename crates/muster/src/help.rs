@@ -42,7 +42,7 @@ fn keep_common_options(command: Command) -> Command {
     examples.truncate(examples.rfind('\n').unwrap_or(0));
     let template = format!(
         "Usage: muster {name} [OPTIONS] [--] COMMAND [::: ARGUMENTS]\n\n\
-         One task runs for each argument. {{}} stands for it, {{.}} for it without extension.\n\n\
+         Runs one task per argument. {{}} is the argument; {{.}} omits its extension.\n\n\
          {{options}}{{after-help}}"
     );
     let command = command.mut_args(|arg| {
@@ -64,19 +64,19 @@ fn keep_common_options(command: Command) -> Command {
 /// The options of the short help, each with a text that fits 80 columns.
 const COMMON_OPTIONS: [(&str, &str); 15] = [
     ("in-place", "Run in this directory (needs a shared disk)"),
-    ("input", "Send this file; . sends the whole directory"),
-    ("output", "Bring this file back; . for all new files"),
+    ("input", "Upload this file; . for the whole directory"),
+    ("output", "Download this file; . for all new files"),
     ("from-csv", "One task for each row; {name} is a column"),
-    ("cores", "Cores of each task"),
-    ("memory", "Memory of each task, such as 4G"),
-    ("time-limit", "Run time limit of each task, such as 2h"),
-    ("jobs", "Tasks at once"),
+    ("cores", "CPU cores per task"),
+    ("memory", "Memory per task, such as 4G"),
+    ("time-limit", "Time limit per task, such as 2h"),
+    ("jobs", "Maximum number of tasks running at once"),
     ("keep-order", "Print outputs in the order of the arguments"),
-    ("retries", "How often to repeat a failed task"),
+    ("retries", "Number of times to retry a failed task"),
     ("resume-failed", "Run only what has not succeeded yet"),
     ("on", "Run on the clusters of this project"),
     ("project", "The project to submit to"),
-    ("wait", "Wait for the tasks, and take their results"),
+    ("wait", "Wait for the tasks and download results"),
     ("dry-run", "Print the commands without running them"),
 ];
 
@@ -93,7 +93,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
                 "runs",
                 "List earlier runs, with their command lines and tasks",
             ),
-            ("exec", "Run one command as if it ran here"),
+            ("exec", "Run one command on a worker as if it ran locally"),
             ("demo", "Run an example project on this computer"),
         ],
     ),
@@ -101,12 +101,12 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         "Use a running project",
         &[
             ("submit", "Submit tasks, and print their numbers"),
-            ("wait", "Wait for tasks, and bring their outputs back"),
+            ("wait", "Wait for tasks, and download their outputs"),
             ("status", "Show tasks, workers and sites"),
-            ("logs", "Print what a task has written"),
+            ("logs", "Print a task's output"),
             (
                 "explain",
-                "Say why a task waits, or what an error code means",
+                "Show why a task is waiting, or what an error code means",
             ),
             ("cancel", "Cancel tasks"),
             ("retry", "Submit failed tasks again"),
@@ -119,14 +119,11 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("top", "Show a project in the terminal"),
             ("web", "Show a project and its federation in the browser"),
             ("workers", "List the workers at all sites"),
-            (
-                "disk",
-                "Show and free the disk space that Muster takes here",
-            ),
+            ("disk", "Show and free the disk space that Muster uses here"),
             ("report", "Write a report with charts"),
-            ("timeline", "Write all runs as a timeline"),
+            ("timeline", "Write a timeline of all task attempts"),
             ("events", "Print the event log"),
-            ("usage", "Sum up who has used the sites of this host"),
+            ("usage", "Summarize who has used the sites on this host"),
         ],
     ),
     (
@@ -148,8 +145,8 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
                 "Start workers on Slurm, PBS, HTCondor and others on demand",
             ),
             ("service", "Keep a daemon running after logout and reboot"),
-            ("drain", "Start no more tasks at a host or site"),
-            ("undrain", "End a drain"),
+            ("drain", "Stop starting tasks on a host or site"),
+            ("undrain", "Let a drained host or site run tasks again"),
             ("journal", "Check or print the journal of a daemon"),
         ],
     ),
@@ -157,9 +154,9 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         "Connect campuses",
         &[
             ("key", "Invite and revoke hosts and people; back up the key"),
-            ("join", "Join a federation by an invitation"),
+            ("join", "Join a federation with an invitation token"),
             ("site", "Add a site, stop it, or show its rules"),
-            ("data", "Bring files to sites before tasks need them"),
+            ("data", "Transfer files to sites before tasks need them"),
             ("net", "Find out why a host cannot be reached"),
             (
                 "catalog",
@@ -184,7 +181,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("sand", "Find overlaps of a genome's reads"),
             (
                 "links",
-                "Make commands such as sbatch and makeflow that run on Muster",
+                "Create commands such as sbatch and makeflow that run on Muster",
             ),
         ],
     ),

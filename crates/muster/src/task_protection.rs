@@ -18,33 +18,34 @@ use muster_proto::protection::Protection;
 /// Options that limit the files which tasks can reach.
 #[derive(Args, Clone, Debug)]
 pub struct ProtectionArgs {
-    /// How the keys and the state of Muster are hidden from the tasks of invited people
+    /// How to hide Muster's keys and state from tasks submitted by invited people
     #[arg(long, value_enum, value_name = "HOW", default_value_t = HideKeys::Auto)]
     hide_keys: HideKeys,
-    /// Hide this file or directory in the same way, such as a backup of the keys; may be repeated
+    /// Hide this file or directory in the same way as the keys, for example a key backup; may be
+    /// repeated
     #[arg(long, value_name = "PATH")]
     hide: Vec<PathBuf>,
-    /// Limit all tasks to their sandbox, the system's directories and the paths of --allow-read and --allow-write; do not start if
-    /// the kernel has no Landlock
+    /// Restrict all tasks to their sandbox, system directories and the paths given to --allow-read
+    /// and --allow-write. The worker refuses to start if the kernel lacks Landlock
     #[arg(long, conflicts_with = "hide_keys")]
     confine: bool,
     /// Let confined tasks read this file or directory, and run programs there; may be repeated
     #[arg(long, value_name = "PATH", requires = "confine", value_parser = parse_path)]
     allow_read: Vec<PathBuf>,
-    /// Let confined tasks also write there; may be repeated
+    /// Like --allow-read, but also allow writing; may be repeated
     #[arg(long, value_name = "PATH", requires = "confine", value_parser = parse_path)]
     allow_write: Vec<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum HideKeys {
-    /// By a mount namespace, else by Landlock, else not at all
+    /// Use a mount namespace if possible, otherwise Landlock; hide nothing if neither is available
     Auto,
-    /// By a mount namespace
+    /// Use a mount namespace
     Namespace,
-    /// By Landlock
+    /// Use Landlock
     Landlock,
-    /// Not at all
+    /// Do not hide them
     Never,
 }
 

@@ -6,6 +6,20 @@
 //!
 //! [`host`] detects the resources of this host. A foreman also keeps [`pools`] of workers in batch
 //! systems, and obeys its [`site_rules`].
+//!
+//! # Where to change what
+//!
+//! - Holding replies until the journal is synced: `driver/journal_writer.rs` and
+//!   `driver/pending_effects.rs`.
+//! - SIGTERM: `driver.rs` passes it to the state machine as `Input::Drain`.
+//! - The environment variables of tasks: `task_runner/translate.rs`.
+//! - Which tasks get an overlay mount: `task_runner/overlay.rs`.
+//! - Site storage and object stores: `storage.rs`. See `docs/decisions/0022-site-storage.md`.
+//! - What is kept about finished tasks: `daemon/event_log.rs`.
+//! - Mirroring and backups: `daemon/standby_driver.rs`. `muster-standby` decides which master may
+//!   acknowledge. See `docs/decisions/0017-standby.md`.
+//! - Claiming a project's name: `daemon/project_name.rs`.
+//! - The catalog service and its clients: `catalog.rs`.
 
 pub mod active_environment;
 pub mod catalog;

@@ -13,6 +13,14 @@
 //!
 //! Answers may be late, wrong or missing. A job is ended only if it is missing in several lists and its worker is not connected, and a
 //! job that is listed again is known again. A job is cancelled only after a list has shown that its number is still its own.
+//!
+//! # Where to change what
+//!
+//! - How many jobs are submitted, and when: `plan.rs`.
+//! - Replacing a job with another kind of worker: `retirement.rs`.
+//! - Why the batch system ended a job: `job_ends.rs`.
+//! - A batch system's commands: its file in `systems/`. A new system implements `Handler` in
+//!   `systems/handler.rs`.
 
 mod ceiling;
 mod definition;

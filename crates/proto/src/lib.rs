@@ -6,6 +6,39 @@
 //!
 //! Start with [`task`] and [`outcome`], then [`wire`] (messages), then [`machine`] (state machines).
 //! [`tagged`] is how types gain fields, and [`legacy`] has the formats of earlier releases.
+//!
+//! # Where to change what
+//!
+//! - An error's message, code or exit status: the type that implements `Diagnostic` (see
+//!   `diagnostic.rs`), and its page in `docs/errors/`.
+//! - Limits and timeouts that peers share: `limits.rs`. For disk space, see `space.rs`.
+//! - Whether a task fits a worker: `fit.rs`.
+//! - Parsing sizes and durations: `text/quantity.rs`.
+//! - Glob patterns and shell quoting: `text/glob.rs` and `text/shell.rs`.
+//! - Failure messages: `text/failure_text.rs`.
+//! - Why a task waits: the type is in `reason/wait.rs`, and the message in `text/wait_text.rs`.
+//! - Notes, warnings and lines of `muster explain`: `reason.rs` says how to add one. The messages
+//!   are in `text/note_text.rs` and `text/explanation_text.rs`. Earlier releases match the phrases
+//!   in `legacy/sentences.rs`.
+//! - The data of `muster status`: `StatusReply` in `wire/status.rs`.
+//! - The lines of the event log: `logs/event.rs` and `logs/task_record.rs`.
+//! - Files and limits in a result: `outcome/files.rs` and `outcome/lower_limit.rs`, encoded by
+//!   `legacy/outputs.rs`.
+//!
+//! # Adding a frame
+//!
+//! 1. Add its number and payload to `wire/frames.rs`, the roles that may send it to `allowed` in
+//!    `wire.rs`, and the limits of its contents to `wire/bounds.rs`.
+//! 2. Add a sample to `crates/proto/tests/proto/samples.rs` and `crates/proto/tests/proto/json.rs`.
+//!    Freeze its bytes with `MUSTER_GOLDEN=write cargo nextest run -p muster-proto`, and add a row
+//!    to `docs/internals/wire.md`.
+//! 3. Send it. Masters and foremen send from `crates/sched/src/outbox.rs` or from the module that
+//!    the frame belongs to. Workers send from `crates/worker/src/parent.rs`.
+//! 4. Handle it, starting at the receiver's `handle_frame`: in
+//!    `crates/master/src/router/inputs.rs`, `crates/foreman/src/routing.rs` or
+//!    `crates/worker/src/lib.rs`.
+//!
+//! Never change a released payload. Add a tagged field instead.
 
 pub mod allocation;
 pub mod batch;

@@ -22,6 +22,20 @@
 //! | know what children run | `activity_table`, `debounce` | [`ActivityTable`], [`Debounce`] |
 //! | count workers by site and pool | `pool_table` | [`PoolTable`] |
 //! | maps for consecutive and for few keys | `seq_map`, `small_map` | [`SeqMap`], [`SmallMap`] |
+//!
+//! # Where to change what
+//!
+//! - Which task goes next: `scheduler/service_order.rs` and `scheduler/shares.rs`. For tasks that
+//!   need several slots, see `scheduler/reservation.rs`.
+//! - Where a task may run: `scheduler/eligibility.rs`.
+//! - Which eligible child gets the task: `scheduler/placement.rs` and `scheduler/transfers.rs`.
+//! - `-j` and `--delay`: `scheduler/limits.rs`.
+//! - A project's counted resources: `scheduler/project_resources.rs`.
+//! - Recalling tasks from a busy child: `scheduler/recall.rs` and `recall_timer.rs`.
+//! - Whether a failure is blamed on the host: `scheduler/host_faults.rs`.
+//! - When a child is considered lost: `child_registry.rs`, `site_grace.rs`, and `WORKER_GRACE` and
+//!   `FOREMAN_GRACE` in `crates/proto/src/limits.rs`.
+//! - Finding out why a task waits: `scheduler/explain.rs`.
 
 mod activity_table;
 mod admission;

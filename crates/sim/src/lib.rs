@@ -7,6 +7,15 @@
 //! the same events, byte for byte.
 //!
 //! This crate uses no real time, sockets, files or threads.
+//!
+//! # Where to change what
+//!
+//! - The model of hosts, disks and links: `world.rs`. See `docs/decisions/0005-simulated-world.md`.
+//! - Injected faults: `chaos.rs`.
+//! - Simulated CPU costs: `world/processor.rs`. `crates/muster/src/simulation/role_costs.rs`
+//!   measures them.
+//! - The work in a scenario: `scenario/work_keys.rs` and `scenario/job_list.rs`.
+//! - Reports: `crates/sim-report/src/simulation/`.
 
 pub mod actor;
 pub mod catalog;

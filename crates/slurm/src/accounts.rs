@@ -15,7 +15,7 @@ pub struct ManagerArgs {
     /// list user [NAME] [format=FIELDS]
     #[arg(required = true)]
     words: Vec<String>,
-    /// With associations
+    /// Accepted for compatibility and ignored
     #[arg(short = 's', long = "associations")]
     _associations: bool,
     #[command(flatten)]
@@ -28,10 +28,10 @@ pub struct ShareArgs {
     /// Only users are listed
     #[arg(short = 'U', long = "Users")]
     _only_users: bool,
-    /// This user instead of you
+    /// Show this user instead of yourself
     #[arg(short = 'u', long)]
     users: Option<String>,
-    /// Fields
+    /// Fields to print
     #[arg(short = 'o', long, default_value = "Account,User")]
     format: String,
     #[command(flatten)]

@@ -27,13 +27,13 @@ pub struct JobOptions {
     /// File for standard input
     #[arg(short = 'i', long)]
     pub input: Option<String>,
-    /// Whether these files keep their contents
+    /// Whether to append to the output files or truncate them
     #[arg(long, value_parser = ["append", "truncate"])]
     pub open_mode: Option<String>,
     /// Working directory
     #[arg(short = 'D', long, alias = "workdir")]
     pub chdir: Option<String>,
-    /// Variables of the environment: ALL, NONE, NAME, NAME=VALUE
+    /// Environment variables to pass on: ALL, NONE, NAME, NAME=VALUE
     #[arg(long)]
     pub export: Option<String>,
     /// Number of nodes, which must be 1
@@ -42,31 +42,31 @@ pub struct JobOptions {
     /// Number of tasks
     #[arg(short = 'n', long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub ntasks: Option<u32>,
-    /// Number of tasks, unless --ntasks says it
+    /// Number of tasks, if --ntasks is not given
     #[arg(long, alias = "tasks-per-node", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub ntasks_per_node: Option<u32>,
-    /// Cores of the job at least
+    /// Minimum number of CPU cores for the job
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub mincpus: Option<u32>,
-    /// Only sets its variable
+    /// Only sets the corresponding environment variable
     #[arg(long, hide = true)]
     ntasks_per_core: Option<u32>,
-    /// Only sets its variable
+    /// Only sets the corresponding environment variable
     #[arg(long, hide = true)]
     threads_per_core: Option<u32>,
     /// Tasks for each GPU
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub ntasks_per_gpu: Option<u32>,
-    /// Cores of each task
+    /// CPU cores per task
     #[arg(short = 'c', long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub cpus_per_task: Option<u32>,
-    /// Cores for each GPU
+    /// CPU cores per GPU
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub cpus_per_gpu: Option<u32>,
-    /// Limit of memory
+    /// Memory limit
     #[arg(long, value_parser = parse_mebibytes, overrides_with = "mem_per_cpu")]
     pub mem: Option<u64>,
-    /// Limit of memory for each core
+    /// Memory limit per CPU core
     #[arg(long, value_parser = parse_mebibytes)]
     pub mem_per_cpu: Option<u64>,
     /// Time limit
@@ -112,7 +112,7 @@ struct Labels {
     /// Nodes to avoid
     #[arg(short = 'x', long)]
     pub exclude: Option<String>,
-    /// A node of its own
+    /// Exclusive use of a node
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     pub exclusive: Option<String>,
     /// Events for mail

@@ -21,37 +21,37 @@ pub struct Args {
     /// Only these jobs, or steps such as 12.batch
     #[arg(short, long)]
     jobs: Vec<String>,
-    /// Only those with these names
+    /// Only jobs with these names
     #[arg(long, value_delimiter = ',')]
     name: Vec<String>,
-    /// Only those in these states
+    /// Only jobs in these states
     #[arg(short = 's', long, value_parser = parse_state, value_delimiter = ',')]
     state: Vec<String>,
-    /// Only those of these partitions
+    /// Only jobs in these partitions
     #[arg(short = 'r', long, value_delimiter = ',')]
     partition: Vec<String>,
-    /// Only those of these users
+    /// Only jobs of these users
     #[arg(short = 'u', long, alias = "users", value_delimiter = ',')]
     user: Vec<String>,
-    /// Only those of these accounts
+    /// Only jobs of these accounts
     #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',')]
     account: Vec<String>,
-    /// There is one cluster
+    /// Ignored, because there is only one cluster
     #[arg(short = 'M', long = "clusters", alias = "cluster")]
     _clusters: Option<String>,
-    /// The jobs of all users are listed
+    /// Ignored, because the jobs of all users are always listed
     #[arg(short = 'a', long = "allusers")]
     _allusers: bool,
-    /// There is one cluster
+    /// Ignored, because there is only one cluster
     #[arg(short = 'L', long = "allclusters")]
     _allclusters: bool,
-    /// Only those that had not ended by then [default: midnight, unless --jobs]
+    /// Only jobs that had not ended by this time [default: midnight, unless --jobs is given]
     #[arg(short = 'S', long, value_parser = parse_date)]
     starttime: Option<u64>,
-    /// Only those that were submitted by then
+    /// Only jobs that were submitted by this time
     #[arg(short = 'E', long, value_parser = parse_date)]
     endtime: Option<u64>,
-    /// No steps
+    /// Do not list job steps
     #[arg(short = 'X', long)]
     allocations: bool,
     /// Print id, state and exit code

@@ -34,7 +34,7 @@ struct Args {
     /// The script and its arguments [default: standard input]
     #[arg(trailing_var_arg = true, conflicts_with = "wrap")]
     script: Vec<String>,
-    /// A line for sh instead of a script
+    /// Run this command with sh instead of a script
     #[arg(long, allow_hyphen_values = true)]
     wrap: Option<String>,
     /// Indexes of a job array, such as 1-100%10
@@ -43,7 +43,7 @@ struct Args {
     /// Jobs to wait for: afterok, afternotok, afterany, aftercorr, singleton
     #[arg(short = 'd', long)]
     dependency: Option<String>,
-    /// A job that would wait for ever is cancelled in any case
+    /// Ignored, because a job whose dependency cannot be met is always cancelled
     #[arg(long = "kill-on-invalid-dep", value_parser = ["yes"])]
     _kill_on_invalid_dep: Option<String>,
     /// Signal before the time limit: [B:]SIGNAL[@SECONDS]
@@ -55,13 +55,13 @@ struct Args {
     /// Run again after the loss of a worker [default]
     #[arg(long = "requeue", overrides_with = "no_requeue")]
     _requeue: bool,
-    /// Never run again
+    /// Never requeue the job
     #[arg(long)]
     no_requeue: bool,
-    /// Print the job's number alone
+    /// Print only the job's number
     #[arg(long)]
     parsable: bool,
-    /// Wait for the job, and end with its exit code
+    /// Wait for the job, and exit with its exit status
     #[arg(short = 'W', long)]
     wait: bool,
     #[command(flatten)]

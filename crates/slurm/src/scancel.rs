@@ -21,37 +21,37 @@ use crate::values::parse_signal;
 pub struct Args {
     /// Jobs or steps
     jobs: Vec<String>,
-    /// Only those with these names
+    /// Only jobs with these names
     #[arg(short = 'n', long, alias = "jobname", value_delimiter = ',')]
     name: Vec<String>,
-    /// Only those in these states
+    /// Only jobs in these states
     #[arg(short = 't', long, value_parser = parse_state, value_delimiter = ',')]
     state: Vec<String>,
-    /// Only those of these partitions
+    /// Only jobs in these partitions
     #[arg(short = 'p', long, value_delimiter = ',')]
     partition: Vec<String>,
-    /// Only yours
+    /// Only your own jobs
     #[arg(long)]
     me: bool,
-    /// Only those of these users
+    /// Only jobs of these users
     #[arg(short = 'u', long, alias = "users", value_delimiter = ',')]
     user: Vec<String>,
-    /// Only those of these accounts
+    /// Only jobs of these accounts
     #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',')]
     account: Vec<String>,
-    /// There is one cluster
+    /// Ignored, because there is only one cluster
     #[arg(short = 'M', long = "clusters", alias = "cluster")]
     _clusters: Option<String>,
-    /// Send this signal to their steps instead
+    /// Send this signal to the jobs' steps instead of cancelling the jobs
     #[arg(short = 's', long, value_parser = parse_signal)]
     signal: Option<i32>,
-    /// Send it to the script alone
+    /// Send the signal only to the batch script
     #[arg(short = 'b', long)]
     batch: bool,
-    /// Send it to the script, its children and its steps
+    /// Send the signal to the batch script, its children and its steps
     #[arg(short = 'f', long)]
     full: bool,
-    /// Jobs that have ended are no error
+    /// Ignored, because cancelling a finished job is never an error
     #[arg(short = 'Q', long = "quiet")]
     _quiet: bool,
 }

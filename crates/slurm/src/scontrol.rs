@@ -26,16 +26,16 @@ pub struct Args {
     /// show job [ID] | show config | show partition | show hostnames [LIST] | requeue ID
     #[arg(required = true)]
     words: Vec<String>,
-    /// A line for each job
+    /// Print one line per job
     #[arg(short = 'o', long)]
     oneliner: bool,
     /// Print jobs as JSON
     #[arg(long)]
     json: bool,
-    /// All details are shown
+    /// Ignored, because all details are always shown
     #[arg(short = 'd', long = "details")]
     _details: bool,
-    /// There is one cluster
+    /// Ignored, because there is only one cluster
     #[arg(short = 'M', long = "clusters", alias = "cluster")]
     _clusters: Option<String>,
 }

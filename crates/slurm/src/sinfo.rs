@@ -15,10 +15,10 @@ pub struct Args {
     /// The name of the partition
     #[arg(short = 'p', long, default_value = CLUSTER)]
     partition: String,
-    /// No partition is hidden
+    /// Ignored, because no partition is hidden
     #[arg(short = 'a', long = "all")]
     _all: bool,
-    /// There is one cluster
+    /// Ignored, because there is only one cluster
     #[arg(short = 'M', long = "clusters", alias = "cluster")]
     _clusters: Option<String>,
     /// Print no heading
@@ -36,7 +36,7 @@ pub struct Args {
     /// Fields by name, such as Partition,CPUs
     #[arg(short = 'O', long = "Format")]
     names: Option<String>,
-    /// A line for each worker and site
+    /// Print one line per worker and site
     #[arg(short = 'N', long = "Node")]
     by_node: bool,
 }

@@ -20,34 +20,34 @@ pub struct Args {
     /// Only these jobs
     #[arg(short, long)]
     jobs: Vec<String>,
-    /// Only those with these names
+    /// Only jobs with these names
     #[arg(short = 'n', long, value_delimiter = ',')]
     name: Vec<String>,
-    /// Only those in these states, or all
+    /// Only jobs in these states, or all
     #[arg(short = 't', long, value_parser = parse_state, value_delimiter = ',')]
     states: Vec<String>,
-    /// Only those of these partitions
+    /// Only jobs in these partitions
     #[arg(short = 'p', long, value_delimiter = ',')]
     partition: Vec<String>,
-    /// Only yours
+    /// Only your own jobs
     #[arg(long)]
     me: bool,
-    /// Only those of these users
+    /// Only jobs of these users
     #[arg(short = 'u', long, alias = "users", value_delimiter = ',')]
     user: Vec<String>,
-    /// Only those of these accounts
+    /// Only jobs of these accounts
     #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',')]
     account: Vec<String>,
-    /// There is one cluster
+    /// Ignored, because there is only one cluster
     #[arg(short = 'M', long = "clusters", alias = "cluster")]
     _clusters: Option<String>,
-    /// No partition is hidden
+    /// Ignored, because no partition is hidden
     #[arg(short = 'a', long = "all")]
     _all: bool,
     /// Print only the number and the state of each job, unless a format is given
     #[arg(long)]
     only_job_state: bool,
-    /// A line for each waiting job of an array
+    /// Print one line per waiting job of an array
     #[arg(short = 'r', long)]
     array: bool,
     /// Print no heading

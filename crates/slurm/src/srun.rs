@@ -37,10 +37,10 @@ struct Args {
     /// Begin each line of output with the number of its task
     #[arg(short = 'l', long)]
     label: bool,
-    /// End all tasks when one fails
+    /// Kill all tasks when one fails
     #[arg(short = 'K', long, num_args = 0..=1, require_equals = true, default_missing_value = "1")]
     kill_on_bad_exit: Option<u8>,
-    /// Output is never buffered
+    /// Ignored, because output is never buffered
     #[arg(short = 'u', long = "unbuffered")]
     _unbuffered: bool,
     /// Share the cores of the job with other steps [default]
@@ -49,10 +49,10 @@ struct Args {
     /// Wait for free cores, as with --exclusive
     #[arg(long)]
     exact: bool,
-    /// Tasks are never bound to cores
+    /// Ignored, because tasks are never bound to cores
     #[arg(long = "cpu-bind", alias = "cpu_bind")]
     _cpu_bind: Option<String>,
-    /// Only a step of one task may name another type than none
+    /// MPI type; must be none unless the step has only one task
     #[arg(long)]
     mpi: Option<String>,
     #[command(flatten)]

@@ -6,6 +6,12 @@
 //!
 //! The state machines define what a record means. The drivers decide when to commit and what to evict. This crate uses
 //! no network and no clock, and leaves no thread behind. Every call blocks until the disk has answered.
+//!
+//! # Where to change what
+//!
+//! - Verifying received files: `content/writer.rs` and `content/verified_write.rs`.
+//! - When a file is synced: `publish.rs`, and inside a store `content/durable.rs` and
+//!   `content/redo_log.rs`.
 
 pub mod archive;
 pub mod content;

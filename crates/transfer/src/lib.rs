@@ -9,6 +9,12 @@
 //!
 //! The lengths that a peer sends are not trusted: they allocate nothing. A transfer that is longer than announced, or
 //! makes no progress for 30 seconds, is aborted. Contents with a wrong digest never become visible.
+//!
+//! # Where to change what
+//!
+//! - Downloads: `fetch.rs`, and for large files `parts.rs` and `parts/segments.rs`.
+//! - The number of connections: `parallel.rs`.
+//! - Small files that are sent together with their frames: `push.rs`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -3,6 +3,18 @@
 //! [`identity`] creates and reads the certificates that identify processes. [`endpoint`] listens and dials. [`frames`]
 //! reads the frames of a control connection, and [`outbox`] writes them. Only [`clock`] reads clocks, and only
 //! [`tasks`] spawns asynchronous tasks.
+//!
+//! # Where to change what
+//!
+//! - Who may connect: `identity.rs` and `endpoint/tls.rs`.
+//! - Revoked certificates: `identity/trusted_keys.rs`. `frames.rs` and `endpoint/trust_exchange.rs`
+//!   distribute the list.
+//! - Certificate renewal: `crates/proto/src/certificates/life_cycle.rs` decides when, and
+//!   `keys/renewal.rs` performs it.
+//! - Connection timeouts: `endpoint/tuning.rs`.
+//! - Windows and congestion control: `endpoint/window.rs` and `endpoint/congestion/rate_model.rs`.
+//!   See `docs/decisions/0021-fast-links.md`.
+//! - The fallback to TCP where UDP is blocked: `endpoint/dial.rs` and `endpoint/tunnel.rs`.
 
 pub mod backoff;
 pub mod certificates;

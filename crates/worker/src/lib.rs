@@ -14,6 +14,16 @@
 //!
 //! Processes, sandboxes and files are the business of the driver's task runner. It carries out [`RunnerCommand`]s and answers
 //! with [`RunnerEvent`]s.
+//!
+//! # Where to change what
+//!
+//! - Downloading inputs: `staging.rs`.
+//! - Starting attempts: `attempts.rs` and `slot_queue.rs`.
+//! - GPUs and counted resources: `devices.rs`.
+//! - When a checkpoint is taken: `checkpoints.rs`.
+//! - Handling a full disk: `full_disk.rs`.
+//! - Live output: `live_output.rs`.
+//! - The reaction to SIGTERM: `Input::Drain` in this file.
 
 mod activity;
 mod attempts;

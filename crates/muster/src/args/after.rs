@@ -16,8 +16,8 @@ pub struct AfterArgs {
     /// Run after these tasks have succeeded, such as last or 1-10; if one fails, the new ones fail as well
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after: Option<String>,
-    /// Run each new task after its counterpart among these has succeeded: first after first, and so
-    /// on
+    /// Run each new task after the matching task in this list has succeeded: the first new task
+    /// waits for the first listed task, and so on
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after_each: Option<String>,
     /// Run after these tasks have ended, whatever their outcome
@@ -26,7 +26,8 @@ pub struct AfterArgs {
     /// Run after these tasks have failed
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after_failure: Option<String>,
-    /// Input that another task makes: a file or a directory, such as 17:result.dat or 17:result.dat=first.dat
+    /// Use another task's output file or directory as an input, for example 17:result.dat, or
+    /// 17:result.dat=first.dat to rename it
     #[arg(long, value_name = "TASK:OUTPUT[=NAME]", value_parser = parse_output, help_heading = HEADING)]
     input_from: Vec<(u64, DependencyKind)>,
 }

@@ -20,8 +20,8 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The addresses of the catalog.
 #[derive(Args, Clone, Debug)]
 pub struct CatalogAddressArgs {
-    /// Addresses of the catalog's replicas, by which masters, foremen and workers find each other [default: those of the token
-    /// with which this host has joined]
+    /// Addresses of the catalog replicas, which masters, foremen and workers use to find each other
+    /// [default: the addresses in this host's invitation token]
     #[arg(
         long,
         value_name = "ADDR:PORT",

@@ -18,16 +18,17 @@ use crate::args::values::parse_size;
 /// Options of every standing process.
 #[derive(Args, Debug)]
 pub struct DaemonArgs {
-    /// Address and port to listen at; port 0 is the port it had before, or any free one
+    /// Address and port to listen on; port 0 reuses the previous port, or picks a free port
     #[arg(long, value_name = "ADDR:PORT")]
     listen: Option<SocketAddr>,
-    /// Accept connections by TCP at this address as well, such as 0.0.0.0:443, which most proxies let through
+    /// Also accept TCP connections on this address, for example 0.0.0.0:443, which most proxies
+    /// allow
     #[arg(long, value_name = "ADDR:PORT")]
     listen_tcp: Vec<SocketAddr>,
     /// Write the port to this file when ready, and remove the file at exit
     #[arg(long, value_name = "FILE")]
     port_file: Option<PathBuf>,
-    /// Directory for the state
+    /// Directory in which the daemon stores its state
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
     /// Directory of the federation's keys
@@ -146,12 +147,12 @@ impl DaemonArgs {
 /// The way in which files reach a master, foreman or worker.
 #[derive(Args, Clone, Debug)]
 pub struct LinkArgs {
-    /// Limit of file transfers over each link, in bytes per second and direction; a foreman's links to its workers have
-    /// none [default: none]
+    /// Limit file transfers on each network link to this many bytes per second in each direction.
+    /// Links from a foreman to its workers are not limited [default: none]
     #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
     link_rate: Option<LinkRate>,
-    /// Directory by which processes of one site on this host find each other to share files; `none`: do not share
-    /// [default: one of the user's in the directory for temporary files]
+    /// Directory that a site's processes on this host use to find each other and share files;
+    /// `none` disables sharing [default: a per-user temporary directory]
     #[arg(long, value_name = "DIR")]
     share: Option<PathBuf>,
 }
@@ -182,7 +183,8 @@ fn parse_rate(text: &str) -> Result<LinkRate, String> {
 pub struct DiscoveryArgs {
     #[command(flatten)]
     catalog: CatalogAddressArgs,
-    /// Addresses at which other hosts reach it, for the catalog and invitations [default: those of this host]
+    /// Addresses that other hosts use to reach this daemon; they are published in the catalog and
+    /// in invitations [default: this host's addresses]
     #[arg(long, value_name = "ADDR:PORT", value_delimiter = ',')]
     advertise: Vec<String>,
 }

@@ -20,8 +20,8 @@ use crate::task_list::TaskFilter;
 /// Where the events of a project are.
 #[derive(Args, Clone, Debug)]
 pub struct EventSource {
-    /// A project, `last` for the last `muster run` on this host, or the state directory of a master [default: the only project of yours
-    /// on this host, or else `last`]
+    /// A project name, a master's state directory, or `last` for the latest `muster run` on this
+    /// host [default: your only project on this host, otherwise `last`]
     #[arg(value_name = "PROJECT|last|DIR")]
     of: Option<String>,
     #[command(flatten)]

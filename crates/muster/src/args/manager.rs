@@ -19,10 +19,11 @@ pub struct ManagerListenArgs {
     /// Project name under which workers find this command
     #[arg(short = 'N', long = "project-name", value_name = "NAME", value_parser = crate::args::values::parse_name)]
     pub name: Option<String>,
-    /// File with a password that workers need as well
+    /// File containing a password that workers must also have
     #[arg(long, value_name = "FILE")]
     pub password: Option<PathBuf>,
-    /// HOST:PORT of the catalog's replicas, with commas [default for --on: MUSTER_CATALOG, or those of this host's token]
+    /// Comma-separated HOST:PORT addresses of the catalog replicas [default for --on:
+    /// MUSTER_CATALOG, or the addresses in this host's invitation token]
     #[arg(
         short = 'C',
         long = "catalog-server",
@@ -30,7 +31,7 @@ pub struct ManagerListenArgs {
         value_name = "ADDRESS"
     )]
     pub catalog: Option<String>,
-    /// Give up a job that takes so many times longer than others, and run it elsewhere
+    /// Abort a job that takes this many times longer than other jobs, and run it elsewhere
     #[arg(
         short = 'F',
         long = "wq-fast-abort",
@@ -46,7 +47,7 @@ pub struct ManagerListenArgs {
         value_name = "NAME"
     )]
     pub schedule: Option<String>,
-    /// Priority of the jobs; greater numbers run first
+    /// Priority of the jobs; higher numbers run first
     #[arg(
         short = 'P',
         long,

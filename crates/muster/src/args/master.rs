@@ -16,7 +16,7 @@ use crate::runtime::runtime;
 /// Options that name a running master.
 #[derive(Args, Clone, Debug)]
 pub struct MasterAddressArgs {
-    /// Project of the master [default: the only one of yours on this host]
+    /// Project to connect to [default: your only project on this host]
     #[arg(
         long,
         visible_alias = "on",
@@ -32,7 +32,7 @@ pub struct MasterAddressArgs {
     /// Directory of the federation's keys
     #[arg(long, value_name = "DIR", env = "MUSTER_KEYS")]
     pub keys: Option<PathBuf>,
-    /// Whether the master of a running `muster run` will do.
+    /// Whether the master of an active `muster run` may be selected.
     #[arg(skip)]
     pub includes_runs: bool,
 }

@@ -13,13 +13,14 @@ use crate::task_protection::register_hidden;
 /// The data of a site.
 #[derive(Args, Debug)]
 pub struct OfferedDataArgs {
-    /// Offer the files in a directory of this host to tasks, which name them as SITE:NAME/PATH
+    /// Make a directory on this host available to tasks, which refer to its files as SITE:NAME/PATH
     #[arg(long, value_name = "NAME=DIR", value_parser = parse_directory)]
     data: Vec<(String, PathBuf)>,
-    /// Offer a directory, and let tasks put outputs there with --output-to; NAME alone makes that of --remote-data writable
+    /// Like --data, but tasks may also write outputs there with --output-to. Give only NAME to make
+    /// a --remote-data location writable
     #[arg(long, value_name = "NAME[=DIR]", value_parser = parse_writable)]
     writable_data: Vec<(String, Option<PathBuf>)>,
-    /// Offer the objects of a bucket or server, through a remote of `rclone config`
+    /// Make a bucket or server available to tasks, using a remote defined with `rclone config`
     #[arg(long, value_name = "NAME=REMOTE:BUCKET/PATH", value_parser = parse_remote)]
     remote_data: Vec<(String, Remote)>,
 }

@@ -6,9 +6,9 @@ use muster_node::task_runner::Overlay;
 /// When tasks of an ordinary user's worker get a user namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OverlayName {
-    /// If a copy in each slot would exceed the cache or the disk
+    /// Share inputs if one copy per slot would not fit in the cache or on the disk
     Auto,
-    /// For each task with large inputs
+    /// Share inputs for every task that has large inputs
     Always,
     /// Each slot has its own copy
     Never,

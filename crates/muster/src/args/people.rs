@@ -13,10 +13,10 @@ use super::values::parse_name;
 /// Options that name the person whose tasks a worker runs.
 #[derive(Args, Clone, Debug)]
 pub struct PersonArgs {
-    /// Run only tasks that you have submitted, by the name by which you joined the federation
+    /// Run only your own tasks, identified by the name under which you joined the federation
     #[arg(long)]
     for_me: bool,
-    /// Run only tasks of this person, or of `owner`, who holds the federation's key
+    /// Run only this person's tasks; `owner` means the holder of the federation's key
     #[arg(long = "for", value_name = "PERSON", conflicts_with = "for_me", value_parser = parse_name)]
     person: Option<String>,
 }

@@ -10,7 +10,8 @@ use super::ManagerListenArgs;
 /// Where jobs run.
 #[derive(Args, Clone, Debug)]
 pub struct PlaceArgs {
-    /// Where jobs run: local; wq, for workers that connect to this command; or slurm, sge, pbs or condor, which start them
+    /// Where to run jobs: local (this host), wq (workers that connect to this command), or slurm,
+    /// sge, pbs or condor (workers started through that batch system)
     #[arg(
         short = 'T',
         long,
@@ -19,16 +20,17 @@ pub struct PlaceArgs {
         overrides_with = "batch_type"
     )]
     batch_type: String,
-    /// Run the jobs at the running master of this project, or at ADDR:PORT
+    /// Submit the jobs to a running master, given as a project name or ADDR:PORT
     #[arg(long, alias = "master", value_name = "PROJECT")]
     on: Option<String>,
-    /// Jobs that run on this host at a time [default: one for each core]
+    /// Maximum number of jobs running on this host at once [default: one per core]
     #[arg(short = 'j', long, value_name = "N", overrides_with = "max_local")]
     max_local: Option<usize>,
-    /// Jobs that workers have at a time
+    /// Maximum number of jobs assigned to workers at once
     #[arg(short = 'J', long, value_name = "N")]
     max_remote: Option<usize>,
-    /// Host or site whose workers get no jobs; may be repeated, or be a list such as node[01-04],login2
+    /// Do not run jobs on this host or site. Repeat the option, or give a list such as
+    /// node[01-04],login2
     #[arg(long, value_name = "HOST|SITE", value_parser = ExcludedNames::parse)]
     exclude: Vec<ExcludedNames>,
     #[command(flatten)]
@@ -36,7 +38,7 @@ pub struct PlaceArgs {
     /// Options for sbatch, qsub or condor_submit
     #[arg(short = 'B', long, value_name = "OPTIONS", allow_hyphen_values = true)]
     batch_options: Option<String>,
-    /// Cores of this host that jobs may use
+    /// Number of CPU cores that jobs may use on this host
     #[arg(long, value_name = "N", hide = true)]
     pub local_cores: Option<usize>,
 }
@@ -44,7 +46,7 @@ pub struct PlaceArgs {
 /// Options for debugging, without a meaning here.
 #[derive(Args, Clone, Debug)]
 pub struct DebugArgs {
-    /// Without a meaning here.
+    /// Accepted for compatibility and ignored.
     #[arg(
         short,
         long = "debug",

@@ -19,19 +19,20 @@ use crate::output::{dry_run, print_warnings, save_overwritten};
 /// The options that resume earlier work, and `--dry-run`.
 #[derive(Args, Debug)]
 pub struct PlanningArgs {
-    /// Run only tasks that have not succeeded
+    /// Resume an earlier run: skip the tasks that succeeded, and run the rest
     #[arg(long)]
     resume_failed: bool,
-    /// Run only tasks that have not ended
+    /// Resume an earlier run: skip the tasks that succeeded or failed, and run the rest
     #[arg(long)]
     resume: bool,
-    /// Like --resume-failed, and run tasks again whose inputs have changed or whose outputs are gone
+    /// Like --resume-failed, but also rerun tasks whose inputs have changed or whose outputs are
+    /// missing
     #[arg(long)]
     resume_changed: bool,
     /// Print the command lines without running them
     #[arg(long)]
     pub dry_run: bool,
-    /// With --dry-run: also print the files that are sent and returned
+    /// With --dry-run, also list the files that would be uploaded and downloaded
     #[arg(long, requires = "dry_run")]
     files: bool,
 }

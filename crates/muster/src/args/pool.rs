@@ -19,67 +19,77 @@ use crate::task_protection::ProtectionArgs;
 /// Options that describe the jobs and workers of a pool.
 #[derive(Args, Debug)]
 pub struct PoolOptions {
-    /// Workers at most, those in the queue included [default: 10; on hosts, one for each; with --nodes, one job]
+    /// Maximum number of workers, including workers waiting in the batch queue [default: 10; one
+    /// per host for a pool of hosts; one job with --nodes]
     #[arg(long, value_name = "N")]
     max_workers: Option<u32>,
-    /// Nodes of each job of Slurm or PBS. Each gets a worker, and the job ends when all are idle
+    /// Number of nodes per Slurm or PBS job. Each node runs a worker, and the job ends when all its
+    /// workers are idle
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
     nodes: Option<u32>,
-    /// Workers at least, whether tasks wait or not
+    /// Minimum number of workers, kept running even when no tasks are waiting
     #[arg(long, value_name = "N", default_value_t = 0)]
     min_workers: u32,
-    /// Jobs in the batch queue until the first worker has connected
+    /// Maximum number of jobs in the batch queue before the first worker has connected
     #[arg(long, value_name = "N", default_value_t = 2)]
     backlog: u32,
-    /// Time after which a job that has not started is cancelled, and other pools get their turn
+    /// Cancel a job that has not started within this time, so that other pools can be tried
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_span)]
     max_queue_time: Span,
     /// Time limit of each job
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
-    /// Time without a task after which a worker leaves
+    /// Stop a worker after it has been idle for this long
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_span)]
     idle_timeout: Span,
-    /// Cores of each worker [default: as many as a waiting task needs; on hosts and with --nodes, all]
+    /// CPU cores per worker [default: as many as a waiting task needs; all cores for a pool of
+    /// hosts or with --nodes]
     #[arg(long, value_parser = parse_cores)]
     cores: Option<u32>,
-    /// Memory of each worker [default: as much as waiting tasks ask for; on hosts, all]
+    /// Memory per worker [default: as much as waiting tasks request; all memory for a pool of
+    /// hosts]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
-    /// GPUs of each worker [default: as many as a waiting task needs; on hosts, all]
+    /// GPUs per worker [default: as many as a waiting task needs; all GPUs for a pool of hosts]
     #[arg(long, value_name = "N")]
     gpus: Option<u32>,
-    /// Feature of each worker, such as a licence, for the tasks that need it; may be repeated
+    /// Feature that the workers offer to tasks, for example a licence; may be repeated
     #[arg(long = "feature", value_name = "NAME", value_parser = parse_name)]
     features: Vec<String>,
     /// Amount of a counted resource that each worker has; may be repeated
     #[arg(long, value_name = "NAME=N", value_parser = parse_resource)]
     resource: Vec<(String, u32)>,
-    /// Disk that each worker offers [default: 100 GiB; with HTCondor, as much as waiting tasks ask for]
+    /// Disk space per worker [default: 100 GiB; with HTCondor, as much as waiting tasks request]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     disk: Option<u64>,
     /// Never ask the batch system for memory
     #[arg(long, conflicts_with = "memory")]
     no_memory: bool,
-    /// Shell command before each worker starts, such as `module load gcc`; it runs in a login bash, and its failure ends the job
+    /// Shell command to run before each worker starts, for example `module load gcc`. It runs in a
+    /// bash login shell. If it fails, the job ends
     #[arg(long, value_name = "COMMAND")]
     prolog: Option<String>,
-    /// Shell command after each worker has ended
+    /// Shell command to run after each worker exits
     #[arg(long, value_name = "COMMAND")]
     epilog: Option<String>,
-    /// Command that runs each worker, such as `apptainer exec img.sif`
+    /// Wrapper command for each worker, for example `apptainer exec img.sif`
     #[arg(long, value_name = "COMMAND")]
     wrap: Option<String>,
-    /// Directory that the nodes see, for the program, scripts and outputs of jobs [default: the foreman's state directory]
+    /// Directory for the muster executable, job scripts and job output; it must be visible to the
+    /// compute nodes [default: the foreman's state directory]
     #[arg(long, value_name = "DIR")]
     job_dir: Option<PathBuf>,
-    /// Directory on the nodes for caches and sandboxes; may name variables of the job, as in '/local/$SLURM_JOB_ID' [default: MUSTER_SCRATCH, or else the node's own disk]
+    /// Directory on the compute nodes for caches and sandboxes. It may contain the job's
+    /// environment variables, as in '/local/$SLURM_JOB_ID' [default: MUSTER_SCRATCH, otherwise the
+    /// node's local disk]
     #[arg(long, value_name = "DIR", value_parser = parse_scratch)]
     scratch: Option<String>,
-    /// Addresses at which workers reach the foreman, with commas between them [default: this host's]
+    /// Comma-separated addresses that workers use to reach the foreman [default: this host's
+    /// addresses]
     #[arg(long, value_name = "HOST[:PORT]")]
     address: Option<String>,
-    /// When tasks share one copy of their large inputs, in a user namespace where setuid programs fail [default: auto; for `muster up`, always]
+    /// When to let tasks share one copy of large inputs. Sharing uses a user namespace, in which
+    /// setuid programs fail [default: auto; always for `muster up`]
     #[arg(long, value_name = "WHEN", value_enum)]
     overlay: Option<OverlayName>,
     #[command(flatten)]

@@ -10,7 +10,8 @@ use crate::args::values::parse_span;
 /// The way in which outcomes are received.
 #[derive(Args, Debug)]
 pub struct ReceiveArgs {
-    /// Directory for the outputs [default: the one given to submit, or else the current one]
+    /// Directory to download outputs to [default: the directory given to `muster submit`, otherwise
+    /// the current directory]
     #[arg(long, value_name = "DIR")]
     pub output_dir: Option<PathBuf>,
     /// Give up after this time

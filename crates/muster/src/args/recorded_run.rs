@@ -55,7 +55,8 @@ impl RunName {
 /// The option that names a recorded run.
 #[derive(Args, Debug)]
 pub struct RecordedRunArgs {
-    /// Take the task from the record of this run, by its number there: a number of `muster runs`, or last
+    /// Look up the task by its number within this recorded run. Give a run number from
+    /// `muster runs`, or last
     #[arg(long, value_name = "RUN", value_parser = RunName::parse)]
     run: Option<RunName>,
 }

@@ -8,8 +8,9 @@ use muster_proto::Span;
 /// The grace times of sites.
 #[derive(Args, Clone, Debug)]
 pub struct SiteGraceArgs {
-    /// Time after which the tasks of a disconnected site run elsewhere, for all sites or for one; may be repeated
-    /// [default: as long as each task has run without a checkpoint, from 46s to 1h]
+    /// How long to wait for a disconnected site before running its tasks elsewhere. Applies to all
+    /// sites unless you name one; may be repeated [default: as long as each task has run without a
+    /// checkpoint, between 46s and 1h]
     #[arg(long, value_name = "[SITE=]TIME", value_parser = parse_site_grace)]
     site_grace: Vec<(Option<String>, Span)>,
 }

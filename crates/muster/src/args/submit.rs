@@ -22,8 +22,8 @@ pub struct SubmitArgs {
     pub after: AfterArgs,
     #[command(flatten)]
     pub master: MasterAddressArgs,
-    /// Submit one more task, which runs this command at a worker when the others have ended,
-    /// whatever their outcome
+    /// Submit an extra task that runs this command on a worker after all the other tasks have
+    /// ended, even if some failed
     #[arg(long, value_name = "COMMAND")]
     pub on_done: Option<String>,
     /// Wait for the tasks to end, as muster wait does

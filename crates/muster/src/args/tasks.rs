@@ -31,32 +31,39 @@ use row_value::RowValue;
 pub struct TaskArgs {
     /// The command, then ::: and its arguments, in the syntax of GNU parallel
     ///
-    /// A task for each argument: `::: a b` lists them, `:::: FILE` reads them from lines, a second source is crossed
-    /// with the first, `:::+` and `::::+` link it instead. In the command, --input, --output and --output-dir, {}
-    /// stands for the argument, {.} for it without its extension, {/} for its base name, {//} for its directory, {/.}
-    /// for its base name without extension, {#} for the task's number, {1} {1.} {1/} for one of several arguments,
-    /// {name} for a column of a table. Without any, the argument is appended.
+    /// Muster creates one task per argument. List the arguments with `::: a b`, or read one per
+    /// line with `:::: FILE`. With several sources, Muster runs every combination; use `:::+` or
+    /// `::::+` to pair the arguments instead.
     ///
-    /// {..} and {...} leave out more extensions, {-1} is the last of several arguments, {%} the slot of the worker,
-    /// {= s/_R1/_R2/ =} the argument after a substitution. In a line or in `sh -c '... {} ...'` an argument stays one word,
-    /// whatever it contains; {=uq=} is the bare text.
+    /// You can use placeholders in the command, --input, --output and --output-dir: {} is the
+    /// argument, {.} the argument without its extension, {/} its base name, {//} its directory, and
+    /// {/.} its base name without the extension. {#} is the task number, {1} {1.} {1/} select one
+    /// of several arguments, and {name} is a table column. Without a placeholder, the argument is
+    /// appended to the command.
     ///
-    /// An argument, or a word of the command, that names an existing file becomes an input file. A relative path is the
-    /// same in the task's directory. For an absolute path, or one with `..`, {} becomes the base name, which is also the
-    /// file's name there. Absolute paths among the command's own words are left as they are. Directories, and what the
-    /// wildcards of a line match, go along as files do, up to 256 MiB. With --in-place nothing has to go along.
+    /// {..} and {...} remove more extensions, {-1} is the last of several arguments, {%} is the
+    /// worker's slot number, and {= s/_R1/_R2/ =} applies a substitution. In a shell command,
+    /// including `sh -c '... {} ...'`, Muster quotes each argument for you; use {=uq=} to insert it
+    /// unquoted.
     ///
-    /// A whole command line in one word, such as 'gzip -k {}', is run by bash, with each argument quoted.
+    /// Existing files named in the command or its arguments are uploaded automatically. A relative
+    /// path stays the same in the task's directory. If an argument is an absolute path or contains
+    /// `..`, the file is placed under its base name, and {} expands to that name. Absolute paths in
+    /// the command itself are left unchanged. Directories and wildcard matches in a shell command
+    /// are also uploaded, up to 256 MiB. With --in-place, nothing needs to be uploaded.
+    ///
+    /// A command given as one quoted string, for example 'gzip -k {}', is run by bash.
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND", value_parser = os_text_parser())]
     command: Vec<String>,
-    /// Create a task for each number, such as 1-1000, 0-100:5 or 1,5,9; with %10 at most ten run at once
+    /// Create one task per number, for example 1-1000, 0-100:5 or 1,5,9; append %10 to run at most
+    /// ten at once
     #[arg(
         long,
         value_name = "FIRST-LAST[:STEP]",
         help_heading = "Sources of arguments"
     )]
     array: Option<String>,
-    /// Create a task for each line; - is standard input
+    /// Create one task per line of this file; - reads standard input
     #[arg(
         short = 'a',
         long,
@@ -66,22 +73,24 @@ pub struct TaskArgs {
         help_heading = "Sources of arguments"
     )]
     each_line: Option<String>,
-    /// Create a task for each row; {column} refers to the names in the first line
+    /// Create one task per row of this table; {column} refers to a column name in the header line
     #[arg(long, value_name = "FILE", value_parser = os_text_parser(), help_heading = "Sources of arguments")]
     from_csv: Option<String>,
-    /// Entries of lists end with NUL, as find -print0 writes them
+    /// Read list entries terminated by NUL characters, as written by find -print0
     #[arg(short = '0', long = "null", help_heading = "Sources of arguments")]
     is_null_separated: bool,
-    /// Divide the entries of lists, or the rows of a table, at this character or regular expression
+    /// Split list entries or table rows into columns at this character or regular expression
     #[arg(short = 'C', long = "colsep", value_name = "PATTERN", value_parser = ColumnSeparator::parse, help_heading = "Sources of arguments")]
     separator: Option<ColumnSeparator>,
-    /// With :, the first entry of each list names its arguments. For a table, the line of its header, or none
+    /// With `--header :`, use the first entry of each list as its placeholder name. For a table,
+    /// give the line number of the header, or none
     #[arg(long, value_name = ":|LINE|none", value_parser = parse_header, help_heading = "Sources of arguments")]
     header: Option<HeaderPlace>,
-    /// Take the rows and values of a table as they are, without converting decimal commas and without warnings
+    /// Use a table's rows and values unchanged: do not convert decimal commas or print warnings
     #[arg(long, requires = "from_csv", help_heading = "Sources of arguments")]
     verbatim: bool,
-    /// Numbers in the table have decimal commas: 1.250,5 becomes 1250.5 [default: if it has semicolons or tabs]
+    /// Convert decimal commas in the table, so that 1.250,5 becomes 1250.5 [default: on if the
+    /// table is separated by semicolons or tabs]
     #[arg(
         long,
         requires = "from_csv",
@@ -89,10 +98,11 @@ pub struct TaskArgs {
         help_heading = "Sources of arguments"
     )]
     decimal_comma: bool,
-    /// Link all sources: a task for the first arguments of each, one for the second ones and so on; shorter ones repeat
+    /// Pair the sources instead of running every combination: the first task gets the first
+    /// argument of each source, and so on. Shorter sources repeat
     #[arg(long, visible_alias = "xapply", help_heading = "Sources of arguments")]
     link: bool,
-    /// Fill the placeholders {%suffix}, {#prefix} and {/old/new} too
+    /// Also expand the placeholders {%suffix}, {#prefix} and {/old/new}
     #[arg(long, help_heading = "Sources of arguments")]
     plus: bool,
     /// Number of arguments that a task takes from a list
@@ -106,27 +116,33 @@ pub struct TaskArgs {
         help_heading = "Sources of arguments"
     )]
     arguments_per_task: Option<u16>,
-    /// Input file or directory, optionally under another name; a quoted pattern such as 'nt.*' names several, and . sends this directory
+    /// Upload this file or directory, optionally under another name. A quoted pattern such as
+    /// 'nt.*' matches several files, and . uploads the current directory
     #[arg(long = "input", value_name = "PATH[=NAME]", value_parser = os_text_parser(), help_heading = "Files")]
     inputs: Vec<String>,
-    /// Leave matching paths out of input directories and out of `--output .`; may be repeated
+    /// Exclude matching paths from input directories and from `--output .`; may be repeated
     ///
-    /// A pattern without a slash, such as .git or '*.tmp', matches at any depth. One with a slash, such as ./data or
-    /// data/raw, begins at the current directory. A file or directory that the command or --input names is still sent.
+    /// A pattern without a slash, such as .git or '*.tmp', matches at any depth. A pattern with a
+    /// slash, such as ./data or data/raw, is relative to the current directory. A file or directory
+    /// named in the command or in --input is still uploaded.
     #[arg(long, value_name = "PATTERN", value_parser = os_text_parser(), help_heading = "Files")]
     exclude_input: Vec<String>,
-    /// Input archive, tar or tar.gz, that is unpacked into a directory [default: its name without .tar]
+    /// Upload a tar or tar.gz archive and unpack it into a directory [default directory: the
+    /// archive's name without .tar]
     #[arg(long, value_name = "PATH[=DIR]", value_parser = os_text_parser(), help_heading = "Files")]
     unpack: Vec<String>,
-    /// Software for the tasks: an environment packed by conda-pack or venv-pack, or an image of Apptainer
+    /// Run the tasks in this software environment: a conda-pack or venv-pack archive, or an
+    /// Apptainer image
     ///
-    /// It is sent once to each site, and unpacked once by each worker. Tasks start in it as if it had been activated.
+    /// The environment is transferred once to each site and unpacked once by each worker. Tasks
+    /// start with the environment already activated.
     #[arg(long, value_name = "FILE", value_parser = os_text_parser(), help_heading = "Files")]
     software: Option<String>,
     /// Input file from a URL, downloaded once with curl
     #[arg(long, value_name = "NAME=URL", value_parser = parse_named_url, help_heading = "Files")]
     url: Vec<(String, String)>,
-    /// Part of a file as input, such as data:0-1023; bytes count from 0, and both ends are included
+    /// Use a byte range of a file as an input, for example data:0-1023. Offsets start at 0, and
+    /// both ends are included
     #[arg(
         long,
         value_name = "PATH:FIRST-LAST[=NAME]",
@@ -134,64 +150,72 @@ pub struct TaskArgs {
         help_heading = "Files"
     )]
     piece: Vec<String>,
-    /// Output file or directory that the task writes; * ? [] match several, ** any directories, and . every new or changed file
+    /// Download this file or directory after the task has written it. * ? [] are wildcards, **
+    /// matches any directories, and . means every new or changed file
     #[arg(long = "output", value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     outputs: Vec<String>,
-    /// Output file that is returned only if the task succeeds
+    /// Download this output file only if the task succeeds
     #[arg(long, value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     output_on_success: Vec<String>,
-    /// Output file that is returned only if the task fails, such as a core dump or a log
+    /// Download this output file only if the task fails, for example a core dump or a log
     #[arg(long, value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     output_on_failure: Vec<String>,
-    /// Output file that stays at the task's site for later tasks; `wait --json` prints the --input by which they get it
+    /// Keep this output file at the task's site for later tasks; `wait --json` prints the value to
+    /// pass to their --input
     #[arg(long, value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     output_at_site: Vec<String>,
-    /// Output file or directory that is written to a site's storage instead of being returned, such as out.bam=nd:results/{/.}.bam
+    /// Write this output file or directory to a site's storage instead of downloading it, for
+    /// example out.bam=nd:results/{/.}.bam
     #[arg(long, value_name = "NAME=SITE:DATA/PATH", value_parser = clap::builder::TypedValueParser::try_map(os_text_parser(), |text| muster_frontend::describe::task_options::split_output_to(&text)), help_heading = "Files")]
     output_to: Vec<(String, String)>,
     /// Files from which the task continues after an interruption, such as 'state*.chk'
     ///
-    /// They are saved when the task is told to exit (SIGTERM), and when the program ends with code 85. The next attempt finds
-    /// them wherever it runs, with all declared outputs and what the task has printed.
+    /// Muster saves these files when it stops the task with SIGTERM, and when the program exits
+    /// with status 85. The next attempt gets them on whichever worker it runs, together with all
+    /// declared outputs and the text that the task has printed.
     #[arg(long, value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     checkpoint: Vec<String>,
-    /// Stop the task after this run time, save its checkpoint and continue it, so that a crash costs no more
+    /// At this interval, stop the task, save its checkpoint and restart it, so that a crash loses
+    /// at most one interval of work
     #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "checkpoint", help_heading = "Files")]
     checkpoint_every: Option<Span>,
-    /// Accept an output that was there before and that the task has not written
+    /// Accept an output file that already existed, even if the task did not write it
     #[arg(long, help_heading = "Files")]
     allow_unchanged: bool,
-    /// Run the tasks in this directory, as xargs and make do: nothing is copied or brought back
+    /// Run the tasks in the current directory, like xargs and make, without uploading or
+    /// downloading files
     ///
-    /// They have this shell's environment, umask and limits. At a running federation, the workers of the same user that see
-    /// this directory run them. --output only checks that a file was written.
+    /// The tasks inherit this shell's environment, umask and resource limits. In a running
+    /// federation, they run only on workers that belong to the same user and can access this
+    /// directory. --output then only checks that a file was written.
     #[arg(
         long,
         conflicts_with_all = TaskOptions::excluded_by("in_place"),
         help_heading = "Files"
     )]
     pub in_place: bool,
-    /// Cores of each task; with a placeholder such as {cores}, each row has its own
+    /// CPU cores per task; use a placeholder such as {cores} to take the value from a table column
     #[arg(long, default_value = "1", value_parser = RowValue::parser(parse_cores), help_heading = "Resources")]
     cores: RowValue<u32>,
-    /// Memory of each task; may have placeholders, such as {gigabytes}G
+    /// Memory per task; may contain placeholders, for example {gigabytes}G
     #[arg(long, value_name = "SIZE", value_parser = RowValue::parser(parse_memory), help_heading = "Resources")]
     memory: Option<RowValue<u64>>,
-    /// Disk of each task, beyond its inputs; a task that uses more is ended
+    /// Disk space per task, not counting its inputs; a task that uses more is killed
     #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = "Resources")]
     disk: Option<u64>,
-    /// GPUs of each task; with a fraction such as 0.25, tasks share one; may have placeholders
+    /// GPUs per task; a fraction such as 0.25 lets tasks share a GPU; may contain placeholders
     #[arg(long, default_value = "0", value_parser = RowValue::parser(parse_gpus), help_heading = "Resources")]
     gpus: RowValue<GpuAmount>,
-    /// Amount of a counted resource that each task occupies, such as a licence; may be repeated
+    /// Amount of a counted resource that each task needs, for example a licence; may be repeated
     ///
-    /// `muster worker --resource` gives it to a worker, `muster master --resource` to the whole project. A local run
-    /// (without --on) ignores this option.
+    /// Define the resource for one worker with `muster worker --resource`, or for the whole project
+    /// with `muster master --resource`. A local run (without --on) ignores this option.
     #[arg(long, value_name = "NAME=N", value_parser = parse_resource, help_heading = "Resources")]
     resource: Vec<(String, u32)>,
-    /// How much each task gets: what these options say (fixed); or what others of its category have used, the most of them (max),
-    /// with the least left idle (min-waste), or with the most tasks at once (max-throughput). One that needs more runs again with
-    /// more
+    /// How to choose each task's resources. `fixed` uses the amounts that you request. The other
+    /// modes learn from earlier tasks of the same category: `max` uses their peak usage,
+    /// `min-waste` minimizes idle resources, and `max-throughput` runs the most tasks at once. A
+    /// task that exceeds the estimate is retried with more
     #[arg(
         long,
         value_name = "MODE",
@@ -200,27 +224,29 @@ pub struct TaskArgs {
         help_heading = "Resources"
     )]
     allocation: AllocationMode,
-    /// Run time limit; a task that runs longer fails; may have placeholders
+    /// Fail a task that runs longer than this; may contain placeholders
     #[arg(long, value_name = "TIME", value_parser = RowValue::parser(parse_time), help_heading = "Scheduling")]
     time_limit: Option<RowValue<Span>>,
-    /// Time that a task has to exit after SIGTERM, at its time limit, for a checkpoint or when it is cancelled, before it is killed
-    /// [default: 10s]
+    /// How long a task may take to exit after SIGTERM before it is killed. Muster sends SIGTERM at
+    /// the time limit, for a checkpoint and on cancellation [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = parse_grace, help_heading = "Scheduling")]
     grace: Option<Span>,
-    /// Tasks at once: a number, or a part of this host's cores such as 50% [default: as many as fit]
+    /// Maximum number of tasks running at once, or a percentage of this host's CPU cores such as
+    /// 50% [default: as many as fit]
     #[arg(short, short_alias = 'P', long, value_name = "N|P%", value_parser = parse_jobs, help_heading = "Scheduling")]
     pub jobs: Option<u32>,
     /// Minimum time between the starts of two tasks
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     delay: Option<Span>,
-    /// Run only on workers with this feature, given to them by `muster worker --feature`; may be repeated. A local run
-    /// (without --on) ignores this option
+    /// Run only on workers that offer this feature (see `muster worker --feature`); may be
+    /// repeated. A local run (without --on) ignores this option
     #[arg(long = "feature", value_name = "NAME", value_parser = parse_name, help_heading = "Scheduling")]
     features: Vec<String>,
-    /// Keep the directories of failed tasks for this time, for `muster shell`
+    /// Keep the directories of failed tasks for this long, so that you can inspect them with
+    /// `muster shell`
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     pub keep_failed: Option<Span>,
-    /// Priority; greater numbers run first
+    /// Priority of the tasks; higher numbers run first
     #[arg(
         long,
         default_value_t = 0,
@@ -228,17 +254,18 @@ pub struct TaskArgs {
         help_heading = "Scheduling"
     )]
     priority: i32,
-    /// How often to retry a failed task; attempts lost with a worker do not count
+    /// Number of times to retry a failed task; losing a worker does not use up a retry
     #[arg(long, default_value_t = 0, help_heading = "Scheduling")]
     retries: u16,
     /// Category of the tasks, for run time statistics [default: the program's name]
     #[arg(long, visible_alias = "name", help_heading = "Scheduling")]
     category: Option<String>,
-    /// Abort an attempt that runs longer than this multiple of its category's mean, and retry on another worker
+    /// Abort an attempt that exceeds this multiple of its category's mean run time, and retry on
+    /// another worker
     #[arg(long, value_name = "MULTIPLE", value_parser = parse_multiple, help_heading = "Scheduling")]
     fast_abort: Option<u32>,
-    /// Run a task that takes longer than this multiple of its category's mean a second time on another worker, while the
-    /// first run goes on; the first result counts
+    /// Start a second attempt on another worker when a task exceeds this multiple of its category's
+    /// mean run time. Both attempts keep running, and the first result is accepted
     #[arg(
         long,
         value_name = "MULTIPLE",
@@ -250,7 +277,8 @@ pub struct TaskArgs {
         help_heading = "Scheduling"
     )]
     speculate: Option<u32>,
-    /// The tasks change more than their outputs: a site starts neither them nor their successors without the master
+    /// Declare that the tasks change something besides their outputs, for example a database. A
+    /// site then waits for the master before starting these tasks or tasks that depend on them
     #[arg(long, help_heading = "Scheduling")]
     side_effects: bool,
     /// Algorithm that chooses workers: fcfs, files, time, hosts, random or worst
@@ -259,16 +287,19 @@ pub struct TaskArgs {
     /// Preferred host or site; may be repeated, best first
     #[arg(long, value_name = "HOST|SITE", help_heading = "Scheduling")]
     prefer: Vec<String>,
-    /// Host or site at which the tasks do not run; may be repeated, or be a list such as node[01-04],login2
+    /// Do not run the tasks on this host or site. Repeat the option, or give a list such as
+    /// node[01-04],login2
     #[arg(long, value_name = "HOST|SITE", value_parser = ExcludedNames::parse, help_heading = "Scheduling")]
     exclude: Vec<ExcludedNames>,
-    /// Environment variable of the tasks; without =VALUE, those of this name or pattern (PYTHON*) as they are here
+    /// Set an environment variable for the tasks. Without =VALUE, copy the variables that match the
+    /// name or pattern (PYTHON*) from your environment
     #[arg(long = "env", value_name = "NAME[=VALUE]", value_parser = os_text_parser())]
     environment: Vec<String>,
-    /// Pass all environment variables on, as they are here
+    /// Copy all your environment variables to the tasks
     #[arg(long)]
     env_all: bool,
-    /// Shell that runs a command line in one word, such as zsh or 'bash -o pipefail' [default: bash, or sh where there is none]
+    /// Shell for a command given as one quoted string, for example zsh or 'bash -o pipefail'
+    /// [default: bash, or sh if bash is missing]
     #[arg(long, value_name = "PROGRAM", value_parser = Shell::parse)]
     shell: Option<Shell>,
 }

@@ -9,17 +9,19 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use crate::args::PlaceArgs;
 use crate::output::{TerminalReporter, print};
 
-/// Compare each file of one set with each of another, by any program; the same command resumes
-/// after an interruption
+/// Run a program to compare every file in one set with every file in another; repeat the command to
+/// resume after an interruption
 #[derive(Args, Debug)]
 pub struct AllPairsArgs {
-    /// File with the path of a member on each line
+    /// File that lists the first set, one path per line
     set_a: PathBuf,
-    /// The other set
+    /// File that lists the second set
     set_b: PathBuf,
-    /// The program: it gets two files, and prints its result. Or BITWISE, which counts different bytes
+    /// Program that takes two files and prints the result of comparing them, or BITWISE to count
+    /// the bytes that differ
     function: String,
-    /// File for the results: lines of both names and the result; or a table, if its name ends in .csv or .npy
+    /// Write the results to this file, one line per pair with both names and the result. A .csv or
+    /// .npy file gets a table instead
     #[arg(
         short,
         long,
@@ -28,7 +30,7 @@ pub struct AllPairsArgs {
         value_name = "FILE"
     )]
     output: Option<PathBuf>,
-    /// Arguments for the program, before the files
+    /// Extra arguments for the program, placed before the two files
     #[arg(
         short,
         long,
@@ -37,19 +39,20 @@ pub struct AllPairsArgs {
         allow_hyphen_values = true
     )]
     extra_args: String,
-    /// File that the program needs as well
+    /// Additional input file that the program needs
     #[arg(short = 'f', long, value_name = "FILE")]
     input_file: Vec<PathBuf>,
-    /// Compare each pair once only: the sets are the same, and the order of a pair does not matter
+    /// Compare each pair only once; use this when both sets are the same and the order within a
+    /// pair does not matter
     #[arg(long)]
     symmetric: bool,
     /// Seconds that one comparison takes [default: measured]
     #[arg(short = 't', long, value_name = "SECONDS")]
     estimated_time: Option<f64>,
-    /// Members of the first set in a block [default: by time]
+    /// Number of files from the first set in each block [default: chosen from the comparison time]
     #[arg(short = 'x', long, value_name = "N")]
     width: Option<usize>,
-    /// Members of the second set in a block [default: by time]
+    /// Number of files from the second set in each block [default: chosen from the comparison time]
     #[arg(short = 'y', long, value_name = "N")]
     height: Option<usize>,
     #[command(flatten)]
@@ -60,7 +63,7 @@ pub struct AllPairsArgs {
     /// Compute the pairs of this file only, and write them as the caller reads them.
     #[arg(long, hide = true)]
     block: Option<PathBuf>,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(
         short,
         long = "debug",

@@ -19,13 +19,14 @@ use crate::simulation::many_workers;
 pub enum Bench {
     /// Measure tasks per second through master, foreman and worker
     Dispatch(dispatch::DispatchArgs),
-    /// Measure what the files of tasks cost in time and disk space
+    /// Measure the time and disk space needed to handle task files
     Files(files::FilesArgs),
     /// Measure registrations and lookups per second of a catalog
     Catalog(catalog::CatalogArgs),
     /// Measure bytes per second between two content stores, also over a simulated bad network
     Transfer(transfer::TransferArgs),
-    /// Measure tasks, files, chains and pipelines at a distant site, beside the simulator's prediction
+    /// Measure tasks, files, chains and pipelines at a distant site, and compare with the
+    /// simulator's prediction
     WideArea(wide_area::WideAreaArgs),
     /// Measure a master and foremen with thousands of workers
     Scale(scale::ScaleArgs),

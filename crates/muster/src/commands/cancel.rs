@@ -13,7 +13,7 @@ use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, describe_
 use crate::output::{confirm, print};
 use crate::task_list::TaskFilter;
 
-/// Cancel tasks that have not ended
+/// Cancel waiting or running tasks
 #[derive(Args, Debug)]
 pub struct CancelArgs {
     /// Tasks: 5, 1-10, 1-10:2, 1,3, all, last, waiting, running, or a category such as @fold

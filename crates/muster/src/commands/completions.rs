@@ -13,10 +13,10 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::output::print;
 
-/// Print a script by which a shell completes commands and options
+/// Print a shell completion script
 #[derive(Args, Debug)]
 pub struct CompletionsArgs {
-    /// The shell
+    /// Shell to generate completions for
     shell: Shell,
 }
 

@@ -14,15 +14,15 @@ pub enum DataCommand {
     Push(PushArgs),
 }
 
-/// Bring files to sites, whose foremen keep them in their caches
+/// Transfer files to the caches of sites before tasks need them
 ///
-/// A task that does nothing takes the files along, so each site needs a free worker.
+/// Each site needs a free worker, because the files are transferred as inputs of an empty task.
 #[derive(Args, Debug)]
 pub struct PushArgs {
-    /// Files of yours, or SITE:NAME/PATH for those that lie at a site
+    /// Local files, or SITE:NAME/PATH for files stored at a site
     #[arg(value_name = "FILE", required = true)]
     files: Vec<String>,
-    /// Where to bring them
+    /// Sites to transfer the files to
     #[arg(long, value_name = "SITE", required = true, value_delimiter = ',', value_parser = parse_name)]
     to: Vec<String>,
     #[command(flatten)]

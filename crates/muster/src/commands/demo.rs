@@ -25,10 +25,10 @@ pub struct DemoArgs {
     /// Number of sites, each with a foreman
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=PROCESSES_MAX))]
     sites: u32,
-    /// Number of workers in all, with one core each
+    /// Total number of workers, each with one CPU core
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=PROCESSES_MAX))]
     workers: u32,
-    /// Number of rounds, of one task for each temperature
+    /// Number of rounds; each round runs one task per temperature
     #[arg(long, default_value_t = ensemble::ROUNDS, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Seed of all random numbers

@@ -21,10 +21,11 @@ use walkdir::WalkDir;
 use crate::output::print;
 use places::DiskPlace;
 
-/// Show the disk space that Muster takes on this host, by purpose
+/// Show how much disk space Muster uses on this host, and what for
 #[derive(Args, Debug)]
 pub struct DiskArgs {
-    /// Delete what can be fetched again: caches, also of running daemons, and the files of killed runs and jobs
+    /// Free disk space: delete cached files that can be downloaded again (even while daemons are
+    /// running), and files left by killed runs and jobs
     #[arg(long)]
     clean: bool,
     /// Print JSON

@@ -24,8 +24,9 @@ use crate::services::{self, Manager, own_catalog};
 
 /// Stop a project that `muster up` has started, and cancel the jobs of its pools
 ///
-/// Tasks and results are kept, and `muster up` continues with them. Tasks that are running save their checkpoints, and run again then.
-/// A standby does not take over. The command prints the `muster up` that restores the project.
+/// Tasks and results are kept. Running tasks save their checkpoints, and run again when you restart
+/// the project. A standby does not take over. This command prints the `muster up` command that
+/// restarts the project.
 #[derive(Args, Debug)]
 pub struct DownArgs {
     /// Name of the project, or of a site without a master [default: the only one that is up]

@@ -17,30 +17,33 @@ use date::parse_date;
 use muster_report::escape::escape_control;
 use place::PlaceArgs;
 
-/// Start no tasks at a host, worker or site, for a time or until undrain
+/// Stop starting tasks on a host, worker or site, for a set time or until `muster undrain`
 ///
-/// Running tasks continue. Before a drain begins, a task starts there only if it will end in time,
-/// judged by its --time-limit or, without one, by twice the usual time of its category. Without
-/// names, it lists the drains. A drain covers one project; at the host of a foreman, --site covers all.
+/// Running tasks continue. Before a scheduled drain begins, a task starts there only if it is
+/// expected to finish in time. The estimate is the task's --time-limit or, if it has no limit,
+/// twice the usual run time of its category.
+///
+/// A drain applies to one project. To drain for all projects, use --site on the foreman's host. Run
+/// the command without names to list the drains.
 #[derive(Args, Debug)]
 pub struct DrainArgs {
     /// Hosts, workers or sites
     #[arg(value_name = "NAME")]
     names: Vec<String>,
-    /// How long, such as 2h [default: until undrain]
+    /// Duration of the drain, for example 2h [default: until `muster undrain`]
     #[arg(long = "for", value_name = "TIME", value_parser = parse_span, requires = "names")]
     span: Option<Span>,
-    /// When it begins, as `date -d` reads it, such as 'Fri 18:00' [default: now]
+    /// Start time of the drain in `date -d` syntax, for example 'Fri 18:00' [default: now]
     #[arg(long, value_name = "DATE", value_parser = parse_date, requires = "names")]
     from: Option<u64>,
     #[command(flatten)]
     place: PlaceArgs,
 }
 
-/// Start tasks again at hosts, workers or sites that are drained
+/// Allow tasks to start again on drained hosts, workers or sites
 #[derive(Args, Debug)]
 pub struct UndrainArgs {
-    /// Hosts, workers or sites as they were drained
+    /// Hosts, workers or sites, named as in `muster drain`
     #[arg(value_name = "NAME", required = true)]
     names: Vec<String>,
     #[command(flatten)]

@@ -17,7 +17,8 @@ use crate::args::{EventSource, LogPlace, NoEvents, RECONNECT_TIMEOUT};
 use crate::output::stdout_error;
 use crate::runtime::runtime;
 
-/// Print the events of a project, a line of JSON each: tasks submitted and ended, workers that came and left
+/// Print a project's events as JSON lines, for example tasks being submitted or ending, and workers
+/// connecting or leaving
 #[derive(Args, Debug)]
 pub struct EventsArgs {
     #[command(flatten)]
@@ -25,7 +26,7 @@ pub struct EventsArgs {
     /// Keep printing new events until interrupted
     #[arg(short, long)]
     follow: bool,
-    /// Events are JSON in any case
+    /// No effect, because events are always printed as JSON
     #[arg(long = "json", hide = true)]
     _is_json: bool,
 }

@@ -33,10 +33,11 @@ use crate::runtime::{Interrupt, runtime};
 
 use streams::StreamPaths;
 
-/// Run one command as if it ran here: in this directory, with this standard input and output, and its exit code
+/// Run one command on a worker as if it ran locally: it uses your directory, standard input and
+/// standard output, and you get its exit status
 #[derive(Args, Debug)]
 pub struct ExecArgs {
-    /// The command
+    /// Command to run
     #[arg(
         trailing_var_arg = true,
         required = true,
@@ -44,31 +45,33 @@ pub struct ExecArgs {
         value_parser = os_text_parser()
     )]
     command: Vec<String>,
-    /// Run it in a directory of its own, with the files that the command and --input name
+    /// Run the command in a separate directory that contains the files named in the command and in
+    /// --input
     #[arg(long)]
     sandbox: bool,
     /// Input file or directory, optionally under another name
     #[arg(long = "input", value_name = "PATH[=NAME]", value_parser = os_text_parser(), requires = "sandbox")]
     inputs: Vec<String>,
-    /// Output file or directory that comes back; * ? [] match several
+    /// Download this output file or directory; * ? [] are wildcards
     #[arg(long = "output", value_name = "NAME", value_parser = os_text_parser(), requires = "sandbox")]
     outputs: Vec<String>,
-    /// Cores that it needs
+    /// CPU cores that the command needs
     #[arg(long, default_value = "1", value_parser = parse_cores)]
     cores: u32,
-    /// GPUs that it needs; with a fraction such as 0.25 it shares one
+    /// GPUs that the command needs; a fraction such as 0.25 shares a GPU
     #[arg(long, default_value = "0", value_parser = parse_gpus)]
     gpus: GpuAmount,
-    /// Memory that it needs
+    /// Memory that the command needs
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
-    /// Run time limit; exit code 124 if it is exceeded, as with timeout
+    /// Stop the command after this time and exit with status 124, like `timeout`
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
-    /// Environment variable; without =VALUE, those of this name or pattern as they are here
+    /// Set an environment variable. Without =VALUE, copy the variables that match the name or
+    /// pattern from your environment
     #[arg(long = "env", value_name = "NAME[=VALUE]", value_parser = os_text_parser())]
     environment: Vec<String>,
-    /// Use the running master of this project instead of an embedded federation
+    /// Submit to this running project instead of starting temporary workers on this computer
     #[arg(long, value_name = "PROJECT")]
     on: Option<String>,
     /// Use the running master at this address

@@ -26,10 +26,12 @@ use muster_proto::{Span, os_text};
 /// The pages about errors, by code.
 static ERROR_PAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/errors");
 
-/// Show a task's history and what it waits for, where a file is and which tasks need it, or what an error means
+/// Explain a task (its history and why it is waiting), a file (where it is and which tasks need it)
+/// or an error code
 #[derive(Args, Debug)]
 pub struct ExplainArgs {
-    /// Tasks, such as 17, 1-10 or last; a file, which is read; a digest of 64 hexadecimal digits; or an error such as MU0504
+    /// What to explain: tasks (17, 1-10 or last), a file (identified by its contents), a digest of
+    /// 64 hexadecimal digits, or an error code such as MU0504
     #[arg(value_name = "TASKS|FILE|DIGEST|ERROR")]
     subject: String,
     #[command(flatten)]

@@ -21,7 +21,7 @@ pub struct ForemanArgs {
     /// Name of the site
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     site: String,
-    /// Masters or foremen to take work from [default: those that the catalog knows]
+    /// Masters or foremen to take work from [default: found through the catalog]
     #[arg(
         long = "parent",
         alias = "superior",
@@ -33,21 +33,22 @@ pub struct ForemanArgs {
     /// given]
     #[arg(long, value_name = "REGEX")]
     projects: Option<NamePattern>,
-    /// Name of the foreman [default: the one it had before, or one made of the host's]
+    /// Name of the foreman [default: its previous name, or a name derived from the host name]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     #[command(flatten)]
     data: crate::args::offered_data::OfferedDataArgs,
     #[command(flatten)]
     site_grace: crate::args::SiteGraceArgs,
-    /// Give a project a larger part of the site than others, such as --weight genome=3
+    /// Set a project's share of the site relative to other projects, for example --weight genome=3
     #[arg(long, value_name = "PROJECT=N", value_parser = parse_weight)]
     weight: Vec<(String, Weight)>,
-    /// Size limit of the file cache [default: 50 GiB, or 5 GiB in a home directory on a file server; less if the disk needs it]
+    /// Size limit of the file cache [default: 50 GiB, or 5 GiB in a home directory on a file
+    /// server; less if free space is low]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     cache: Option<u64>,
-    /// Where to fetch large files from: `url`, with curl, if a task names the file by URL, else its parent; or always its
-    /// `parent`
+    /// Where to download large files from: `url` uses curl for files that a task names by URL and
+    /// the foreman's parent for all others; `parent` always uses the parent
     #[arg(
         long,
         alias = "files-from",

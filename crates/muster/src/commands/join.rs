@@ -20,16 +20,18 @@ use crate::joining::{join_as, join_with_free_name};
 use crate::output::print;
 use crate::replace_keys::check_replaceable;
 
-/// Join a federation by the token that `muster key invite` has printed
+/// Join a federation using a token from `muster key invite`
 ///
-/// This host makes a key of its own and gets a certificate for it. The token is read from the terminal, or from standard input.
-/// The account keeps its other roles in that federation.
+/// This host generates its own key and receives a certificate for it. The token is read from the
+/// terminal or from standard input. Your account keeps any other roles that it has in the
+/// federation.
 #[derive(Args, Debug)]
 pub struct JoinArgs {
     /// Read the token from this file
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Name of this host or of yourself, if the invitation has none [default: made of the host's name, or your login name]
+    /// Name to join under, if the invitation does not set one [default: derived from the host name
+    /// or your login name]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     /// Move the existing keys of this host aside, with all their roles, even if they are in use

@@ -21,7 +21,7 @@ use crate::output::stdout_error;
 /// Check or print the journal of a master, a foreman or a replica of the catalog
 #[derive(Subcommand, Debug)]
 pub enum JournalArgs {
-    /// Check every record; exit code 4 if it is damaged
+    /// Check every record; exit with status 4 if the journal is damaged
     Verify {
         /// A state directory, or the journal in it
         path: PathBuf,

@@ -28,26 +28,28 @@ pub enum KeyCommand {
     Restore(backup::RestoreArgs),
 }
 
-/// Print a token, by which `muster join` gets a certificate on another host
+/// Invite a host or person: print a token to use with `muster join` on the other host
 #[derive(Args, Debug)]
 pub struct InviteArgs {
-    /// What the host or person may do: run a foreman, a worker, a master or a replica of the catalog; or, by commands, be an owner,
-    /// submit tasks, or observe
+    /// Role to grant. A host can run a foreman, worker, master or catalog replica. A person can be
+    /// an owner, submit tasks, or observe
     #[arg(long, value_parser = parse_role)]
     role: Role,
     /// Site of the host [default: home]
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     site: Option<String>,
-    /// Name of the host or person; it may be that of a member, such as for a second computer [default: a free one that it chooses]
+    /// Name of the host or person. You can reuse a member's name, for example for a second computer
+    /// [default: an unused name chosen when joining]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     /// How long the token is valid
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_span)]
     valid: Span,
-    /// How many hosts may use it
+    /// Number of hosts that may use the token
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     uses: u32,
-    /// Where the other host reaches a master, foreman or replica that runs [default: the catalog, and the masters of this host]
+    /// Addresses at which the invited host can reach a running master, foreman or replica [default:
+    /// the catalog, and the masters on this host]
     #[arg(long = "address", value_name = "ADDR:PORT", value_delimiter = ',')]
     addresses: Vec<String>,
     #[command(flatten)]

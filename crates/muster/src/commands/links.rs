@@ -14,12 +14,14 @@ use crate::error::SystemError;
 use crate::old_names;
 use crate::output::print;
 
-/// Make links under the names of Makeflow, Work Queue, All-Pairs, Wavefront and SAND, or of Slurm, for scripts that call these
+/// Create symbolic links named after the Makeflow, Work Queue, All-Pairs, Wavefront and SAND
+/// commands, or the Slurm commands, so that existing scripts run on Muster
 #[derive(Args, Debug)]
 pub struct LinksArgs {
-    /// The directory, which belongs into PATH
+    /// Directory to create the links in; add it to your PATH
     directory: PathBuf,
-    /// Make sbatch, squeue and Slurm's other commands instead, which run their jobs on Muster
+    /// Create links for sbatch, squeue and the other Slurm commands instead; their jobs then run on
+    /// Muster
     #[arg(long)]
     slurm: bool,
 }

@@ -31,10 +31,10 @@ pub struct LocalClusterArgs {
     /// Number of sites, each with a foreman
     #[arg(long)]
     sites: u32,
-    /// Number of workers in all
+    /// Total number of workers
     #[arg(long)]
     workers: u32,
-    /// Cores of each worker
+    /// CPU cores per worker
     #[arg(long)]
     cores: u32,
     /// Memory of each worker in bytes

@@ -30,13 +30,13 @@ use crate::output::{local_time, print, stdout_error};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
-/// Print what a task has written so far, or all of it when it has ended
+/// Print the output of a running or finished task
 ///
-/// If the task has failed, its standard error is printed too, to standard error.
-/// After its result was delivered, the record on this computer has the last 64 KiB of each stream.
+/// If the task failed, its standard error is also printed, to standard error. After the result has
+/// been downloaded, this computer keeps the last 64 KiB of each stream.
 #[derive(Args, Debug)]
 pub struct LogsArgs {
-    /// Task: 17 or t17, or last if the last submit was one task
+    /// Task number, such as 17 or t17; or last, if you last submitted a single task
     task: String,
     #[command(flatten)]
     master: MasterAddressArgs,
@@ -45,10 +45,10 @@ pub struct LogsArgs {
     /// Print standard error instead of standard output
     #[arg(long, conflicts_with = "file")]
     stderr: bool,
-    /// Print a file of the task's sandbox instead
+    /// Print this file from the task's sandbox instead
     #[arg(long, value_name = "NAME", value_parser = RelPath::new)]
     file: Option<RelPath>,
-    /// Wait for the task to start, and print until it has ended
+    /// Wait for the task to start, and keep printing its output until it ends
     #[arg(short, long)]
     follow: bool,
 }

@@ -34,19 +34,22 @@ pub struct MasterArgs {
     /// Name of the project
     #[arg(long, alias = "on", value_name = "NAME", value_parser = parse_name, required = true)]
     project: Option<String>,
-    /// Mirror the project's master from another host, and take over when it is lost; needs the catalog
+    /// Run as a standby: mirror the project's master on another host, and take over if that master
+    /// fails. Requires a catalog
     #[arg(long, conflicts_with = "take_over")]
     standby: bool,
     /// Start from a backup or copy of a master's state, and replace that master
     #[arg(long)]
     take_over: bool,
-    /// Refuse submits beyond this number of tasks that have not ended
+    /// Reject submissions that would exceed this number of unfinished tasks
     #[arg(long, value_name = "N", default_value_t = OPEN_TASKS_MAX, value_parser = clap::value_parser!(u64).range(1..))]
     max_open_tasks: u64,
-    /// Refuse submits when such tasks would take more memory [default: a quarter of what this process may use]
+    /// Reject submissions when unfinished tasks would use more of the master's memory than this
+    /// [default: a quarter of the memory available to the process]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     max_open_memory: Option<u64>,
-    /// Disk space for delivered outputs, which --input-from can still name; 0 keeps none [default: 1G]
+    /// Disk space for keeping outputs after they are downloaded, so that --input-from can still use
+    /// them; 0 keeps none [default: 1G]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     output_cache: Option<u64>,
     /// Amount of a counted resource that all tasks of the project share, such as licences; may be repeated
@@ -54,7 +57,7 @@ pub struct MasterArgs {
     resource: Vec<(String, u32)>,
     #[command(flatten)]
     site_grace: crate::args::SiteGraceArgs,
-    /// Serve pages about the project at this address, as `muster web` does
+    /// Serve the project's web dashboard on this address, like `muster web`
     #[arg(long, value_name = "ADDR:PORT")]
     web: Option<SocketAddr>,
     /// Keep an event log in an embedded federation, too.

@@ -34,7 +34,7 @@ pub enum NetCommand {
     Check(CheckArgs),
 }
 
-/// Check the way to a master, foreman or catalog replica step by step
+/// Diagnose the connection to a master, foreman or catalog replica step by step
 #[derive(Args, Debug)]
 pub struct CheckArgs {
     /// HOST:PORT [default: the master of the project]

@@ -27,12 +27,13 @@ pub enum PoolCommand {
     Add(Box<add::AddArgs>),
     List(list::ListArgs),
     Show(list::ShowArgs),
-    /// Start no more workers; those that run stay
+    /// Stop starting new workers; running workers continue
     Pause(PoolArgs),
-    /// Resume after a pause or a refusal, and forget the limits that were learned from workers
+    /// Resume a pool that was paused or whose jobs were rejected, and reset the limits that it
+    /// learned from workers
     Resume(PoolArgs),
     Remove(RemoveArgs),
-    /// Ask the batch system whether it would take a job, and show its answer
+    /// Ask the batch system whether it would accept a job, and show its answer
     Try(PoolArgs),
     Log(log::LogArgs),
 }
@@ -40,10 +41,10 @@ pub enum PoolCommand {
 /// The site whose foreman keeps a pool.
 #[derive(Args, Clone, Debug)]
 pub struct SiteArgs {
-    /// Site of the foreman that keeps the pool [default: the only one of this host]
+    /// Site of the foreman that manages the pool [default: the only site on this host]
     #[arg(long, value_name = "NAME", value_parser = crate::args::values::parse_name)]
     site: Option<String>,
-    /// State directory of that foreman, if it has one of its own
+    /// The foreman's state directory, if it is not the default
     #[arg(long, value_name = "DIR", requires = "site")]
     state_dir: Option<PathBuf>,
 }
@@ -57,12 +58,13 @@ pub struct PoolArgs {
     site: SiteArgs,
 }
 
-/// Cancel the jobs of a pool, and forget it when none is left
+/// Cancel a pool's jobs, and remove the pool when they have ended
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
     #[command(flatten)]
     pool: PoolArgs,
-    /// Leave the jobs that there are; their workers leave when they have no tasks, those of --min-workers at their time limit
+    /// Do not cancel existing jobs. Their workers exit when idle, except that workers kept by
+    /// --min-workers run until their time limit
     #[arg(long)]
     keep_jobs: bool,
 }

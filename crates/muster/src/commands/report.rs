@@ -17,31 +17,32 @@ use crate::args::EventSource;
 use crate::output::print;
 use crate::simulation::predict;
 
-/// Report a project or the last run: workers and tasks over time, run times, lost attempts, failures that look alike
+/// Report on a project or the last run: workers and tasks over time, run times, lost attempts and
+/// groups of similar failures
 #[derive(Args, Debug)]
 pub struct ReportArgs {
     #[command(flatten)]
     source: EventSource,
-    /// Write a page to this file instead of tables to the terminal; it needs nothing else
+    /// Write a self-contained HTML report to this file instead of printing tables
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Write the tables as .csv into this directory
     #[arg(long, value_name = "DIR")]
     csv: Option<PathBuf>,
-    /// Write the figures as .svg into this directory
+    /// Write the charts as .svg files into this directory
     #[arg(long, value_name = "DIR")]
     svg: Option<PathBuf>,
-    /// Simulate this scenario, and show its curves and figures beside the real ones
+    /// Simulate this scenario, and show its predictions next to the measured results
     #[arg(long, value_name = "SCENARIO")]
     predicted: Option<String>,
 }
 
-/// Write the runs of all tasks as a timeline, for ui.perfetto.dev or chrome://tracing
+/// Write a timeline of all task attempts, for ui.perfetto.dev or chrome://tracing
 #[derive(Args, Debug)]
 pub struct TimelineArgs {
     #[command(flatten)]
     source: EventSource,
-    /// The file
+    /// File to write the timeline to
     #[arg(short, long, value_name = "FILE", default_value = "trace.json")]
     output: PathBuf,
 }

@@ -45,15 +45,21 @@ use crate::task_list::TaskFilter;
 use read_again::Reading;
 use selection::{RetrySelection, prevented_by};
 
-/// Submit tasks again, such as those that have failed
+/// Resubmit tasks, for example failed tasks, and print their new numbers
 ///
-/// They keep their variables and predecessors, and tasks that have failed because of them run again too. On the computer that
-/// submitted them, their files are read again, so that corrections count. From elsewhere, they get the files that the master has
-/// kept for a week. Unless tasks are named by their numbers, only your own are taken, and none whose command or output has
-/// succeeded in a later run. Prints the new ids.
+/// The tasks keep their environment variables and dependencies. Tasks that failed because they
+/// depend on a retried task are also resubmitted.
+///
+/// On the computer that submitted the tasks, Muster reads the input files again, so your
+/// corrections take effect. On other computers it uses the master's copies, which are kept for a
+/// week.
+///
+/// Unless you select tasks by number, Muster retries only your own tasks, and skips a task if a
+/// later run has already completed the same command or produced its output.
 #[derive(Args, Debug)]
 pub struct RetryArgs {
-    /// failed (without those that run again already), cancelled, or tasks such as 17, 1-10, here or @fold
+    /// Tasks to retry: failed (except tasks already being retried), cancelled, or a selection such
+    /// as 17, 1-10, here or @fold
     #[arg(default_value = "failed", value_name = "TASKS")]
     tasks: Vec<String>,
     #[command(flatten)]
@@ -61,22 +67,22 @@ pub struct RetryArgs {
     /// Start from the last checkpoint instead of the beginning
     #[arg(long = "continue")]
     continues: bool,
-    /// Cores of each task
+    /// CPU cores per task
     #[arg(long, value_parser = parse_cores, help_heading = OPTIONS)]
     cores: Option<u32>,
-    /// Memory of each task
+    /// Memory per task
     #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = OPTIONS)]
     memory: Option<u64>,
-    /// Disk of each task, beyond its inputs
+    /// Disk space per task, not counting its inputs
     #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = OPTIONS)]
     disk: Option<u64>,
     /// Run time limit
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = OPTIONS)]
     time_limit: Option<Span>,
-    /// Priority; greater numbers run first
+    /// Priority of the tasks; higher numbers run first
     #[arg(long, allow_negative_numbers = true, help_heading = OPTIONS)]
     priority: Option<i32>,
-    /// How often to retry a failed task
+    /// Number of times to retry a failed task
     #[arg(long, help_heading = OPTIONS)]
     retries: Option<u16>,
 }

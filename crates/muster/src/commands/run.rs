@@ -44,7 +44,8 @@ use job_log::{JobLog, JobLogPath};
 use result_files::ResultFiles;
 use supervisor::{Completion, RunOutput, Supervisor};
 
-/// Run a program for many inputs: options, then -- and the command, then ::: and its arguments
+/// Run a program for many inputs. Put options first, then -- and the command, then ::: and the
+/// arguments
 #[derive(Args, Debug)]
 pub struct RunArgs {
     #[command(flatten)]
@@ -52,54 +53,55 @@ pub struct RunArgs {
     /// Directory for outputs; may contain placeholders
     #[arg(long, value_name = "DIR", default_value = ".", value_parser = os_text_parser(), help_heading = "Files")]
     output_dir: String,
-    /// Print what tasks write in the order of the arguments, not as tasks end
+    /// Print task output in argument order instead of completion order
     #[arg(short, long)]
     keep_order: bool,
     /// Stop when more than this number or percentage of tasks has failed
     #[arg(long, value_name = "N|P%", value_parser = parse_failure_limit)]
     max_fails: Option<FailureLimit>,
-    /// Write a line for each ended task to this file, in the columns of GNU parallel
+    /// Log each finished task to this file, in GNU parallel's job log format
     #[arg(long, value_name = "FILE")]
     joblog: Option<PathBuf>,
     #[command(flatten)]
     planning: PlanningArgs,
-    /// Stop when so many tasks have failed: now,fail=1, now,fail=10%, or soon,fail=1, which lets running tasks end
+    /// Stop after this many failures, for example now,fail=1 or now,fail=10%. Use soon,fail=1 to
+    /// let running tasks finish
     #[arg(long, value_name = "WHEN", value_parser = parse_halt, conflicts_with = "max_fails")]
     halt: Option<HaltCondition>,
     /// The same as --time-limit
     #[arg(long, hide = true, value_parser = parse_span, conflicts_with = "time_limit")]
     timeout: Option<Span>,
-    /// Print the arguments of a task before each line that it writes
+    /// Prefix each output line with the task's arguments
     #[arg(long)]
     tag: bool,
-    /// Print a line of JSON for each task instead of what it writes
+    /// Print one line of JSON per task instead of the task's output
     #[arg(long, conflicts_with = "tag")]
     json: bool,
-    /// Write what tasks print to files of this directory, in the places that GNU parallel uses
+    /// Save each task's standard output and error in this directory, using GNU parallel's layout
     #[arg(long, value_name = "DIR", value_parser = os_text_parser(), help_heading = "Files")]
     results: Option<String>,
     /// Run this command when the tasks have ended; $MUSTER_EXIT is 0 if all succeeded
     #[arg(long, value_name = "COMMAND")]
     on_done: Option<String>,
-    /// Write a page about the run to this file: workers and tasks over time, run times, failures
+    /// Write an HTML report to this file: workers and tasks over time, run times and failures
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     /// Run the tasks in random order
     #[arg(long)]
     shuf: bool,
-    /// Progress is shown in any case, and what tasks write stands together
+    /// No effect, because progress is always shown and output is always grouped by task
     #[arg(long = "bar", aliases = ["eta", "progress", "group", "line-buffer", "lb"], hide = true)]
     _shows_progress: bool,
-    /// Sites of the embedded federation
+    /// Number of sites to start on this computer for a local run
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
     sites: u32,
-    /// Workers of the embedded federation [default: as many as fit on this host]
+    /// Number of workers to start for a local run [default: as many as fit on this host]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000), conflicts_with = "jobs")]
     workers: Option<u32>,
-    /// In a batch job of Slurm, PBS or Grid Engine: run a worker on each of its nodes
+    /// Inside a Slurm, PBS or Grid Engine job, start a worker on each node of the job
     #[arg(long, conflicts_with_all = ["sites", "workers", "on", "master"])]
     all_nodes: bool,
-    /// Use the running master of this project instead of an embedded federation
+    /// Submit to this running project instead of starting temporary workers on this computer
     #[arg(long, value_name = "PROJECT", conflicts_with_all = ["sites", "workers"])]
     on: Option<String>,
     /// Use the running master at this address
@@ -115,7 +117,7 @@ pub struct RunArgs {
     /// Show no progress and no summary
     #[arg(short, long)]
     quiet: bool,
-    /// Keep the logs and journals of the embedded federation, and print their directory
+    /// Keep the logs and journals of a local run, and print their directory
     #[arg(long)]
     keep: bool,
 }

@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 use crate::args::RunName;
 use crate::output::{local_time, print, shell_quote};
 
-/// List the runs and submits of this computer, or show one with its tasks
+/// List the runs started on this computer with `muster run` or `muster submit`, or show one run's
+/// tasks
 #[derive(Args, Debug)]
 pub struct RunsArgs {
     /// Number of a run, or last

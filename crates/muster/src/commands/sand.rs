@@ -28,9 +28,9 @@ pub enum SandCommand {
 /// Pack reads, for `muster sand filter` and `muster sand align`
 #[derive(Args, Debug)]
 pub struct CompressArgs {
-    /// Reads in FASTA, perhaps gzipped [default: standard input]
+    /// FASTA file of reads, optionally gzipped [default: standard input]
     input: Option<PathBuf>,
-    /// The packed reads [default: standard output]
+    /// File for the packed reads [default: standard output]
     output: Option<PathBuf>,
     /// Do not print the number of reads
     #[arg(short, long)]
@@ -38,7 +38,7 @@ pub struct CompressArgs {
     /// Keep only the first part of names with commas, as Celera's gatekeeper writes them
     #[arg(short = 'c')]
     first_name: bool,
-    /// Keep only their second part
+    /// Keep only the second part of names with commas
     #[arg(short = 'i')]
     second_name: bool,
 }

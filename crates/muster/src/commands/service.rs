@@ -30,11 +30,14 @@ pub enum Service {
     Start(StartArgs),
 }
 
-/// Start a master, foreman, catalog replica or web server now, at each boot, and again whenever it has ended
+/// Install a master, foreman, catalog replica or web server as a service that starts now, at boot,
+/// and after it exits
 ///
-/// Uses systemd's user units if these may outlive a logout, or else the crontab. The service keeps the current directory,
-/// umask, resource limits and environment variables, except secrets. A service that exists is started
-/// again if any of these differ. The command ends when the service is ready; if it fails, what ran before runs again.
+/// Muster uses systemd user units if they can keep running after logout, and the crontab otherwise.
+/// The service inherits your current directory, umask, resource limits and environment variables,
+/// except secrets. An existing service is restarted if any of these have changed. The command
+/// returns when the service is ready. If the service fails to start, the previous service is
+/// restored.
 #[derive(Args, Debug)]
 pub struct InstallArgs {
     /// The command: `master`, `foreman`, `catalog start` or `web`, and its options
@@ -47,10 +50,10 @@ pub struct InstallArgs {
     words: Vec<String>,
 }
 
-/// End the process of a service and start it again, for example after an upgrade
+/// Restart a service, for example after an upgrade
 #[derive(Args, Debug)]
 pub struct RestartArgs {
-    /// The service, as `muster service list` names it
+    /// Name of the service, as shown by `muster service list`
     name: String,
 }
 
@@ -61,17 +64,18 @@ pub struct ListArgs {}
 /// Stop a service, and do not start it again
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
-    /// The service, as `muster service list` names it
+    /// Name of the service, as shown by `muster service list`
     name: String,
-    /// Remove the files of a service of another host; no process is stopped
+    /// Remove the files of a service that was installed on another host, without stopping its
+    /// process
     #[arg(long)]
     force: bool,
 }
 
-/// Run a service in this process, unless it runs already; systemd and cron use this
+/// Run a service in this process unless it is already running; used by systemd and cron
 #[derive(Args, Debug)]
 pub struct StartArgs {
-    /// The service, as `muster service list` names it
+    /// Name of the service, as shown by `muster service list`
     name: String,
     /// The directory of the services [default: the one in the state directory]
     #[arg(long, value_name = "DIR")]

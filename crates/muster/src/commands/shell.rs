@@ -17,15 +17,15 @@ use muster_proto::{MasterId, TaskId};
 use crate::args::{BadSelector, MasterAddressArgs, TaskSelector};
 use crate::defaults::KEPT_SANDBOXES;
 
-/// Open a shell in the directory of a running task, or of a failed one that was kept
+/// Open a shell in the directory of a running or failed task
 ///
-/// It works on the host on which the task runs or has run. Directories of failed tasks are kept if --keep-failed was given when they
-/// were submitted.
+/// Run this command on the host where the task is running or ran. A failed task's directory is kept
+/// only if you submitted the task with --keep-failed.
 #[derive(Args, Debug)]
 pub struct ShellArgs {
     /// Task, such as 17
     task: String,
-    /// A command to run there instead of a shell
+    /// Command to run in the task's directory instead of a shell
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
     #[command(flatten)]

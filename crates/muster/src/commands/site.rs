@@ -29,15 +29,15 @@ pub enum SiteCommand {
     Rules(RulesArgs),
 }
 
-/// Start no more tasks at this site until `muster site start`
+/// Stop starting tasks at this site until you run `muster site start`
 ///
-/// Works without the masters and the catalog. Masters run the tasks elsewhere.
+/// This works even if the masters and the catalog are unreachable. Masters run the tasks elsewhere.
 #[derive(Args, Debug)]
 pub struct StopArgs {
-    /// End the tasks that run, too
+    /// Also stop running tasks
     #[arg(long)]
     now: bool,
-    /// The reason, which users see
+    /// Reason to show to users
     #[arg(long, value_name = "TEXT", default_value = "no reason was given")]
     reason: String,
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub struct StartArgs {
     site: SiteArgs,
 }
 
-/// Check the rules of this site, and print where they are
+/// Check this site's rules, and print the path of the rules file
 #[derive(Args, Debug)]
 pub struct RulesArgs {
     #[command(flatten)]
@@ -61,10 +61,10 @@ pub struct RulesArgs {
 /// Which foreman is meant.
 #[derive(Args, Debug)]
 struct SiteArgs {
-    /// Name of the site [default: the only one with a foreman of yours on this host]
+    /// Name of the site [default: the site of your only foreman on this host]
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     site: Option<String>,
-    /// The foreman's state directory, if it has one of its own
+    /// The foreman's state directory, if it is not the default
     #[arg(long, value_name = "DIR", conflicts_with = "site")]
     state_dir: Option<PathBuf>,
 }

@@ -29,21 +29,23 @@ use crate::args::{KeysArgs, MasterAddressArgs};
 use crate::output::print;
 use crate::task_list::{ListFormat, print_tasks};
 
-/// Show a project's progress, failures, why tasks wait, and workers
+/// Show a project's progress, failures and workers, and why tasks are waiting
 #[derive(Args, Debug)]
 pub struct StatusArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
-    /// List tasks instead: all, some such as 1-10 or last, those that are waiting, running, done, failed or cancelled, or those in a phase such as phase=running
+    /// List tasks instead of the summary. List all tasks, or select them by number (1-10, last), by
+    /// state (waiting, running, done, failed, cancelled) or by phase (phase=running)
     #[arg(long, value_name = "TASKS", num_args = 0..=1, default_missing_value = "all")]
     tasks: Option<String>,
     /// Print the status again every two seconds, until interrupted
     #[arg(short, long, conflicts_with = "tasks")]
     watch: bool,
-    /// Also show the epoch, the memory of the process, how workers protect keys, links and caches
+    /// Also show the master's epoch and memory use, network links, caches, and how workers protect
+    /// keys
     #[arg(short, long, conflicts_with = "tasks")]
     verbose: bool,
-    /// Print JSON; a line for each task
+    /// Print JSON; a task list has one line per task
     #[arg(long)]
     json: bool,
     /// Print tasks as comma-separated values

@@ -14,7 +14,8 @@ use crate::runtime::runtime;
 pub struct TopArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
-    /// Play the event log of a project, of the last run, or of a state directory instead
+    /// Replay the event log of a project, the last run or a state directory instead of showing live
+    /// status
     #[arg(long, value_name = "PROJECT|last|DIR", num_args = 0..=1, default_missing_value = "last")]
     replay: Option<String>,
 }

@@ -26,15 +26,16 @@ use crate::services::{self, Manager};
 
 /// Start a project on this cluster: a master, a foreman, and a pool of workers
 ///
-/// Master and foreman run as services, and outlive your logout. The pool submits workers to this host's batch system while tasks
-/// wait; without a batch system, a worker runs on this host. Repeat the command to change the pool, after a reboot, or after an
-/// upgrade. `muster down` stops everything.
+/// The master and foreman run as services, so they keep running after you log out. While tasks are
+/// waiting, the pool submits workers to this host's batch system. If there is no batch system, a
+/// worker runs on this host. Repeat the command to change the pool, or after a reboot or upgrade.
+/// `muster down` stops everything.
 #[derive(Args, Debug)]
 pub struct UpArgs {
     /// Name of the project, its site and its pool
     #[arg(value_parser = parse_name)]
     name: String,
-    /// Where workers run [default: the batch system that answers on this host, or else local]
+    /// Where to start workers [default: the batch system detected on this host, otherwise local]
     #[arg(long = "pool", value_name = "SYSTEM", value_enum)]
     system: Option<PoolChoice>,
     // It has to come first: clap removes the values that it has parsed for the next field.

@@ -21,12 +21,12 @@ use muster_transport::clock::wall_ms;
 use crate::args::values::parse_span;
 use crate::output::print;
 
-/// Sum up who has used the sites of this host: tasks and core hours by person, project or program
+/// Summarize usage of the sites on this host: tasks and core hours by person, project or program
 #[derive(Args, Debug)]
 pub struct UsageArgs {
-    /// State directory of a foreman [default: those of all foremen on this host]
+    /// State directory of a foreman [default: all foremen on this host]
     dir: Option<PathBuf>,
-    /// A row for each of these, separated by commas
+    /// Comma-separated fields to group the rows by
     #[arg(
         long,
         value_name = "WHAT",

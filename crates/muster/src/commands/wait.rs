@@ -17,7 +17,7 @@ use crate::receive::{People, WaitSelection, Waiter, note_results_of_others};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
-/// Wait for tasks and bring their outputs back
+/// Wait for tasks and download their outputs
 #[derive(Args, Debug)]
 pub struct WaitArgs {
     /// Tasks: 5, 1-10, 1-10:2, 1,3, all, here, last, a state such as failed, or a category such as @fold
@@ -27,13 +27,15 @@ pub struct WaitArgs {
     master: MasterAddressArgs,
     #[command(flatten)]
     receive: ReceiveArgs,
-    /// Drop the results of those tasks that have ended, instead of waiting
+    /// Discard the results of the selected tasks that have ended, instead of waiting
     #[arg(long, requires = "selector", conflicts_with_all = ["json", "timeout"])]
     discard: bool,
-    /// Take the results of other people's tasks too, so that they do not get them (owners only)
+    /// Also collect the results of other people's tasks; those people will then not receive them
+    /// (owners only)
     #[arg(long)]
     everyone: bool,
-    /// Run this command here when the tasks have ended; $MUSTER_EXIT is 0 if all succeeded
+    /// Run this command on this computer when the tasks have ended; $MUSTER_EXIT is 0 if all
+    /// succeeded
     #[arg(long, value_name = "COMMAND", conflicts_with = "discard")]
     on_done: Option<String>,
 }

@@ -10,24 +10,27 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use crate::args::PlaceArgs;
 use crate::output::TerminalReporter;
 
-/// Compute a table in which each cell depends on its left, lower and diagonal neighbours; the same
-/// command resumes after an interruption
+/// Compute a table in which each cell depends on its left, lower and diagonal neighbours; repeat
+/// the command to resume after an interruption
 #[derive(Args, Debug)]
 pub struct WavefrontArgs {
-    /// The program: it gets X, Y and three files with the neighbours' values, and prints the cell's value
+    /// Program that takes X, Y and three files containing the neighbours' values, and prints the
+    /// cell's value
     function: String,
     /// The number of columns
     width: usize,
     /// The number of rows
     height: usize,
-    /// File with the borders: lines `X Y VALUE`, where X or Y is 0. Without it, each value is in a file R.X.Y
+    /// File of border values, as lines `X Y VALUE` where X or Y is 0. If omitted, each value is
+    /// stored in a file named R.X.Y
     input: Option<PathBuf>,
-    /// File for the results: lines as in INPUT
+    /// File for the results, in the same format as INPUT
     results: Option<PathBuf>,
-    /// File for a table of the results; its name ends in .csv or .npy
+    /// Write the results as a table to this .csv or .npy file
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Columns and rows of a block that a worker computes [default: by time]
+    /// Width and height of the block that a worker computes at once [default: chosen from the run
+    /// time]
     #[arg(short, long, value_name = "N")]
     block_size: Option<usize>,
     #[command(flatten)]
@@ -38,7 +41,7 @@ pub struct WavefrontArgs {
     /// Options that are refused.
     #[arg(long, hide = true, aliases = ["log-file", "bitmap-interval", "auto", "verify"])]
     bitmap: Option<String>,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(short, long = "debug", aliases = ["debug-file", "work-queue-preferred-connection"], hide = true)]
     _ignored: Vec<String>,
 }

@@ -21,16 +21,17 @@ use crate::runtime::{Interrupt, runtime};
 
 /// Show a project and its federation in the browser: progress, workers, sites, and why tasks wait or failed
 ///
-/// With a catalog, the pages of all its projects are served, and no project needs to be named. The link that is printed has a token, which the browser keeps as a cookie. The pages are for reading only. /metrics is for Prometheus, with
-/// the token as a bearer token.
+/// With a catalog, the dashboard shows all projects, so you do not need to name one. The printed
+/// URL contains an access token, which the browser stores as a cookie. The dashboard is read-only.
+/// Prometheus can scrape /metrics, using the token as a bearer token.
 #[derive(Args, Debug)]
 pub struct WebArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
-    /// Address to serve the pages at; connections from other computers are not encrypted
+    /// Address to serve the dashboard on; connections from other computers are not encrypted
     #[arg(long, value_name = "ADDR:PORT", default_value_t = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0))]
     listen: SocketAddr,
-    /// The token, instead of a new one, so that links stay valid
+    /// Use this access token instead of generating a new token, so that existing URLs stay valid
     #[arg(long, value_name = "TEXT", env = "MUSTER_WEB_TOKEN", hide_env_values = true, value_parser = parse_token)]
     token: Option<String>,
     /// Exit with this process.

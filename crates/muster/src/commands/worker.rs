@@ -49,23 +49,24 @@ use crate::worker_dir;
 /// Run a worker, which runs tasks on this host
 #[derive(Args, Debug)]
 pub struct WorkerArgs {
-    /// The foreman or master to take work from; several of its addresses have commas between them [default: a foreman of its
-    /// site, or else the master of a project that the catalog knows]
+    /// Foreman or master to take work from; separate alternative addresses with commas [default: a
+    /// foreman of the worker's site, otherwise a master found through the catalog]
     #[arg(value_name = "ADDR:PORT")]
     parent: Option<String>,
-    /// A file with the worker's certificate and key, which a pool has issued, instead of the federation's keys
+    /// Use the certificate and key in this file, issued by a pool, instead of the federation's keys
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
-    /// A file with a pool's one-time token, by which the worker gets the file of --identity from its foreman
+    /// File containing a pool's one-time token, which the worker uses to get its --identity file
+    /// from the foreman
     #[arg(long, value_name = "FILE", requires_all = ["identity", "parent"], hide = true)]
     token_file: Option<PathBuf>,
     #[command(flatten)]
     catalog: CatalogAddressArgs,
-    /// Without a foreman at its site, work for a project whose whole name matches this regular expression [default:
-    /// any]
+    /// If the site has no foreman, work for a project whose whole name matches this regular
+    /// expression [default: any]
     #[arg(long, alias = "on", value_name = "REGEX", conflicts_with = "parent")]
     project: Option<NamePattern>,
-    /// Work for the master of this name, wherever it is when the worker connects
+    /// Work for the master with this name, looking up its address when connecting
     #[arg(long, value_name = "NAME", conflicts_with = "parent", hide = true)]
     manager_name: Option<String>,
     /// Exit when the process that has locked this file ends
@@ -77,37 +78,39 @@ pub struct WorkerArgs {
     /// Name of the worker's site
     #[arg(long, value_name = "NAME", default_value = "home", value_parser = parse_name)]
     site: String,
-    /// Name of the worker [default: the one it had before, or one made of the host's]
+    /// Name of the worker [default: its previous name, or a name derived from the host name]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
-    /// Cores to use [default: those of the batch job, or all]
+    /// CPU cores to use [default: the batch job's cores, or all]
     #[arg(long, value_parser = parse_cores)]
     cores: Option<u32>,
-    /// Memory to use [default: that of the batch job, or all]
+    /// Memory to use [default: the batch job's memory, or all]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
-    /// Disk to use [default: 100 GB]
+    /// Disk space to use [default: 100 GB]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     disk: Option<u64>,
-    /// GPUs to use [default: those of the batch job, or all]
+    /// GPUs to use [default: the batch job's GPUs, or all]
     #[arg(long, value_name = "N")]
     gpus: Option<u32>,
     /// Amount of a counted resource that this worker has, such as licences or cards; may be repeated
     #[arg(long, value_name = "NAME=N", value_parser = parse_resource)]
     resource: Vec<(String, u32)>,
-    /// Take tasks that need this feature, such as a licence or an installed program; may be repeated. The level of the
-    /// processor, as in x86-64-v3, the C library, as in glibc-2.36, and the generation of a GPU, as in sm_80 or gfx90a, are
-    /// known without it
+    /// Accept tasks that need this feature, for example a licence or an installed program; may be
+    /// repeated. The CPU level (x86-64-v3), C library (glibc-2.36) and GPU generation (sm_80,
+    /// gfx90a) are detected automatically
     #[arg(long = "feature", value_name = "NAME", value_parser = parse_name)]
     features: Vec<String>,
-    /// Give each task processors of its own, as many as it has cores. Without this it may use more while others do not need theirs
+    /// Pin each task to as many dedicated CPUs as it requested. Without this option, a task may
+    /// also use CPUs that other tasks leave idle
     #[arg(long)]
     pin: bool,
-    /// Size limit of the file cache [default: 50 GiB, or 5 GiB in a home directory on a file server; less if the disk needs it]
+    /// Size limit of the file cache [default: 50 GiB, or 5 GiB in a home directory on a file
+    /// server; less if free space is low]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     cache: Option<u64>,
-    /// Where to fetch large files from: other workers of its `site`, which it serves as well, and else its parent; or
-    /// always its `parent`
+    /// Where to download large files from: `site` shares files among the site's workers and falls
+    /// back to the parent; `parent` always uses the parent
     #[arg(
         long,
         alias = "files-from",
@@ -119,28 +122,33 @@ pub struct WorkerArgs {
     /// Pass only PATH, HOME, USER, LOGNAME, LANG, LC_ALL, TZ and SHELL on to tasks, and not the worker's whole environment
     #[arg(long)]
     clean_env: bool,
-    /// Pass all environment variables on to tasks, Muster's own too
+    /// Pass all environment variables to tasks, including Muster's own variables
     #[arg(long, hide = true, conflicts_with = "clean_env")]
     inherit_environment: bool,
-    /// Exit after so long without a task, such as 10m [default: never]
+    /// Exit after being idle for this long, for example 10m [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     idle_timeout: Option<Span>,
-    /// Count no time as idle while the parent is connected: a pool ends the job
+    /// Ignore the idle timeout while the parent is connected, because the pool decides when to end
+    /// the job
     #[arg(long, hide = true, requires = "idle_timeout")]
     stay_while_connected: bool,
-    /// Exit after so long without a connection to the parent, even while tasks run [default: never]
+    /// Exit after this long without a connection to the parent, even if tasks are running [default:
+    /// never]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     parent_timeout: Option<Span>,
-    /// Exit within this time, such as 4h, and take no task that would last longer [default: the rest of a Slurm job's time]
+    /// Exit within this time, for example 4h, and accept no task that would run longer [default:
+    /// the Slurm job's remaining time]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
-    /// When tasks share one copy of their large inputs. Without root that needs a user namespace, in which setuid programs fail
+    /// When to let tasks share one copy of large inputs. Unless the worker runs as root, sharing
+    /// needs a user namespace, in which setuid programs fail
     #[arg(long, value_name = "WHEN", value_enum, default_value = "auto")]
     overlay: OverlayName,
-    /// Run all tasks in a user namespace: from Linux 6.12 on, a task can then signal only its own processes
+    /// Run all tasks in a user namespace. On Linux 6.12 and later, a task can then signal only its
+    /// own processes
     #[arg(long)]
     user_namespace: bool,
-    /// Keep the state in a new directory below this one, until the worker exits
+    /// Store the state in a new subdirectory of this directory until the worker exits
     #[arg(long, value_name = "DIR", hide = true, conflicts_with = "state_dir")]
     state_below: Option<PathBuf>,
     #[command(flatten)]

@@ -21,7 +21,7 @@ use crate::simulation::own_commands::{OwnCommands, timed};
 /// Options of `bench files`.
 #[derive(Args, Debug)]
 pub struct FilesArgs {
-    /// Percentage of the usual numbers of files
+    /// Scale the number of files to this percentage of the default
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     percent: u32,
     /// Print JSON

@@ -21,13 +21,13 @@ pub struct ScaleArgs {
     /// Number of workers, of one core each
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=12_000))]
     workers: u32,
-    /// Numbers of foremen, one run for each; with 0 the workers connect to the master
+    /// Numbers of foremen to measure; with 0, the workers connect directly to the master
     #[arg(long, value_name = "N[,N...]", value_delimiter = ',', default_value = "0,8", value_parser = clap::value_parser!(u32).range(0..=100))]
     foremen: Vec<u32>,
     /// Time that each task waits
     #[arg(long, default_value = "30", value_parser = parse_seconds)]
     seconds: f64,
-    /// Print each run as a line of JSON
+    /// Print each measurement as a line of JSON
     #[arg(long)]
     json: bool,
 }

@@ -39,13 +39,15 @@ pub struct TransferArgs {
     /// Simulated bandwidth in megabits per second
     #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     rate: Option<u64>,
-    /// Length of the queue before that bandwidth in milliseconds; packets beyond it are dropped
+    /// Length of the simulated bottleneck queue in milliseconds; packets are dropped when it is
+    /// full
     #[arg(long, value_name = "MS", default_value_t = 100, requires = "rate", value_parser = clap::value_parser!(u64).range(0..=10_000))]
     queue: u64,
-    /// Largest packet of the simulated network in bytes, such as 1500 [default: the 6500 of one host]
+    /// Maximum packet size of the simulated network in bytes, for example 1500 [default: 6500, as
+    /// within one host]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(1_280..))]
     mtu: Option<u16>,
-    /// Directory for the two stores, such as one in memory [default: in your state directory]
+    /// Directory for the two stores, for example on a RAM disk [default: in your state directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Print JSON

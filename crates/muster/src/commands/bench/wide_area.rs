@@ -26,7 +26,7 @@ use crate::simulation::{SimError, calibrate, real_run};
 /// Options of `bench wide-area`.
 #[derive(Args, Debug)]
 pub struct WideAreaArgs {
-    /// Shape of work to measure; may be repeated [default: all]
+    /// Workload to measure; may be repeated [default: all]
     #[arg(long, value_parser = PossibleValuesParser::new(WorkShape::ALL.map(WorkShape::name)).try_map(shape_named))]
     shape: Vec<WorkShape>,
     /// Simulated one-way delay of packets in milliseconds
@@ -38,7 +38,7 @@ pub struct WideAreaArgs {
     /// Number of rounds; the result is the median
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Print each shape as a line of JSON
+    /// Print each workload as a line of JSON
     #[arg(long)]
     json: bool,
 }

@@ -25,12 +25,12 @@ pub struct GetArgs {
     read: CatalogReadArgs,
 }
 
-/// Set a setting
+/// Create or change a setting
 #[derive(Args, Debug)]
 pub struct PutArgs {
     /// Name of the setting
     key: String,
-    /// Value: a text; for a weight a number such as 2.5
+    /// New value: text for a setting, or a number such as 2.5 for a weight
     value: String,
     /// What to set: a setting, or the weight of a project. For a revocation, use `muster key revoke`
     #[arg(long, value_enum, default_value_t = WritableKind::Setting)]
@@ -39,7 +39,7 @@ pub struct PutArgs {
     write: WriteArgs,
 }
 
-/// Set a setting if it has the expected version
+/// Change a setting only if it has the expected version
 #[derive(Args, Debug)]
 pub struct CasArgs {
     /// Name of the setting

@@ -13,13 +13,13 @@ use muster_proto::diagnostic::CommandError;
 use crate::args::DaemonArgs;
 use crate::args::values::parse_name;
 
-/// Run a replica; the first one founds the catalog, others join it
+/// Run a catalog replica; the first replica creates the catalog, and later replicas join it
 #[derive(Args, Debug)]
 pub struct StartArgs {
     /// Name of the replica's site
     #[arg(long, value_name = "NAME", default_value = "home", value_parser = parse_name)]
     site: String,
-    /// Name of the replica [default: the one it had before, or one made of the host's]
+    /// Name of the replica [default: its previous name, or a name derived from the host name]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     /// Join the catalog that has these replicas
@@ -28,10 +28,10 @@ pub struct StartArgs {
     /// Wait until muster catalog add adds this replica to a catalog
     #[arg(long, conflicts_with = "join")]
     wait: bool,
-    /// Found a new catalog even if MUSTER_CATALOG or this host's token names other replicas
+    /// Create a new catalog even if MUSTER_CATALOG or this host's token names other replicas
     #[arg(long, conflicts_with_all = ["join", "wait"])]
     new: bool,
-    /// Addresses by which others reach this replica [default: those of this host]
+    /// Addresses that other hosts use to reach this replica [default: this host's addresses]
     #[arg(long, value_name = "ADDR:PORT", value_delimiter = ',')]
     advertise: Vec<String>,
     /// Serve the list of projects over HTTP at this address, as /query.json, without authentication

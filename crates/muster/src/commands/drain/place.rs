@@ -25,7 +25,8 @@ use crate::runtime::runtime;
 /// The master or foreman that has the drains.
 #[derive(Args, Debug)]
 pub struct PlaceArgs {
-    /// Drain for all projects, at your foreman of this site on this host [default: your only one, if you own no project]
+    /// Drain for all projects, through the foreman that you run for this site on this host
+    /// [default: your only foreman, if you own no project]
     #[arg(long, value_name = "NAME", value_parser = parse_name, conflicts_with = "master")]
     site: Option<String>,
     #[command(flatten)]

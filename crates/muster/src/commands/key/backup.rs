@@ -14,9 +14,10 @@ use crate::args::KeysArgs;
 use crate::output::print;
 use crate::replace_keys::{check_replaceable, set_aside};
 
-/// Write the key that signs all certificates, the members and the revocations to a file
+/// Back up the federation's signing key, members and revocations to a file
 ///
-/// Whoever reads the file owns the federation. Make a new one after each revocation or rotation.
+/// Keep the file secret, because anyone who can read it controls the federation. Make a new backup
+/// after each revocation or key rotation.
 #[derive(Args, Debug)]
 pub struct BackupArgs {
     /// File to write
@@ -25,7 +26,7 @@ pub struct BackupArgs {
     keys: KeysArgs,
 }
 
-/// Make this the host of the federation's key, by a file of `muster key backup`
+/// Restore the federation's signing key on this host from a file written by `muster key backup`
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
     /// File that `muster key backup` wrote

@@ -23,19 +23,21 @@ use crate::output::print;
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
-/// Revoke hosts or people: their links end, and new ones are refused
+/// Revoke hosts or people: close their connections and refuse new connections
 ///
-/// The key is revoked, not the name, so they can be invited again. A site includes the host `SITE-standby`.
-/// The command says who has confirmed.
+/// Muster revokes the key rather than the name, so you can invite the same host or person again.
+/// Revoking a site also revokes the host `SITE-standby`. The command reports which daemons have
+/// confirmed the revocation.
 #[derive(Args, Debug)]
 pub struct RevokeArgs {
-    /// A name, a site, SITE/ROLE/NAME or the beginning of a key, as `muster key list` shows them
+    /// Members to revoke: a name, a site, SITE/ROLE/NAME or a key prefix, as shown by
+    /// `muster key list`
     #[arg(value_name = "NAME", required = true)]
     names: Vec<String>,
-    /// The reason, which revoked hosts and people are shown
+    /// Reason to show to the revoked hosts and people
     #[arg(long, value_name = "TEXT", default_value = "no reason was given")]
     reason: String,
-    /// Cancel the tasks of these people in all projects that are reached [default: ask on a terminal]
+    /// Also cancel these people's tasks in all reachable projects [default: ask on a terminal]
     #[arg(long)]
     cancel_tasks: bool,
     #[command(flatten)]

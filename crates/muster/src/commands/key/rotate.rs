@@ -12,15 +12,15 @@ use crate::runtime::runtime;
 
 /// Replace the key that signs all certificates, without stopping work
 ///
-/// Hosts that have joined get new certificates by themselves. Afterwards, --finish revokes all
-/// others, such as hosts with a copy of the old key.
+/// Hosts that joined by invitation get new certificates automatically. Afterwards, run the command
+/// with --finish to revoke all other hosts, for example hosts that use a copy of the old key.
 #[derive(Args, Debug)]
 pub struct RotateArgs {
-    /// Trust certificates of the new key only. If that revokes members, list them first, and ask on
-    /// a terminal
+    /// Trust only certificates signed by the new key. Members that would lose access are listed
+    /// first, and on a terminal you are asked to confirm
     #[arg(long)]
     finish: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, requires = "finish")]
     yes: bool,
     #[command(flatten)]

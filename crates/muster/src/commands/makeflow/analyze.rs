@@ -13,24 +13,24 @@ use muster_workflow::makeflow::view::Shape;
 use super::options::LanguageArgs;
 use crate::output::print;
 
-/// Check a workflow of Makeflow, or list its files
+/// Check a Makeflow workflow, or list its files
 #[derive(Args, Debug)]
 #[command(version, disable_version_flag = true)]
 pub struct AnalyzeArgs {
-    /// The workflow
+    /// Workflow file
     file: PathBuf,
     #[command(flatten)]
     language: LanguageArgs,
-    /// Only check it
+    /// Only check the workflow for errors
     #[arg(short = 'k', long)]
     syntax_check: bool,
-    /// List the files that it reads
+    /// List the workflow's input files
     #[arg(short = 'I', long)]
     show_input: bool,
-    /// List the files that it makes
+    /// List the workflow's output files
     #[arg(short = 'O', long)]
     show_output: bool,
-    /// Say how many rules there are and how many can run side by side
+    /// Print the number of rules, and how many can run in parallel
     #[arg(short = 'i', long)]
     analyze_exec: bool,
     /// Copy the workflow and the files that it reads to a new directory

@@ -13,7 +13,8 @@ use muster_workflow::makeflow::Collection;
 use super::other_options::OtherOptions;
 use crate::args::{DebugArgs, PlaceArgs};
 
-/// Run a workflow of Makeflow, here or at workers; the same command resumes after an interruption
+/// Run a Makeflow workflow locally or on workers; repeat the command to resume after an
+/// interruption
 #[derive(Args, Debug)]
 #[command(version, disable_version_flag = true)]
 pub struct MakeflowArgs {
@@ -24,7 +25,7 @@ pub struct MakeflowArgs {
     pub language: LanguageArgs,
     #[command(flatten)]
     pub place: PlaceArgs,
-    /// Try failed rules again, so many times
+    /// Retry failed rules up to this many times
     #[arg(
         short = 'r',
         long = "retry-count",
@@ -32,10 +33,10 @@ pub struct MakeflowArgs {
         default_value_t = 0
     )]
     retry_count: u16,
-    /// Try failed rules again, 5 times
+    /// Retry failed rules up to 5 times
     #[arg(short = 'R', long)]
     retry: bool,
-    /// Remove what rules have made, and the log: all, outputs or intermediates
+    /// Remove the log and the files created by rules: all, outputs or intermediates
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
     pub clean: Option<CleanArg>,
     /// Remove files that no rule needs any more: ref_cnt, or none
@@ -44,28 +45,30 @@ pub struct MakeflowArgs {
     /// Remove unneeded files as soon as there are this many
     #[arg(short = 'G', long, value_name = "N")]
     pub gc_count: Option<u32>,
-    /// Bytes that the files of the workflow may take at a time; `.SIZE FILE BYTES` says how long they are
+    /// Maximum bytes that the workflow's files may occupy at once; declare file sizes with
+    /// `.SIZE FILE BYTES`
     #[arg(long, value_name = "BYTES")]
     storage_limit: Option<u64>,
-    /// 0 or 1: obey --storage-limit; 3: do not
+    /// 0 or 1 enforces --storage-limit; 3 ignores it
     #[arg(long, value_name = "N", default_value_t = 0, hide = true)]
     storage_type: u8,
-    /// The log [default: FILE.makeflowlog]
+    /// Log file [default: FILE.makeflowlog]
     #[arg(short = 'l', long = "makeflow-log", value_name = "FILE")]
     pub log: Option<PathBuf>,
     /// Change to this directory first
     #[arg(short = 'X', long, value_name = "DIR")]
     pub change_directory: Option<PathBuf>,
-    /// Run each rule in a directory of its own with its files
+    /// Run each rule in a separate directory that contains its input files
     #[arg(long)]
     pub sandbox: bool,
-    /// Run rules at workers in this directory, as batch jobs do [default under the name makeflow, for slurm, sge and pbs]
+    /// Make workers run rules in the current directory, like batch jobs [default for slurm, sge and
+    /// pbs when invoked as `makeflow`]
     #[arg(long, conflicts_with = "sandbox")]
     in_place: bool,
-    /// Let a rule fail that leaves an output empty
+    /// Fail a rule if one of its output files is empty
     #[arg(short = 'z', long)]
     zero_length_error: bool,
-    /// Megabytes of this host that rules may use together [default: all]
+    /// Total memory in megabytes that rules may use on this host [default: all]
     #[arg(long, value_name = "MB")]
     local_memory: Option<u64>,
     /// The same as --project-name
@@ -95,16 +98,17 @@ pub struct MakeflowArgs {
         hide_default_value = true
     )]
     singularity_opt: String,
-    /// Put this before each command; {} or [] in it stands for the command, %% for the rule's number
+    /// Wrap each command in this command; {} or [] is replaced by the rule's command, and %% by the
+    /// rule's number
     #[arg(long, value_name = "COMMAND")]
     pub wrapper: Vec<String>,
     /// Shell that runs the commands of rules, such as bash [default: sh]
     #[arg(long, value_name = "PROGRAM", value_parser = Shell::parse)]
     shell: Option<Shell>,
-    /// Run each command in this image by docker
+    /// Run each command in this Docker image
     #[arg(long, value_name = "IMAGE")]
     docker: Option<String>,
-    /// Run each command in this image by apptainer or singularity
+    /// Run each command in this Apptainer or Singularity image
     #[arg(long, value_name = "IMAGE")]
     singularity: Option<String>,
     #[command(flatten)]
@@ -136,7 +140,7 @@ pub struct LanguageArgs {
 /// What `--clean` removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum CleanArg {
-    /// All that rules have made.
+    /// All files created by rules.
     All,
     /// Files that no rule needs.
     Outputs,

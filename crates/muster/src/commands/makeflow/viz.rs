@@ -10,15 +10,15 @@ use muster_workflow::makeflow::view::{to_dot, to_json};
 use super::options::LanguageArgs;
 use crate::output::print;
 
-/// Print a workflow of Makeflow as a graph
+/// Print a Makeflow workflow as a graph
 #[derive(Args, Debug)]
 #[command(version, disable_version_flag = true)]
 pub struct VizArgs {
-    /// The workflow
+    /// Workflow file
     file: PathBuf,
     #[command(flatten)]
     language: LanguageArgs,
-    /// dot, for Graphviz; or json
+    /// Output format: dot (for Graphviz) or json
     #[arg(short = 'D', long, value_name = "FORMAT", default_value = "dot", value_parser = ["dot", "json"])]
     display: String,
     /// Print the version

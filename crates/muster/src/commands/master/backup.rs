@@ -14,10 +14,10 @@ use crate::args::MasterAddressArgs;
 use crate::error::JsonError;
 use crate::output::{print, shell_quote};
 
-/// Write the queue, the results and the files of a running master to a file
+/// Back up a running master's queue, results and files
 #[derive(Args, Debug)]
 pub struct BackupArgs {
-    /// The file; an earlier backup of this name is replaced when the new one is complete
+    /// Backup file to write; an existing backup is replaced only when the new backup is complete
     file: PathBuf,
     #[command(flatten)]
     master: MasterAddressArgs,
@@ -26,18 +26,19 @@ pub struct BackupArgs {
     json: bool,
 }
 
-/// Make a master's state directory from a backup, and say what it covers
+/// Restore a master's state directory from a backup, and summarize its contents
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// The backup
+    /// Backup file to restore
     file: PathBuf,
-    /// Refuse the backup of any other project
+    /// Fail unless the backup belongs to this project
     #[arg(long, alias = "on", value_name = "NAME")]
     project: Option<String>,
-    /// Directory for the state; it must be missing or empty [default: that of the backup's project]
+    /// State directory to restore into; it must be empty or not exist [default: the project's usual
+    /// state directory]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Check the backup and say what it covers, but write nothing
+    /// Check the backup and summarize its contents, without restoring it
     #[arg(long)]
     dry_run: bool,
     /// Print JSON

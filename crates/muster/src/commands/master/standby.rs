@@ -13,26 +13,27 @@ use crate::args::MasterAddressArgs;
 use crate::cluster::primary;
 use crate::output::print;
 
-/// Make the standby the primary, and the primary its standby
+/// Swap the roles of the primary master and its standby
 #[derive(Args, Debug)]
 pub struct HandOverArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
 }
 
-/// Allow a host as the project's standby, and list those that are allowed
+/// Allow a host to be the project's standby, and list the allowed hosts
 #[derive(Args, Debug)]
 pub struct AllowArgs {
-    /// The key that the refused standby and `muster status` print; or, on the host of the federation's key, the name in `muster key list`
+    /// The standby's key, as printed by the rejected standby and by `muster status`. On the host
+    /// that holds the federation's key, you can also give a name from `muster key list`
     host: Option<String>,
     #[command(flatten)]
     master: MasterAddressArgs,
 }
 
-/// Allow a host as the standby no longer; its mirror ends
+/// Revoke a host's standby permission, and stop mirroring to that host
 #[derive(Args, Debug)]
 pub struct DenyArgs {
-    /// Its key or its name, as for allow-standby
+    /// The standby's key or name, as for allow-standby
     host: String,
     #[command(flatten)]
     master: MasterAddressArgs,

@@ -16,29 +16,30 @@ use crate::cluster::site_plan::{SiteKind, has_own_options};
 use crate::output::print;
 use crate::pool_site::{PoolError, Site, check_with_batch_system, note_loopback};
 
-/// Keep workers running as long as tasks wait for them
+/// Add a pool, which starts workers automatically while tasks are waiting
 #[derive(Args, Debug)]
 pub struct AddArgs {
-    /// Where they run: slurm, pbs, gridengine (or sge), htcondor (or condor), ec2, ssh, local, or command for another system
+    /// Where to start workers: slurm, pbs, gridengine (or sge), htcondor (or condor), ec2, ssh,
+    /// local, or command for any other batch system
     #[arg(value_name = "SYSTEM")]
     system: String,
-    /// The hosts, for ssh
+    /// Hosts of an ssh pool
     #[arg(value_name = "HOST")]
     hosts: Vec<String>,
     #[command(flatten)]
     site: SiteArgs,
-    /// Name of the pool [default: that of the system]
+    /// Name of the pool [default: the name of the system]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     #[command(flatten)]
     pool: PoolOptions,
-    /// For `command`: submits {script} and prints the job's number
+    /// For a `command` pool: the command that submits {script} and prints the job's number
     #[arg(long, value_name = "COMMAND", requires_all = ["list", "cancel"])]
     submit: Option<String>,
-    /// For `command`: prints a line with the name or number of each job
+    /// For a `command` pool: the command that lists jobs, one name or number per line
     #[arg(long, value_name = "COMMAND")]
     list: Option<String>,
-    /// For `command`: cancels the job {id}
+    /// For a `command` pool: the command that cancels job {id}
     #[arg(long, value_name = "COMMAND")]
     cancel: Option<String>,
     #[command(flatten)]

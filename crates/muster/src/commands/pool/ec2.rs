@@ -17,10 +17,11 @@ use super::PoolError;
 #[derive(Args, Debug)]
 #[command(next_help_heading = "EC2")]
 pub struct Ec2Args {
-    /// URL from which instances fetch the program `muster`; for s3://BUCKET/KEY the pool signs one for each instance
+    /// URL from which instances download the `muster` executable; for s3://BUCKET/KEY, the pool
+    /// creates a signed URL for each instance
     #[arg(long, value_name = "URL", value_parser = parse_url)]
     program_url: Option<String>,
-    /// SHA-256 hash that the program there must have [default: that of this program]
+    /// Expected SHA-256 hash of the downloaded executable [default: the hash of this executable]
     #[arg(long, value_name = "HASH", value_parser = parse_hash)]
     program_sha256: Option<String>,
     /// Start spot instances

@@ -14,14 +14,15 @@ use super::list::{note_of, state_of};
 use super::{PoolArgs, PoolError, read};
 use crate::output::print;
 
-/// List the last jobs of a pool, or show the script and the output of one
+/// List a pool's recent jobs, or show one job's script and output
 #[derive(Args, Debug)]
 pub struct LogArgs {
     #[command(flatten)]
     pool: PoolArgs,
     /// The job: its name, or its number in the batch system
     job: Option<String>,
-    /// Print the event log: a JSON line for each change of a job, with what its time was used for when it ended
+    /// Print the event log as JSON, one line per change of a job. When a job ends, the line also
+    /// shows how its time was spent
     #[arg(long, conflicts_with = "job")]
     json: bool,
 }

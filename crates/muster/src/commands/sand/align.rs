@@ -13,19 +13,19 @@ use muster_sand::kernel::{Format, KernelOptions, Kind};
 use crate::args::PlaceArgs;
 use crate::output::{TerminalReporter, print};
 
-/// Align pairs of reads, and write how they overlap for an assembler
+/// Align pairs of reads, and write their overlaps for an assembler
 #[derive(Args, Debug)]
 pub struct AlignArgs {
-    /// The pairs of `muster sand filter`, the packed reads, and the file for the overlaps. Another program that aligns may stand before
-    /// them
+    /// Three files: the pairs from `muster sand filter`, the packed reads, and the output file for
+    /// overlaps. To use another alignment program, name it before the files
     #[arg(value_names = ["PAIRS", "READS", "OUTPUT"], num_args = 3..=4, required = true)]
     files: Vec<PathBuf>,
-    /// Pairs in a block
+    /// Number of pairs per block
     #[arg(short = 'n', long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
     block_size: u32,
     #[command(flatten)]
     options: AlignmentArgs,
-    /// The same options in one word, as `sand_align_master` takes them
+    /// Alignment options as one quoted string, as for `sand_align_master`
     #[arg(
         short = 'e',
         long,
@@ -36,7 +36,7 @@ pub struct AlignArgs {
     extra: Option<String>,
     #[command(flatten)]
     place: PlaceArgs,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(short = 'd', short_alias = 'o', hide = true)]
     _debug: Vec<String>,
 }
@@ -48,13 +48,13 @@ pub struct AlignmentArgs {
     /// same, in a band around the common k-mer
     #[arg(short = 'a', long, value_name = "KIND", default_value = "banded")]
     alignment: KindArg,
-    /// Least length of an overlap, for ps
+    /// Minimum overlap length for ps alignment
     #[arg(short, long, value_name = "BASES", default_value_t = 0)]
     min_length: usize,
-    /// Greatest number of errors for each base of an overlap
+    /// Maximum number of errors per base of an overlap
     #[arg(short = 'q', long, value_name = "NUMBER", default_value_t = 1.0)]
     max_errors: f64,
-    /// Messages for Celera 5, lines for Celera 7, or alignments or all scores for people
+    /// Output format: Celera 5 messages, Celera 7 lines, or human-readable alignments or scores
     #[arg(long, value_name = "FORMAT", default_value = "ovl")]
     format: FormatArg,
 }
@@ -121,7 +121,7 @@ pub struct AlignKernelArgs {
     /// Remove the list afterwards.
     #[arg(short = 'x', hide = true)]
     remove: bool,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(short = 'd', short_alias = 'k', hide = true)]
     _debug: Vec<String>,
 }

@@ -16,9 +16,10 @@ use crate::output::{TerminalReporter, print};
 pub struct FilterArgs {
     /// Packed reads
     reads: PathBuf,
-    /// The pairs: lines with both names, the direction and the positions of a common k-mer
+    /// Output file for the pairs; each line has both names, the direction and the positions of a
+    /// common k-mer
     output: PathBuf,
-    /// Reads in a block
+    /// Number of reads per block
     #[arg(short = 's', long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     block_size: u32,
     #[command(flatten)]
@@ -30,10 +31,10 @@ pub struct FilterArgs {
     place: PlaceArgs,
     #[command(flatten)]
     _debug: DebugArgs,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(short = 'R', hide = true)]
     _retries: Option<u32>,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(short = 'u', short_aliases = ['a', 'x'], hide = true, action = clap::ArgAction::Count)]
     _flags: u8,
 }
@@ -44,7 +45,7 @@ pub struct PieceArgs {
     /// Length of the k-mers
     #[arg(short, value_name = "BASES", default_value_t = 22, value_parser = clap::value_parser!(u32).range(1..=32))]
     k: u32,
-    /// Window of neighbouring k-mers, of which one is compared
+    /// Window size; one k-mer from each window of neighbouring k-mers is compared
     #[arg(short, value_name = "N", default_value_t = 22, value_parser = clap::value_parser!(u32).range(1..))]
     window: u32,
     /// File with repetitive k-mers to ignore: lines `>COUNT PIECE`, as meryl writes them
@@ -62,7 +63,7 @@ impl PieceArgs {
     }
 }
 
-/// Compare the reads of one file, or those of one with those of another
+/// Compare reads within one file, or between two files
 #[derive(Args, Debug)]
 pub struct FilterKernelArgs {
     first: PathBuf,
@@ -72,7 +73,7 @@ pub struct FilterKernelArgs {
     /// The output [default: standard output]
     #[arg(short, value_name = "FILE")]
     output: Option<PathBuf>,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(short, short_alias = 'd', hide = true)]
     size: Vec<String>,
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::error::JsonError;
 use crate::output::print;
 
-/// Inject random faults into simulated federations and check the guarantees; exit code 1 if one is broken
+/// Inject random faults into simulated federations; exit with status 1 if a guarantee is violated
 #[derive(Args, Debug)]
 pub struct ChaosArgs {
     /// Number of seeds

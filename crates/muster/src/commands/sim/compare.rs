@@ -24,7 +24,8 @@ pub struct CompareArgs {
     /// Seed of all random numbers
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Number of seeds: with several, says which differences are more than chance
+    /// Number of seeds; with several seeds, the comparison shows which differences are
+    /// statistically significant
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     seeds: u64,
     /// Override a value of every scenario; several values are compared with each other
@@ -33,7 +34,7 @@ pub struct CompareArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Write a page with the table and figures
+    /// Write an HTML report with the table and charts
     #[arg(short = 'o', long = "output", value_name = "compare.html")]
     page: Option<PathBuf>,
 }

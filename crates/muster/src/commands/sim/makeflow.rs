@@ -23,18 +23,19 @@ use crate::output::{print, print_warnings};
 use crate::simulation::SimError;
 use crate::simulation::makeflow_work::jobs_of;
 
-/// Tell how long a workflow of Makeflow takes, its critical path, and the best number of workers
+/// Predict a Makeflow workflow's run time, critical path and best number of workers
 #[derive(Args, Debug)]
 pub struct MakeflowArgs {
-    /// The workflow
+    /// Workflow file
     file: PathBuf,
-    /// Rules that run at a time [default: one for each core of this host]
+    /// Maximum number of rules running at once [default: one per CPU core of this host]
     #[arg(short, long, value_name = "N")]
     jobs: Option<usize>,
-    /// Run time of rules, or of those of a category, that the log does not have
+    /// Run time to assume for rules that are missing from the log, either for all rules or for one
+    /// category
     #[arg(long, value_name = "[CATEGORY=]SECONDS")]
     seconds: Vec<String>,
-    /// Log of an earlier run, which has run times [default: FILE.makeflowlog]
+    /// Read run times from this log of an earlier run [default: FILE.makeflowlog]
     #[arg(short = 'l', long, value_name = "FILE")]
     log: Option<PathBuf>,
     /// Print JSON

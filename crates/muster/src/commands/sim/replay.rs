@@ -35,13 +35,13 @@ pub struct ReplayArgs {
     /// Scheduling algorithm to simulate; may be repeated [default: all]
     #[arg(long, value_name = "ALGORITHM")]
     algorithm: Vec<String>,
-    /// Override to simulate, one for each value: fast_abort, retries, or any key of a scenario
+    /// Override fast_abort, retries or any scenario key; each value is simulated separately
     #[arg(long, value_name = "KEY=VALUE[,VALUE...]")]
     set: Vec<String>,
-    /// Workers of each site [default: those of the real run]
+    /// Workers per site [default: as in the real run]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     workers_per_site: Option<u32>,
-    /// Cores of each worker [default: those of the real run]
+    /// CPU cores per worker [default: as in the real run]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     cores: Option<u32>,
     /// Seed of all random numbers

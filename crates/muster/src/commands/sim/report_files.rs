@@ -10,13 +10,13 @@ use muster_report::charts::Figure;
 /// The files of a report. Existing files of the same names are overwritten, others are left alone.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ReportFiles {
-    /// Write a page with figures and tables
+    /// Write an HTML report with charts and tables
     #[arg(short = 'o', long = "output", value_name = "report.html")]
     page: Option<PathBuf>,
     /// Write tables as .csv into this directory
     #[arg(long, value_name = "DIR")]
     csv: Option<PathBuf>,
-    /// Write figures as .svg into this directory
+    /// Write charts as .svg files into this directory
     #[arg(long, value_name = "DIR")]
     svg: Option<PathBuf>,
 }

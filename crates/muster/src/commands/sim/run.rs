@@ -11,7 +11,7 @@ use crate::error::JsonError;
 use crate::output::print;
 use crate::simulation::{ScenarioSource, SimError, Simulation, simulate_all, simulate_scenario};
 
-/// Simulate a scenario with the schedulers that production runs
+/// Simulate a scenario using Muster's real schedulers
 #[derive(Args, Debug)]
 pub struct RunArgs {
     /// Name from `muster sim list`, or a TOML file
@@ -19,13 +19,14 @@ pub struct RunArgs {
     /// Seed of all random numbers
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Number of seeds: runs that differ by chance only; shows means with 95 % intervals
+    /// Repeat the simulation with this many random seeds, and show means with 95 % confidence
+    /// intervals
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     seeds: u64,
-    /// Override a value of the scenario; several values make several runs
+    /// Override a scenario setting; each value is simulated separately
     #[arg(long, value_name = "KEY=VALUE[,VALUE...]")]
     set: Vec<String>,
-    /// Print each run as a line of JSON
+    /// Print each measurement as a line of JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -6,7 +6,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use crate::output::print;
 use crate::simulation::shipped_scenario;
 
-/// Print a scenario as TOML, as a start for your own
+/// Print a scenario as TOML, as a starting point for your own scenario
 #[derive(Args, Debug)]
 pub struct ShowArgs {
     /// Name of the scenario

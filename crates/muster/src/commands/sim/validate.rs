@@ -32,8 +32,8 @@ use crate::simulation::{
     ScenarioSource, SimError, calibrate, real_run, simulate_scenario, workload_files,
 };
 
-/// Measure the simulator's error: run workloads for real and simulated; exit code 1 if a makespan is off by more than
-/// 10 %, or 25 % where a processor saturates
+/// Measure the simulator's error by running and simulating the same workloads; exit with status 1
+/// if a makespan differs by more than 10 %, or 25 % when a CPU is saturated
 #[derive(Args, Debug)]
 pub struct ValidateArgs {
     /// Workload to run; may be repeated [default: all]

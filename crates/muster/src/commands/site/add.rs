@@ -25,31 +25,37 @@ use crate::remote_site::ssh::Ssh;
 use crate::remote_site::{SiteError, SiteRecord, tunnel};
 use crate::services::Manager;
 
-/// Set up a site on another cluster: copy this program there, join, and start a foreman and a pool
+/// Set up a site on another cluster: copy muster there, join the federation, and start a foreman
+/// and a pool
 ///
-/// You log in once. The pool and data options are those of `muster up`, and their paths are on that host. Repeat the command
-/// to change, repair or upgrade the site; options that you leave out keep their values.
+/// You only need to log in once. The pool and data options are the same as for `muster up`, but
+/// their paths refer to the remote host. Repeat the command to change, repair or upgrade the site;
+/// options that you omit keep their values.
 #[derive(Args, Debug)]
 pub struct AddArgs {
     /// Name of the site
     #[arg(value_name = "SITE", value_parser = parse_name)]
     site: String,
-    /// The login node, as ssh knows it; required the first time
+    /// ssh destination of the cluster's login node; required the first time
     #[arg(long, value_name = "USER@HOST", value_parser = super::parse_host)]
     ssh: Option<String>,
-    /// Where workers run; auto is the batch system that answers there, or else none
+    /// Where to start workers; auto detects the cluster's batch system, and uses none if it finds
+    /// no batch system
     #[arg(long, value_name = "SYSTEM", value_enum, default_value = "auto")]
     pool: PoolChoice,
-    /// Run a replica of the catalog there too; without a catalog, the first replica is started here
+    /// Also run a catalog replica at the site. If there is no catalog yet, the first replica is
+    /// started on this host
     #[arg(long)]
     replica: bool,
-    /// Run the project's standby there too
+    /// Also run the project's standby master at the site
     #[arg(long)]
     standby: bool,
-    /// Connect the site through an ssh tunnel that this host keeps open, if firewalls admit only ssh
+    /// Connect the site through an ssh tunnel that this host keeps open; use this if firewalls
+    /// allow only ssh
     #[arg(long)]
     tunnel: bool,
-    /// Where that host reaches the master [default: the catalog, and the masters of this host]
+    /// Addresses that the site uses to reach the master [default: the catalog, and the masters on
+    /// this host]
     #[arg(long = "address", value_name = "ADDR:PORT", value_delimiter = ',')]
     addresses: Vec<String>,
     #[command(flatten)]

@@ -8,9 +8,9 @@ use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
 use crate::output::print;
 
-/// Remove a lost site from the status, the pages and the metrics of a project
+/// Remove a lost site from a project's status, web dashboard and metrics
 ///
-/// If the site connects again, it is known again. `muster key revoke` keeps it out.
+/// The site reappears if it reconnects. To prevent that, use `muster key revoke`.
 #[derive(Args, Debug)]
 pub struct ForgetArgs {
     /// Name of the site

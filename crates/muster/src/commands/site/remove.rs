@@ -30,17 +30,19 @@ use crate::runtime::runtime;
 
 /// Remove a site: let its tasks finish, collect their results, remove its pools and services, and revoke its key
 ///
-/// Run it on the host of the federation's key. It refuses if results, a project or the catalog's quorum would be lost.
-/// If you interrupt it, repeat it, or keep the site with `muster site add`.
+/// Run this command on the host that holds the federation's key. It refuses to continue if results,
+/// a project or the catalog's quorum would be lost. After an interruption, repeat the command to
+/// finish, or run `muster site add` to keep the site.
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
     /// Name of the site
     #[arg(value_name = "SITE", value_parser = parse_name)]
     site: String,
-    /// The login node, as ssh knows it [default: that of `muster site add`]
+    /// ssh destination of the login node [default: the destination given to `muster site add`]
     #[arg(long, value_name = "USER@HOST", value_parser = super::parse_host)]
     ssh: Option<String>,
-    /// Give up the tasks and results at the site, and go on even if ssh fails; masters run those tasks again
+    /// Abandon the tasks and results at the site, and continue even if ssh fails. Masters rerun the
+    /// abandoned tasks
     #[arg(long)]
     force: bool,
     #[command(flatten)]

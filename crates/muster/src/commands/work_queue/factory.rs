@@ -39,16 +39,17 @@ pub struct WorkQueueFactoryArgs {
     pub(super) batch_options: Option<String>,
     #[command(flatten)]
     pub(super) sizes: FactorySizes,
-    /// A JSON or JX file with the same options, which count more; it may change meanwhile
+    /// JSON or JX file whose options override the command line; you can edit it while the factory
+    /// runs
     #[arg(short = 'C', long, value_name = "FILE")]
     pub(super) config_file: Option<PathBuf>,
     /// Where workers keep files while they run
     #[arg(short = 'S', long, value_name = "DIR")]
     pub(super) scratch_dir: Option<PathBuf>,
-    /// Where messages of the workers go
+    /// Log file for the workers
     #[arg(short = 'o', long, value_name = "FILE")]
     pub(super) debug_file: Option<PathBuf>,
-    /// End with standard input.
+    /// Exit when standard input is closed.
     #[arg(long, hide = true)]
     pub(super) end_with_input: bool,
     /// Let each batch job ask for what its task needs.
@@ -57,7 +58,7 @@ pub struct WorkQueueFactoryArgs {
     /// Counted resource of each worker in a batch job.
     #[arg(long, hide = true, value_parser = parse_resource)]
     pub(super) resource: Vec<(String, u32)>,
-    /// Variable of each worker; may be repeated
+    /// Set an environment variable for each worker; may be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_variable)]
     pub(super) env: Vec<(String, String)>,
     /// Feature of each worker; may be repeated
@@ -66,13 +67,13 @@ pub struct WorkQueueFactoryArgs {
     /// Options of each worker: --cores, --memory, --disk, --gpus and --feature
     #[arg(short = 'E', long, value_name = "OPTIONS", allow_hyphen_values = true)]
     pub(super) extra_options: Vec<String>,
-    /// Put this before the command of each worker
+    /// Wrapper command for each worker
     #[arg(long, value_name = "COMMAND")]
     pub(super) wrapper: Option<String>,
-    /// Requirements of the jobs of HTCondor
+    /// Requirements expression for HTCondor jobs
     #[arg(long, value_name = "EXPRESSION")]
     pub(super) condor_requirements: Vec<String>,
-    /// End when the process that has started this one ends
+    /// Exit when the parent process exits
     #[arg(long)]
     parent_death: bool,
     /// HOST:PORT of the catalog
@@ -87,11 +88,12 @@ pub struct WorkQueueFactoryArgs {
         hide = true
     )]
     _ignored: Vec<String>,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(short = 'F', long = "foremen-name", allow_hyphen_values = true, hide = true,
         aliases = ["worker-binary", "wrapper-input", "amazon-config", "k8s-image", "k8s-worker-image"])]
     without_effect: Vec<String>,
-    /// Options without a meaning here that take no value. Workers follow the tasks, and links are encrypted.
+    /// Flags that are ignored, because the number of workers always follows demand and connections
+    /// are always encrypted.
     #[arg(short = 'c', long = "capacity", action = clap::ArgAction::Count, hide = true,
         aliases = ["autosize", "ssl", "disable-afs-check", "run-factory-as-manager", "run-factory-as-master"])]
     _ignored_flags: u8,
@@ -100,34 +102,34 @@ pub struct WorkQueueFactoryArgs {
 /// The options that may change while it runs: the number and the size of the workers, and its end.
 #[derive(Args, Clone, Debug)]
 pub(super) struct FactorySizes {
-    /// Workers at least
+    /// Minimum number of workers
     #[arg(short = 'w', long, value_name = "N", default_value_t = 5)]
     pub(super) min_workers: u64,
-    /// Workers at most
+    /// Maximum number of workers
     #[arg(short = 'W', long, value_name = "N", default_value_t = 100)]
     pub(super) max_workers: u64,
-    /// Jobs that wait in a batch queue at first; 0 for no limit
+    /// Initial limit on the number of jobs waiting in the batch queue; 0 for no limit
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(super) workers_per_cycle: u64,
-    /// Cores of each worker
+    /// CPU cores per worker
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(super) cores: u64,
     /// Memory of each worker
     #[arg(long, value_name = "MB")]
     pub(super) memory: Option<u64>,
-    /// Disk of each worker
+    /// Disk space per worker
     #[arg(long, value_name = "MB")]
     pub(super) disk: Option<u64>,
     /// GPUs of each worker
     #[arg(long, value_name = "N")]
     pub(super) gpus: Option<u64>,
-    /// Tasks for which one worker on this host is started [default: as many as fit]
+    /// Start one local worker for this many tasks [default: as many as fit]
     #[arg(long, value_name = "N")]
     pub(super) tasks_per_worker: Option<u64>,
-    /// Seconds without a task after which a worker in a batch job leaves [default: 900]
+    /// Stop a worker in a batch job after this many idle seconds [default: 900]
     #[arg(short = 't', long, value_name = "SECONDS")]
     pub(super) timeout: Option<u64>,
-    /// End after so many seconds without tasks
+    /// Exit after this many seconds without tasks
     #[arg(long, value_name = "SECONDS")]
     pub(super) factory_timeout: Option<f64>,
 }

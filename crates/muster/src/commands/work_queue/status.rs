@@ -33,7 +33,7 @@ pub struct WorkQueueStatusArgs {
     /// Print JSON
     #[arg(short = 'l', long = "verbose")]
     json: bool,
-    /// Give up after so many seconds
+    /// Give up after this many seconds
     #[arg(short = 't', long, value_name = "SECONDS", default_value_t = 30)]
     timeout: u64,
     /// Refused: the tasks of a master are shown by other commands.
@@ -42,7 +42,7 @@ pub struct WorkQueueStatusArgs {
     /// The usual table, under its other names.
     #[arg(short = 'Q', long = "statistics", short_alias = 'R', aliases = ["resources", "capacity"], hide = true)]
     _queues: bool,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(
         short = 'd',
         long = "debug",

@@ -27,7 +27,7 @@ pub struct WorkQueueWorkerArgs {
     /// HOST:PORT of the catalog
     #[arg(short = 'C', long, value_name = "ADDRESS")]
     catalog: Option<String>,
-    /// End after this time without a task, in seconds or such as 24h; 0: never
+    /// Exit after being idle for this long, in seconds or with a unit such as 24h; 0 means never
     #[arg(
         short = 't',
         long = "timeout",
@@ -37,7 +37,7 @@ pub struct WorkQueueWorkerArgs {
         value_parser = parse_timeout
     )]
     idle_timeout: Span,
-    /// End within this time, and take no task that would last longer
+    /// Exit within this time, and accept no task that would run longer
     #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
     wall_time: Option<Span>,
     /// Exit after this time without a manager
@@ -54,13 +54,13 @@ pub struct WorkQueueWorkerArgs {
     /// A program that runs the tasks of RemoteTask
     #[arg(long, value_name = "PROGRAM")]
     coprocess: Option<PathBuf>,
-    /// Where to keep files while it runs
+    /// Directory for the worker's temporary files
     #[arg(short = 's', long, value_name = "DIR")]
     workdir: Option<PathBuf>,
-    /// Where messages go
+    /// Log file
     #[arg(short = 'o', long, value_name = "FILE")]
     debug_file: Option<PathBuf>,
-    /// Refused: use muster foreman
+    /// Not supported; use `muster foreman`
     #[arg(
         short = 'f',
         long,
@@ -69,7 +69,7 @@ pub struct WorkQueueWorkerArgs {
         hide = true
     )]
     foreman: Option<String>,
-    /// Options without a meaning here.
+    /// Options that are accepted for compatibility and ignored.
     #[arg(
         short = 'd',
         long = "debug",
@@ -82,7 +82,7 @@ pub struct WorkQueueWorkerArgs {
         hide = true
     )]
     _ignored: Vec<String>,
-    /// Options without a meaning here that take no value.
+    /// Flags that are accepted for compatibility and ignored.
     #[arg(
         short = 'a',
         long = "advertise",
@@ -99,13 +99,13 @@ pub struct WorkQueueWorkerArgs {
 #[derive(Parser, Debug)]
 #[command(args_override_self = true)]
 pub(super) struct WorkerOffer {
-    /// Cores to use [default: all]
+    /// CPU cores to use [default: all]
     #[arg(long, value_name = "N", value_parser = parse_cores)]
     pub cores: Option<u32>,
     /// Memory to use
     #[arg(long, value_name = "MB")]
     pub memory: Option<u64>,
-    /// Disk to use
+    /// Disk space to use
     #[arg(long, value_name = "MB")]
     pub disk: Option<u64>,
     /// GPUs to use
