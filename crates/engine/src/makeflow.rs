@@ -229,7 +229,7 @@ fn run_pass(
         at_workers: 0,
         is_at_project: vec![false; makeflow.rules.len()],
         running: BTreeMap::new(),
-        other_way: BTreeSet::new(),
+        mkdir_retried: BTreeSet::new(),
         task_keys: BTreeMap::new(),
         site_files,
         reporter,

@@ -6,14 +6,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BatchSystem, Definition, Hold, Job, JobRequest, Pool, WallMs};
+use crate::{BatchSystem, Definition, Job, JobRequest, Pool, SubmitBackoff, WallMs};
 
 /// The jobs that a pool had when one more was refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ceiling {
     jobs: usize,
     /// The wait until one more is tried.
-    hold: Hold,
+    hold: SubmitBackoff,
 }
 
 impl Pool {

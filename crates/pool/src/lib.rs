@@ -28,7 +28,6 @@ mod event;
 mod exclusions;
 mod expected_worker;
 mod growth;
-mod hold;
 mod job;
 mod job_ends;
 mod job_request;
@@ -39,11 +38,11 @@ mod prolog;
 mod refusal;
 mod retirement;
 mod script;
+mod submit_backoff;
 pub mod systems;
 
 pub use definition::{BatchSystem, Definition, Desired, Ec2Settings};
 pub use event::{JobChange, JobEvent};
-pub use hold::Hold;
 pub use job::{EndedJob, Job, JobState, JobTime};
 pub use job_ends::EndQuestion;
 pub use job_request::JobRequest;
@@ -52,6 +51,7 @@ pub use plan::PoolPlan;
 pub use pool::{JobId, JobNumber, Pool, WorkerUse};
 pub use prolog::prolog_failure;
 pub use script::{JobFiles, job_script};
+pub use submit_backoff::SubmitBackoff;
 
 /// Milliseconds since 1970. A pool outlives processes and hosts.
 pub type WallMs = u64;

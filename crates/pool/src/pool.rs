@@ -10,8 +10,8 @@ use crate::expected_worker::Sample;
 use crate::job::LiveJob;
 use crate::job_ends::{JobEnds, LostJob};
 use crate::{
-    BatchSystem, Definition, ENDED_MAX, EndedJob, Hold, Job, JobChange, JobEvent, JobRequest,
-    JobState, JobTime, WallMs,
+    BatchSystem, Definition, ENDED_MAX, EndedJob, Job, JobChange, JobEvent, JobRequest, JobState,
+    JobTime, SubmitBackoff, WallMs,
 };
 
 /// The state of a pool. It is stored as it is.
@@ -26,7 +26,7 @@ pub struct Pool {
     #[serde(alias = "ended_hours")]
     pub ended_time: JobTime,
     /// Why no jobs are submitted at present, if so.
-    pub hold: Hold,
+    pub hold: SubmitBackoff,
     /// Hosts on which no worker is to start. Only pools that choose hosts can heed them.
     pub drained_hosts: BTreeSet<String>,
     /// The name of the host that keeps the pool, which is `localhost` among its hosts.
@@ -51,7 +51,7 @@ pub struct Pool {
     #[serde(skip)]
     pub(crate) ends: JobEnds,
     /// The back-off of requests that the batch system has refused. Jobs with others are submitted.
-    pub(crate) request_holds: Vec<(JobRequest, Hold)>,
+    pub(crate) request_holds: Vec<(JobRequest, SubmitBackoff)>,
     /// What workers have offered, oldest first.
     pub(crate) samples: Vec<Sample>,
     /// The greatest number of a job.
@@ -287,7 +287,7 @@ impl Pool {
             && self.request_holds.len() < REQUEST_HOLDS_MAX
             && request != JobRequest::smallest(definition)
         {
-            self.request_holds.push((request, Hold::default()));
+            self.request_holds.push((request, SubmitBackoff::default()));
         }
         let held = self
             .request_holds

@@ -5,7 +5,7 @@ use muster_proto::fit::{Misfit, TimeNeed, WorkerLimits};
 use muster_proto::served_people::OWNER;
 use muster_proto::wire::WaitingTasks;
 
-use crate::{Definition, Desired, Hold, JobRequest, Pool, WallMs};
+use crate::{Definition, Desired, JobRequest, Pool, SubmitBackoff, WallMs};
 
 /// A job whose worker is expected to take some tasks.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ impl Pool {
         let mut reason = "";
         for request in usual.with_longer_times(required.0.div_ceil(1_000)) {
             // The first refusal must still count when the last is known.
-            let rules_out = |(held, hold): &&(JobRequest, Hold)| {
+            let rules_out = |(held, hold): &&(JobRequest, SubmitBackoff)| {
                 held.shape == request.shape
                     && held.time_limit_ms <= request.time_limit_ms
                     && (hold.is_final || now < hold.until_ms + TIME_REFUSAL_MS)

@@ -154,7 +154,7 @@ fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connect
     );
     kept.pool
         .observe(kept.now, &kept.definition, &BTreeMap::from([worker]));
-    assert_eq!(kept.pool.hold, muster_pool::Hold::default());
+    assert_eq!(kept.pool.hold, muster_pool::SubmitBackoff::default());
 }
 
 #[test]

@@ -6,11 +6,11 @@
 //! as paths, resources and failures; golden files guard those.
 
 pub mod frames;
-pub(crate) mod ninth;
 pub mod outcome;
 pub mod outputs;
 pub mod sentences;
 pub mod task;
+pub(crate) mod v9;
 
 use crate::Capabilities;
 use crate::wire::VERSIONS;

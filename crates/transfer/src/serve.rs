@@ -77,7 +77,7 @@ impl Sender {
     /// Refuses an input for which there is no room. The first time, the master gets a moment to
     /// delete what it can.
     async fn await_room(&self, store: &StoreHandle, bytes: u64) -> Result<(), RequestError> {
-        for _ in 0..ROOM_POLLS_MAX {
+        for _ in 0..FREE_SPACE_POLLS_MAX {
             let contents = Arc::clone(store.contents());
             if crate::store_handle::blocking(move || Ok(contents.admits_input(bytes)))
                 .await
@@ -88,7 +88,7 @@ impl Sender {
             if self.was_refused.load(Ordering::Relaxed) {
                 break;
             }
-            sleep(ROOM_POLL_INTERVAL).await;
+            sleep(FREE_SPACE_POLL_INTERVAL).await;
         }
         self.was_refused.store(true, Ordering::Relaxed);
         Err(RequestError::Local(RefusalReason::Disk))
@@ -97,9 +97,10 @@ impl Sender {
 
 static NEXT_SENDER: AtomicU64 = AtomicU64::new(0);
 
-/// An input waits for room so many times, for so long. A master measures its disk each second.
-const ROOM_POLLS_MAX: u32 = 12;
-const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The maximum number of polls for free space before an upload is rejected. A master measures its
+/// disk once a second.
+const FREE_SPACE_POLLS_MAX: u32 = 12;
+const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Handles the requests of one peer.
 struct RequestHandler {

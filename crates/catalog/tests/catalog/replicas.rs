@@ -288,7 +288,7 @@ fn a_lease_expires_unless_it_is_renewed() {
 }
 
 #[test]
-fn a_catalog_that_has_slept_does_not_take_it_out_on_its_tenants() {
+fn paused_catalog_keeps_registrations() {
     let mut world = CatalogWorld::new(5, 1, CatalogMutant::None, GOOD);
     world.start_all();
     let by = identity(Role::Master, "fold");

@@ -42,7 +42,7 @@ impl Engine<'_> {
             return self.log_change(number, RuleState::Waiting);
         }
         if end.failure.is_some() && self.has_misjudged_directories(number, &running, &end) {
-            self.other_way.insert(number);
+            self.mkdir_retried.insert(number);
             self.schedule.retry(number);
             return self.log_change(number, RuleState::Waiting);
         }
@@ -122,19 +122,19 @@ impl Engine<'_> {
     ) -> bool {
         let stderr = String::from_utf8_lossy(&end.stderr);
         let says = |texts: [&str; 2]| texts.iter().any(|text| stderr.contains(text));
-        if self.other_way.contains(&number) || self.has_project() && !self.is_local(number) {
+        if self.mkdir_retried.contains(&number) || self.has_project() && !self.is_local(number) {
             false
-        } else if running.left_to_it.is_empty() {
+        } else if running.dirs_left_to_rule.is_empty() {
             let is_removed = |directory: &&str| {
                 running.has_sandbox || fs::remove_dir(local_path(directory)).is_ok()
             };
-            !running.made_for_it.is_empty()
+            !running.created_dirs.is_empty()
                 && says(["File exists", "already exists"])
-                && running.made_for_it.iter().rev().all(is_removed)
+                && running.created_dirs.iter().rev().all(is_removed)
         } else {
             says(["No such file", "nonexistent"])
                 && running
-                    .left_to_it
+                    .dirs_left_to_rule
                     .iter()
                     .any(|it| running.has_sandbox || !local_path(it).exists())
         }

@@ -57,8 +57,8 @@ pub struct Engine<'a> {
     /// The keys of submitted rules whose tasks are not in the log yet.
     pub task_keys: BTreeMap<u32, String>,
     pub running: BTreeMap<u32, RunningRule<'a>>,
-    /// The rules that were wrongly thought to make their directories, or not to make them.
-    pub other_way: BTreeSet<u32>,
+    /// The rules that are retried because Muster misjudged whether they create their directories.
+    pub mkdir_retried: BTreeSet<u32>,
     pub site_files: &'a mut SiteFiles,
     pub reporter: &'a dyn Reporter,
 }

@@ -221,7 +221,8 @@ impl Engine<'_> {
             if self.options.refuses_empty_outputs {
                 after += &format!(" && {{ [ -s {quoted} ] || ! echo left {quoted} empty >&2; }}");
             }
-            let own = directories_above(name).skip_while(|it| !running.left_to_it.contains(it));
+            let own =
+                directories_above(name).skip_while(|it| !running.dirs_left_to_rule.contains(it));
             for directory in Vec::from_iter(own.filter(|_| running.has_sandbox))
                 .into_iter()
                 .rev()

@@ -25,10 +25,10 @@ pub struct RunningRule<'a> {
     pub is_in_place: bool,
     /// Whether it runs in a directory of its own.
     pub has_sandbox: bool,
-    /// The directories above its outputs that were made for it, outermost first.
-    pub made_for_it: Vec<&'a str>,
-    /// Those that were left to it.
-    pub left_to_it: Vec<&'a str>,
+    /// The parent directories of the rule's outputs that Muster created, outermost first.
+    pub created_dirs: Vec<&'a str>,
+    /// The parent directories that the rule's command is expected to create itself.
+    pub dirs_left_to_rule: Vec<&'a str>,
 }
 
 impl<'a> Engine<'a> {
@@ -134,7 +134,7 @@ impl<'a> Engine<'a> {
                 escape_control(&other)
             ));
         }
-        let (command, is_other_way) = (rule.command(), self.other_way.contains(&number));
+        let (command, is_mkdir_retry) = (rule.command(), self.mkdir_retried.contains(&number));
         let is_missing = |directory: &&str| {
             running.has_sandbox && !directory.starts_with('/') || !local_path(directory).exists()
         };
@@ -154,7 +154,7 @@ impl<'a> Engine<'a> {
             })
         };
         let mut left = Vec::from_iter(in_missing().filter_map(guess));
-        if is_other_way {
+        if is_mkdir_retry {
             let outermost =
                 in_missing().filter_map(|name| directories_above(name).find(is_missing));
             left = Vec::from_iter(outermost.filter(|_| left.is_empty()));
@@ -184,7 +184,7 @@ impl<'a> Engine<'a> {
         };
         self.log
             .write(&(begin + &self.outputs.begin(number, is_again, own_directory)))?;
-        (running.made_for_it, running.left_to_it) = (made, left);
+        (running.created_dirs, running.dirs_left_to_rule) = (made, left);
         Ok(())
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn plain_schema(frame: &Frame) -> u16 {
 pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
     let is_first = version < LAST_VERSION;
     let other = substitute(frame)
-        .or_else(|| super::ninth::substitute(frame))
+        .or_else(|| super::v9::substitute(frame))
         .or_else(|| substitute_for_first(frame).filter(|_| is_first));
     let frame = other.as_ref().unwrap_or(frame);
     if let Frame::Offer(offer) = frame {

@@ -190,7 +190,7 @@ fn known_failure(failure: &Failure) -> Failure {
     } else if let Failure::OutputGone(_, name) = failure {
         Failure::InputMissing(name.clone())
     } else {
-        super::ninth::earlier_failure(failure).unwrap_or_else(|| failure.clone())
+        super::v9::earlier_failure(failure).unwrap_or_else(|| failure.clone())
     }
 }
 

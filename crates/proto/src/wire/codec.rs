@@ -131,7 +131,7 @@ impl Frame {
     /// Appends the payload for a peer that reads tagged fields. Returns its kind and schema.
     fn encode_tagged(&self, version: u16, buffer: &mut Vec<u8>) -> (FrameKind, u16) {
         let earlier = if version == TAGGED {
-            legacy::ninth::earlier_frame(self).or_else(|| legacy::sentences::earlier_frame(self))
+            legacy::v9::earlier_frame(self).or_else(|| legacy::sentences::earlier_frame(self))
         } else {
             None
         };

@@ -82,7 +82,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let is_alive = endpoint.is_some_and(|older| !older.endpoints[1].is_silent);
             if is_alive && !self.has_mutant(Mutant::PushOffNamesake) {
                 self.close_endpoint(conn, ConnectionSide::Listener, CloseMode::Notify);
-                // As the node does, and no longer each time.
+                // Truncate the name so that the suffix fits, as the real worker does.
                 let start: String = name.name.chars().take(NAME_BYTES_MAX - 5).collect();
                 let own = format!("{start}-{:04x}", self.rng.below(1 << 16));
                 self.rename(dialler, own);

@@ -1,25 +1,25 @@
-//! Waits after refusals, longer and longer, and then for the user.
+//! Backs off after rejected job submissions, and finally pauses the pool until the user resumes it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::WallMs;
 
-/// The reason why a pool submits no jobs at present.
+/// The back-off state of a pool whose job submissions were rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
+pub struct SubmitBackoff {
     /// Refusals since a worker last connected.
     refusals: u32,
     /// The time at which the next job may be submitted.
     pub until_ms: WallMs,
-    /// Whether only the user ends it.
+    /// Whether the pool is paused until the user resumes it.
     pub is_final: bool,
-    /// What the batch system said.
+    /// The batch system's error message.
     pub reason: String,
     /// The number of times that the user had resumed the pool.
     resumed: u32,
 }
 
-impl Hold {
+impl SubmitBackoff {
     /// Notes a refusal.
     pub fn refuse(&mut self, now: WallMs, reason: &str) {
         reason.clone_into(&mut self.reason);
@@ -30,7 +30,7 @@ impl Hold {
         self.refusals += 1;
     }
 
-    /// Notes a refusal that ends by itself, so that the pool never waits for its user.
+    /// Records a temporary refusal, which delays the next job but never pauses the pool.
     pub(crate) fn postpone(&mut self, now: WallMs, reason: &str) {
         self.refusals = self.refusals.min(WAITS_MINUTES.len() as u32 - 1);
         self.refuse(now, reason);
@@ -39,13 +39,13 @@ impl Hold {
     /// Notes that a worker has connected.
     pub fn succeed(&mut self) {
         let resumed = self.resumed;
-        *self = Hold {
+        *self = SubmitBackoff {
             resumed,
-            ..Hold::default()
+            ..SubmitBackoff::default()
         };
     }
 
-    /// Ends it if the user has resumed the pool since. Returns whether that is so.
+    /// Resets the back-off and returns true if the user has resumed the pool since the last call.
     pub fn follow_user(&mut self, resumed: u32) -> bool {
         let is_resumed = std::mem::replace(&mut self.resumed, resumed) != resumed;
         if is_resumed {
@@ -65,5 +65,5 @@ impl Hold {
     }
 }
 
-/// Minutes to wait after each refusal. After one more the pool waits for its user.
+/// Minutes to wait after each refusal. One more refusal pauses the pool.
 const WAITS_MINUTES: [u64; 4] = [1, 15, 30, 60];
