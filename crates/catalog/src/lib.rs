@@ -280,7 +280,7 @@ impl CatalogReplica {
     /// Creates a replica from the records of its journal, oldest first; none for a new one.
     ///
     /// # Errors
-    /// The records do not belong together, or their snapshot is damaged.
+    /// Fails if the records do not belong together, or their snapshot is damaged.
     pub fn new(
         now: Time,
         config: Config,

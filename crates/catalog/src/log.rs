@@ -30,7 +30,7 @@ impl Log {
     /// Applies a record.
     ///
     /// # Errors
-    /// The record does not continue the previous ones.
+    /// Fails if the record does not continue the previous ones.
     pub(crate) fn apply_update(
         &mut self,
         update: LogUpdate,

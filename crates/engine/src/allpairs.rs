@@ -59,7 +59,7 @@ pub struct AllPairsOptions {
 /// and the first failure.
 ///
 /// # Errors
-/// A set, the block or the program cannot be read.
+/// Fails if a set, the block or the program cannot be read.
 pub fn compute_block(
     options: &AllPairsOptions,
     block: &Path,
@@ -72,7 +72,7 @@ pub fn compute_block(
 /// Compares all pairs that are not in the output yet.
 ///
 /// # Errors
-/// A file cannot be used, or the master cannot be reached.
+/// Fails if a file cannot be used, or the master cannot be reached.
 pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let (sets, comparison) = read_sets(options)?;
     let format = options.output.as_deref().and_then(MatrixFormat::of);

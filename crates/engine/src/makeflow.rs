@@ -136,7 +136,7 @@ fn missing_text(files: &[(String, String)]) -> String {
 /// Runs the rules that are not up to date.
 ///
 /// # Errors
-/// The workflow is invalid, a source file is missing, or the master cannot be reached.
+/// Fails if the workflow is invalid, a source file is missing, or the master cannot be reached.
 pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let (mut makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
     makeflow.context = RuleContext {

@@ -40,7 +40,7 @@ impl Matrix {
     /// Writes the table.
     ///
     /// # Errors
-    /// The file cannot be written, or a cell is no number where it must be.
+    /// Fails if the file cannot be written, or a cell that must be numeric is not a number.
     pub fn write(&self, path: &Path, format: MatrixFormat) -> Result<(), FileError> {
         let bytes = match format {
             MatrixFormat::Csv => self.csv().into_bytes(),

@@ -25,7 +25,7 @@ impl ResultWriter {
     /// go to standard output.
     ///
     /// # Errors
-    /// The file cannot be read or written.
+    /// Fails if the file cannot be read or written.
     pub fn open(path: Option<&Path>) -> Result<(ResultWriter, Vec<u8>), FileError> {
         let Some(path) = path else {
             let path = PathBuf::from("standard output");
@@ -73,7 +73,7 @@ impl ResultWriter {
     /// These move to `FILE.outdated`.
     ///
     /// # Errors
-    /// The file cannot be copied or emptied.
+    /// Fails if the file cannot be copied or emptied.
     pub fn restart_if_outdated<'a>(
         &mut self,
         known: &mut Vec<u8>,
@@ -115,7 +115,7 @@ impl ResultWriter {
     /// Adds text at the end.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn write(&mut self, text: &[u8]) -> Result<(), FileError> {
         let written = match &mut self.file {
             Some(file) => file.write_all(text),

@@ -21,7 +21,7 @@ use muster_sand::reads::{ReadsError, read_fasta, write_packed};
 /// With `name_part`, only that part of a name with commas is kept, counted from 0.
 ///
 /// # Errors
-/// The input is invalid, or a file cannot be used.
+/// Fails if the input is invalid, or a file cannot be used.
 pub fn compress(
     input: Option<&Path>,
     output: Option<&Path>,

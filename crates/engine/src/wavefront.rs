@@ -46,7 +46,7 @@ pub struct WavefrontOptions {
 /// Computes the cells that are not known yet.
 ///
 /// # Errors
-/// A file cannot be used, or the master cannot be reached.
+/// Fails if a file cannot be used, or the master cannot be reached.
 pub fn run(options: &WavefrontOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     if options.width.saturating_mul(options.height) > CELLS_MAX {
         return Err(Unsupported(format!("a table of more than {CELLS_MAX} cells")).into());

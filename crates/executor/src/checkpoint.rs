@@ -32,7 +32,7 @@ pub(crate) struct SavedFiles {
 /// Returns the snapshot of a run that has saved its state.
 ///
 /// # Errors
-/// The store cannot take it.
+/// Fails if the snapshot cannot be written to the store.
 pub(crate) fn snapshot(
     store: &ContentStore,
     run: &RunSpec,

@@ -126,7 +126,7 @@ pub(super) fn collect(
 /// Moves the file `name` of the directory `dir` into the store, which may keep the file itself.
 ///
 /// # Errors
-/// It is not the regular file `wanted`, or the store fails.
+/// Fails if the file is not the regular file `wanted`, or cannot be stored.
 pub(super) fn adopt(
     store: &ContentStore,
     dir: BorrowedFd<'_>,

@@ -96,7 +96,8 @@ impl ForkServer {
     /// in the state directory are removed first.
     ///
     /// # Errors
-    /// The left-overs cannot be removed, a path is not UTF-8, or the program cannot be started.
+    /// Fails if the left-overs cannot be removed, a path is not UTF-8, or the program cannot be
+    /// started.
     pub fn start(program: Command, config: ForkServerConfig) -> io::Result<Self> {
         control_group::tidy();
         let slots = config.state_dir.join("slots");
@@ -127,7 +128,7 @@ impl ForkServer {
     /// Reads what the task in a slot has written to `source`, from byte `from` on. Returns the offset and the bytes.
     ///
     /// # Errors
-    /// There is no such file, or it cannot be read.
+    /// Fails if there is no such file, or it cannot be read.
     pub fn read_live_output(
         &self,
         slot: usize,
@@ -142,7 +143,7 @@ impl ForkServer {
     /// of the slot is dead by then, with all its processes. If that fails, it is tried once more after a repair.
     ///
     /// # Errors
-    /// This host cannot run tasks at present.
+    /// Fails if this host cannot run tasks at present.
     pub fn start_supervisor(
         &self,
         slot: u32,
@@ -159,7 +160,8 @@ impl ForkServer {
     /// Checks whether this host, and not a task, is to blame for the death of a supervisor that `server` has started.
     ///
     /// # Errors
-    /// It is: the fork server has died as well, or the disk does not take a small file.
+    /// Fails if the host is to blame: the fork server has died too, or a small file cannot be
+    /// written.
     pub fn check_host(&self, server: u32) -> io::Result<()> {
         let running = self.lock_running();
         if running.generation != server || running.has_died(SERVER_EXIT_TIMEOUT) {

@@ -101,7 +101,7 @@ pub(super) fn path_below_top(name: &RelPath, levels: usize) -> Option<PathBuf> {
 /// Mounts `files` and `trees` on the sandbox in `slot`, and returns the descriptor of the directory that both make.
 ///
 /// # Errors
-/// The system allows no such mount, or the disk.
+/// Fails if the system does not allow the mount, or a file operation fails.
 pub(super) fn mount_layer(
     slot: BorrowedFd<'_>,
     top: BorrowedFd<'_>,

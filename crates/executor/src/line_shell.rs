@@ -39,7 +39,7 @@ pub(super) fn use_bash(words: &mut Vec<Cow<'_, [u8]>>, place: BashPlace) -> bool
 /// The line stands behind the option `-c` of a shell among `words`.
 ///
 /// # Errors
-/// The disk.
+/// Fails if the file cannot be written.
 pub(super) fn move_long_line(words: &mut [Cow<'_, [u8]>], dir: &Path) -> io::Result<()> {
     let is_long_line = |three: &[Cow<'_, [u8]>]| {
         let shell = three[0].rsplit(|byte| *byte == b'/').next();

@@ -20,7 +20,7 @@ use super::streams::{STDERR_FILE, STDOUT_FILE};
 /// from byte `from` on. Returns the offset, which is the end of the file if that comes first, and the bytes.
 ///
 /// # Errors
-/// There is no such file, it is not a regular one, or it cannot be read.
+/// Fails if there is no such file, it is not a regular one, or it cannot be read.
 pub(super) fn read_output(
     slot: &Path,
     source: &OutputSource,

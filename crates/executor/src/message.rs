@@ -462,7 +462,7 @@ impl Decoder {
     /// Returns the next message, if it has arrived completely.
     ///
     /// # Errors
-    /// The frame is too long, or not exactly one message.
+    /// Fails if the frame is too long, or not exactly one message.
     pub fn next_message<T: DeserializeOwned>(&mut self) -> Result<Option<T>, MalformedFrame> {
         let Some((head, rest)) = self.bytes[self.read..].split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);

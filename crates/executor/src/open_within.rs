@@ -12,7 +12,7 @@ use rustix::path::Arg;
 /// Opens `path` from the directory `dir`, as `openat2` does.
 ///
 /// # Errors
-/// Those of `openat2`.
+/// Returns the same errors as `openat2`.
 pub(super) fn open_within(
     dir: BorrowedFd<'_>,
     path: impl Arg,

@@ -53,7 +53,7 @@ pub(super) fn remove_at(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
 /// Mounts are detached and never entered, because their contents belong to others.
 ///
 /// # Errors
-/// The disk, or an entry that this process may not remove.
+/// Fails if this process may not remove an entry. Also fails on an IO error.
 pub(super) fn remove_contents(top: BorrowedFd<'_>) -> io::Result<()> {
     let mut levels = vec![OpenDirectory::new(
         top.try_clone_to_owned()?,

@@ -75,7 +75,7 @@ impl Sandbox {
     /// the sandbox.
     ///
     /// # Errors
-    /// The disk; the directory of the slots is a link.
+    /// Fails if the directory of the slots is a symbolic link. Also fails on an IO error.
     pub fn create(slot_path: &str, mounts: Mounts, cache_bytes_max: u64) -> io::Result<Self> {
         let (slots, name) = slot_path.rsplit_once('/').unwrap_or((".", slot_path));
         let slots = open_directory(CWD, slots)?;
@@ -243,7 +243,7 @@ impl Sandbox {
     /// Removes the private copies and the trees that no run uses.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if a copy cannot be removed.
     pub fn drop_idle_copies(&mut self) -> io::Result<()> {
         self.shared_trees.remove_idle();
         self.slot_trees.drop_idle(self.slot.as_fd())?;

@@ -100,7 +100,7 @@ impl QueueConnection {
     /// Connects to the master; returns when tasks can be submitted.
     ///
     /// # Errors
-    /// The master cannot be reached, or a file or thread cannot be created.
+    /// Fails if the master cannot be reached, or a file or thread cannot be created.
     fn start(options: QueueOptions, state: Arc<QueueState>) -> Result<QueueConnection, QueueError> {
         let (connected_sender, connected) = mpsc::channel();
         let thread_state = Arc::clone(&state);

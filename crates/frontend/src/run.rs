@@ -140,7 +140,7 @@ impl<'a> Run<'a> {
     /// Begins a run without tasks. Long streams wait in `streams_dir` until they are printed.
     ///
     /// # Errors
-    /// The master cannot be reached, or the records cannot be read.
+    /// Fails if the master cannot be reached, or the records cannot be read.
     pub async fn begin(
         client: &'a Client,
         policy: RunPolicy,
@@ -169,7 +169,7 @@ impl<'a> Run<'a> {
     /// Adopts the open tasks of a plan, records it, and begins to submit its other tasks.
     ///
     /// # Errors
-    /// The master cannot be reached, or the record cannot be written.
+    /// Fails if the master cannot be reached, or the record cannot be written.
     pub async fn submit(
         &mut self,
         mut plan: RunPlan,
@@ -216,7 +216,7 @@ impl<'a> Run<'a> {
     /// Waits for these tasks of earlier commands too.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub async fn wait_for(&mut self, tasks: &TaskSet) -> Result<(), CommandError> {
         self.watch.add(tasks.ranges());
         self.delivery.expect(tasks).await
@@ -230,7 +230,7 @@ impl<'a> Run<'a> {
     /// Waits until something arrives. Cancel safe.
     ///
     /// # Errors
-    /// The master has lost the tasks, refuses, or is gone for good.
+    /// Fails if the master has lost the tasks, refuses the request, or is permanently unreachable.
     pub async fn next(&mut self) -> Result<Arrival, CommandError> {
         let is_submitting = self.parts.is_some();
         tokio::select! {
@@ -244,7 +244,8 @@ impl<'a> Run<'a> {
     /// Records submitted tasks, or delivers results.
     ///
     /// # Errors
-    /// The submit has failed, a file cannot be written, or the master is gone for good.
+    /// Fails if the submit has failed, a file cannot be written, or the master is permanently
+    /// unreachable.
     pub async fn handle(
         &mut self,
         arrival: Arrival,
@@ -272,7 +273,8 @@ impl<'a> Run<'a> {
     /// Waits until the submit has ended, and takes no result meanwhile.
     ///
     /// # Errors
-    /// The submit has failed. The tasks that the master has accepted until then are recorded.
+    /// Fails if the submit has failed. The tasks that the master has accepted until then are
+    /// recorded.
     pub async fn complete_submit(
         &mut self,
         observer: &mut dyn RunObserver,
@@ -331,7 +333,7 @@ impl<'a> Run<'a> {
     /// Ends the run. With an `exit` code, its record ends too.
     ///
     /// # Errors
-    /// The record cannot be written.
+    /// Fails if the record cannot be written.
     pub async fn finish(self, exit: Option<ExitCode>) -> Result<(), CommandError> {
         self.delivery.finish().await;
         self.submitter

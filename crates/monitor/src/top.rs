@@ -30,7 +30,7 @@ use view::{Page, View};
 /// Shows a project until the user leaves.
 ///
 /// # Errors
-/// The terminal cannot be used.
+/// Fails if the terminal cannot be used.
 pub async fn show_project(follower: &ProjectFollower) -> Result<(), SystemError> {
     tokio::select! {
         shown = with_terminal(async |terminal| show(terminal, follower).await) => shown,
@@ -41,7 +41,7 @@ pub async fn show_project(follower: &ProjectFollower) -> Result<(), SystemError>
 /// Replays the event log of the project `name` until the user leaves.
 ///
 /// # Errors
-/// The log cannot be read, or the terminal cannot be used.
+/// Fails if the log cannot be read, or the terminal cannot be used.
 pub async fn replay(log: &Path, name: &str) -> Result<(), CommandError> {
     let player = Player::open(log).map_err(|source| FileError::new(log, source))?;
     Ok(with_terminal(async |terminal| player.show(terminal, name).await).await?)

@@ -9,7 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Creates a runtime on the calling thread.
 ///
 /// # Errors
-/// The system refuses.
+/// Fails if the operating system refuses the request.
 pub fn runtime() -> Result<Runtime, SystemError> {
     let mut builder = Builder::new_current_thread();
     builder.enable_all().build().map_err(SystemError)
@@ -26,7 +26,7 @@ impl Interrupt {
     /// Registers the handlers: from now on these signals no longer end the process.
     ///
     /// # Errors
-    /// The system refuses.
+    /// Fails if the operating system refuses the request.
     pub fn listen() -> Result<Interrupt, SystemError> {
         Ok(Interrupt {
             interrupt: signal(SignalKind::interrupt()).map_err(SystemError)?,

@@ -177,7 +177,7 @@ impl RulesFile {
     /// Reads the rules in a foreman's state directory; without a file, everything is allowed.
     ///
     /// # Errors
-    /// The file cannot be read or understood, with the reason for people.
+    /// Returns a readable message if the file cannot be read or parsed.
     pub fn read(state_dir: &Path) -> Result<RulesFile, String> {
         let path = rules_path(state_dir);
         let text = match fs::read_to_string(&path) {

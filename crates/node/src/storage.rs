@@ -102,7 +102,7 @@ trait Backend: fmt::Debug + Send + Sync {
     /// Writes a file, which gets its name when it is whole and durable.
     ///
     /// # Errors
-    /// `AlreadyExists` if another file than the replaced one has the name.
+    /// Returns `AlreadyExists` if the name belongs to a file other than the one to replace.
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()>;
 }
 

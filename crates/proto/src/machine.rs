@@ -249,7 +249,7 @@ pub trait Record: Sized {
     /// Reads what [`Record::encode`] wrote.
     ///
     /// # Errors
-    /// The bytes are of a kind or schema this release does not know, or damaged.
+    /// Fails if the bytes are of a kind or schema this release does not know, or damaged.
     fn decode(bytes: &[u8]) -> Result<Self, InvalidRecord>;
 
     /// Returns the contents that it names. They are synced, and a standby gets them, before the record.

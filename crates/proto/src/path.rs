@@ -53,7 +53,7 @@ impl RelPath {
     /// Returns the path of a name as a file system has it. `..` may lead it.
     ///
     /// # Errors
-    /// Says which rule of the type it breaks.
+    /// Returns the rule that the name violates.
     pub fn of_bytes(bytes: &[u8]) -> Result<Self, InvalidPath> {
         let levels = bytes
             .split(|byte| *byte == b'/')
@@ -70,7 +70,7 @@ impl RelPath {
     /// Returns a path whose characters `*`, `?` and `[` stand for themselves where others would be a pattern.
     ///
     /// # Errors
-    /// Says which rule of the type it breaks.
+    /// Returns the rule that the name violates.
     pub fn literal(text: &str) -> Result<Self, InvalidPath> {
         let is_special = |character: char| matches!(character, '*' | '?' | '[');
         Self::new(&os_text::encode_except(&os_text::decode(text), is_special))
@@ -79,7 +79,7 @@ impl RelPath {
     /// Checks `text`.
     ///
     /// # Errors
-    /// Says which rule of the type it breaks.
+    /// Returns the rule that the name violates.
     pub fn new(text: &str) -> Result<Self, InvalidPath> {
         match text {
             "" => return Err(InvalidPath::Empty),

@@ -20,7 +20,7 @@ pub fn write<T: Serialize>(buffer: &mut Vec<u8>, kind: u8, schema: u8, payload: 
 /// Reads a payload that [`write()`] wrote.
 ///
 /// # Errors
-/// It does not decode, bytes are left over, or it has an unknown required field.
+/// Fails if the value cannot be decoded, bytes are left over, or a required field is unknown.
 pub fn read<T: DeserializeOwned>(payload: &[u8]) -> Result<T, InvalidRecord> {
     Ok(tagged::read(payload)?)
 }

@@ -278,7 +278,7 @@ impl Argv {
     /// Joins `words`.
     ///
     /// # Errors
-    /// A word has a NUL, or they are too long together.
+    /// Fails if an argument contains a NUL byte, or the arguments together are too long.
     pub fn new<S: AsRef<str>>(words: &[S]) -> Result<Self, InvalidArgv> {
         let mut text = String::new();
         for (i, word) in words.iter().enumerate() {

@@ -117,7 +117,7 @@ impl History {
     /// Reads a log. An incomplete last line is skipped.
     ///
     /// # Errors
-    /// The log cannot be read.
+    /// Fails if the log cannot be read.
     pub fn read(log: impl BufRead) -> io::Result<History> {
         let mut history = History::default();
         for line in log.lines() {

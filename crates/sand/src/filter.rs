@@ -50,7 +50,7 @@ impl Pieces {
     /// Reads pieces that are no minimizers: lines `>COUNT PIECE`, as `meryl` writes them.
     ///
     /// # Errors
-    /// The input fails.
+    /// Fails if the input cannot be read.
     pub fn add_repeats(&mut self, input: impl BufRead) -> Result<(), io::Error> {
         for line in input.lines() {
             let line = line?;
@@ -211,7 +211,7 @@ pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candi
 /// Writes pairs as lines `NAME NAME DIRECTION START START`, separated by tabs.
 ///
 /// # Errors
-/// The output fails.
+/// Fails if the output cannot be written.
 pub fn write_candidates(
     output: &mut impl Write,
     found: &[Candidate],

@@ -73,7 +73,7 @@ pub enum KernelError {
 /// Aligns all pairs of a list.
 ///
 /// # Errors
-/// The list is wrong, or the output fails.
+/// Fails if the list is invalid, or the output cannot be written.
 pub fn run(
     input: &mut impl BufRead,
     output: &mut impl Write,

@@ -41,7 +41,7 @@ pub const LETTERS: [u8; 4] = *b"CATG";
 /// Reads the next read in FASTA. Returns none at the end, and at a line `>>`.
 ///
 /// # Errors
-/// The input fails, or is no FASTA.
+/// Fails if the input cannot be read or is not FASTA.
 pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> {
     let Some((name, metadata)) = read_first_line(input)? else {
         return Ok(None);
@@ -78,7 +78,7 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
 /// Reads the next packed read. Returns none at the end, and at a line `>>`.
 ///
 /// # Errors
-/// The input fails, or has no packed reads.
+/// Fails if the input cannot be read or does not contain packed reads.
 pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> {
     let Some((name, rest)) = read_first_line(input)? else {
         return Ok(None);
@@ -113,7 +113,7 @@ pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError>
 /// Reads all packed reads of a list.
 ///
 /// # Errors
-/// The input fails, or has no packed reads.
+/// Fails if the input cannot be read or does not contain packed reads.
 pub fn read_all(input: &mut impl BufRead) -> Result<Vec<Read>, ReadsError> {
     let mut reads = Vec::new();
     while let Some(read) = read_packed(input)? {
@@ -125,7 +125,7 @@ pub fn read_all(input: &mut impl BufRead) -> Result<Vec<Read>, ReadsError> {
 /// Writes a read packed, with `more` behind its metadata.
 ///
 /// # Errors
-/// The output fails.
+/// Fails if the output cannot be written.
 pub fn write_packed(
     output: &mut impl Write,
     read: &Read,

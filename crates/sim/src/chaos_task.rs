@@ -116,7 +116,7 @@ impl ChaosTask {
     /// Encodes the task as a command line.
     ///
     /// # Errors
-    /// Never: numbers have no NUL and are short.
+    /// Never fails, because numbers are short and contain no NUL byte.
     pub fn to_argv(&self) -> Result<Argv, InvalidArgv> {
         let numbers = [
             self.task_uid,

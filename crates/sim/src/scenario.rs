@@ -79,7 +79,7 @@ impl Scenario {
     /// Reads a scenario without traces.
     ///
     /// # Errors
-    /// The scenario is invalid.
+    /// Fails if the scenario is invalid.
     pub fn parse(text: &str) -> Result<Self, InvalidScenario> {
         Self::load(text, &[], &mut |_| {
             Err("there are no files at hand".to_owned())
@@ -95,7 +95,7 @@ impl Scenario {
     /// TOML, or a text without quotes; `none` removes the key.
     ///
     /// # Errors
-    /// The scenario or an override is invalid.
+    /// Fails if the scenario or an override is invalid.
     pub fn load(
         text: &str,
         set: &[(String, String)],
@@ -116,8 +116,8 @@ impl Scenario {
     /// Returns the variants defined in a scenario, in order: their names and overrides.
     ///
     /// # Errors
-    /// The text is not TOML, or `variants` are not tables of overrides. Overrides are checked only when they are
-    /// applied.
+    /// Fails if the text is not TOML, or `variants` are not tables of overrides. Overrides are
+    /// checked only when they are applied.
     pub fn variants(text: &str) -> Result<Vec<Variant>, InvalidScenario> {
         overrides::variants(text)
     }

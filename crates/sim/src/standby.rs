@@ -66,7 +66,7 @@ pub struct Broken {
 /// Runs one seed.
 ///
 /// # Errors
-/// A guarantee is broken.
+/// Fails if a guarantee is broken.
 pub fn run_seed(seed: u64, mutant: Option<StandbyMutant>) -> Result<StandbyCounts, Broken> {
     World::new(seed, FaultPlan::draw(seed), mutant).run()
 }

@@ -61,7 +61,7 @@ impl TaskModel {
     /// Returns the command line of task model `n`.
     ///
     /// # Errors
-    /// Never: a word and a number are short and have no NUL.
+    /// Never fails, because the arguments are short and contain no NUL byte.
     pub fn argv(n: usize) -> Result<Argv, InvalidArgv> {
         Argv::new(&[ARGV_TAG, &n.to_string()])
     }
@@ -77,7 +77,7 @@ impl TaskModel {
     /// Returns the command line of job `job` of task model `n`.
     ///
     /// # Errors
-    /// Never, as above.
+    /// Never fails, because the arguments are short and contain no NUL byte.
     pub fn job_argv(n: usize, job: usize) -> Result<Argv, InvalidArgv> {
         Argv::new(&[ARGV_TAG, &n.to_string(), &job.to_string()])
     }

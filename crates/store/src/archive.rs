@@ -20,7 +20,7 @@ impl<W: Write> ArchiveWriter<W> {
     /// Adds a file of `bytes` bytes.
     ///
     /// # Errors
-    /// Its contents end earlier; the archive cannot be written.
+    /// Fails if the file is shorter than stated, or the archive cannot be written.
     pub fn add_file(
         &mut self,
         name: &[u8],
@@ -41,7 +41,7 @@ impl<W: Write> ArchiveWriter<W> {
     /// Adds a directory.
     ///
     /// # Errors
-    /// The archive cannot be written.
+    /// Fails if the archive cannot be written.
     pub fn add_directory(&mut self, name: &[u8], attributes: FileAttributes) -> io::Result<()> {
         let mut header = self.begin(EntryType::Directory, attributes)?;
         self.0.append_data(&mut header, path(name), io::empty())
@@ -50,7 +50,7 @@ impl<W: Write> ArchiveWriter<W> {
     /// Adds a symbolic link.
     ///
     /// # Errors
-    /// The archive cannot be written.
+    /// Fails if the archive cannot be written.
     pub fn add_link(
         &mut self,
         name: &[u8],
@@ -64,7 +64,7 @@ impl<W: Write> ArchiveWriter<W> {
     /// Ends the archive.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// Fails if the archive cannot be written.
     pub fn finish(self) -> io::Result<W> {
         self.0.into_inner()
     }

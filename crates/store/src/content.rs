@@ -90,7 +90,7 @@ impl ContentStore {
     /// Opens the store in `dir`, or creates one. Leftovers stay until [`remove_leftovers`](Self::remove_leftovers).
     ///
     /// # Errors
-    /// The directories cannot be created, or are links.
+    /// Fails if the directories cannot be created, or are links.
     pub fn open(dir: &Path) -> Result<Self, ContentError> {
         let mut builder = fs::DirBuilder::new();
         builder.recursive(true).mode(0o700).create(dir)?;
@@ -163,7 +163,7 @@ impl ContentStore {
     /// Restores owner and permissions of these contents' file, which a process with a link to it may have changed.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the permissions cannot be read or changed.
     pub fn repair_permissions(&self, digest: Digest, usage: FileUse) -> io::Result<()> {
         let path = self.path_for(digest, usage);
         let found = fs::symlink_metadata(&path)?;
@@ -195,7 +195,7 @@ impl ContentStore {
     /// Opens these contents for reading. They stay readable even if the store removes them.
     ///
     /// # Errors
-    /// [`ContentError::Absent`]; the disk.
+    /// Returns [`ContentError::Absent`] if the store lacks the object. Also fails on an IO error.
     pub fn open_object(&self, digest: Digest) -> Result<File, ContentError> {
         Ok(self.open_source(digest)?.file)
     }
@@ -203,7 +203,7 @@ impl ContentStore {
     /// Starts to receive contents of at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// No file can be created.
+    /// Fails if no file can be created.
     pub fn writer(&self, bytes_max: u64) -> Result<Writer<'_>, ContentError> {
         self.restore_reserve()?;
         Writer::new(self, bytes_max)
@@ -212,7 +212,8 @@ impl ContentStore {
     /// Copies the file at `path` into the store and returns its digest and length. A link is followed.
     ///
     /// # Errors
-    /// [`ContentError::NotAFile`] without waiting for a pipe; [`ContentError::Changed`] if it was written meanwhile.
+    /// Returns [`ContentError::NotAFile`] for anything but a regular file, without blocking on a
+    /// pipe. Returns [`ContentError::Changed`] if the file was modified while it was read.
     pub fn import(&self, path: &Path) -> Result<(Digest, u64), ContentError> {
         let mut source = SourceFile::open(path, OFlags::NONBLOCK)?;
         let mut writer = self.writer(source.stamp.size)?;
@@ -226,7 +227,8 @@ impl ContentStore {
     /// from time to time, from any thread.
     ///
     /// # Errors
-    /// [`ContentError::WrongDigest`] if the contents have another digest; see [`import`](Self::import).
+    /// Returns [`ContentError::WrongDigest`] if the contents have another digest; see
+    /// [`import`](Self::import).
     pub fn import_as(
         &self,
         path: &Path,
@@ -244,7 +246,8 @@ impl ContentStore {
     /// may change.
     ///
     /// # Errors
-    /// [`ContentError::NotAFile`] also for links: an output of a task must be the task's own file.
+    /// Returns [`ContentError::NotAFile`] also for links: an output of a task must be the task's
+    /// own file.
     pub fn adopt(&self, path: &Path) -> Result<(Digest, u64), ContentError> {
         let mut source = SourceFile::open(path, OFlags::NONBLOCK | OFlags::NOFOLLOW)?;
         if self.file_system.is_remote() {
@@ -275,7 +278,7 @@ impl ContentStore {
     /// Removes these contents and returns whether there were any. Hard links elsewhere stay.
     ///
     /// # Errors
-    /// The directory cannot be changed.
+    /// Fails if the directory cannot be changed.
     pub fn remove(&self, digest: Digest) -> Result<bool, ContentError> {
         let mut was_there = false;
         for usage in [FileUse::Program, FileUse::Data] {
@@ -289,7 +292,8 @@ impl ContentStore {
     /// Reads these contents and returns whether they match their digest. Corrupt ones are removed and counted.
     ///
     /// # Errors
-    /// [`ContentError::Absent`]; a read error, which says nothing about the contents.
+    /// Returns [`ContentError::Absent`] if the store lacks the object. A read error does not mean
+    /// that the object is corrupt.
     pub fn verify(&self, digest: Digest) -> Result<bool, ContentError> {
         for usage in [FileUse::Data, FileUse::Program] {
             let path = self.path_for(digest, usage);
@@ -323,7 +327,7 @@ impl ContentStore {
     /// arrived in parts stay for a day, so that their transfer can continue.
     ///
     /// # Errors
-    /// The directories cannot be read or changed.
+    /// Fails if the directories cannot be read or changed.
     pub fn remove_leftovers(&self) -> Result<u64, ContentError> {
         Ok(writer::remove_leftovers(&self.temp_dir())?
             + self.remove_old_partials(PARTIAL_AGE_MAX)?)
@@ -396,7 +400,8 @@ impl ContentStore {
 /// Returns the digest and length of the file at `path`. A link is followed.
 ///
 /// # Errors
-/// [`ContentError::NotAFile`] without waiting for a pipe; [`ContentError::Changed`] if it was written meanwhile.
+/// Returns [`ContentError::NotAFile`] for anything but a regular file, without blocking on a pipe.
+/// Returns [`ContentError::Changed`] if the file was modified while it was read.
 pub(crate) fn hash_file(path: &Path) -> Result<(Digest, u64), ContentError> {
     let mut source = SourceFile::open(path, OFlags::NONBLOCK)?;
     let hashed = source.hash()?;
@@ -406,7 +411,8 @@ pub(crate) fn hash_file(path: &Path) -> Result<(Digest, u64), ContentError> {
 /// Returns the digest and length of an open regular file.
 ///
 /// # Errors
-/// [`ContentError::Changed`] if it was written meanwhile; the disk.
+/// Returns [`ContentError::Changed`] if the file was modified while it was read. Also fails on an
+/// IO error.
 pub fn hash_open_file(file: File) -> Result<(Digest, u64), ContentError> {
     let (path, stamp) = (PathBuf::new(), Stamp::of(&file.metadata()?));
     let mut source = SourceFile { path, file, stamp };

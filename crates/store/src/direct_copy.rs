@@ -14,8 +14,8 @@ use crate::publish::{Durability, flush};
 /// Copies the file `source` to the new file `target`, with the attributes of `input`.
 ///
 /// # Errors
-/// [`io::ErrorKind::InvalidData`] if it is not the file that `input` describes, before or after the
-/// copy; the disk. Nothing is at `target` then.
+/// Returns [`io::ErrorKind::InvalidData`] if the file does not match `input` before or after the
+/// copy, or any other IO error. No file is left at `target` after an error.
 pub fn copy_input(source: &Path, input: &DirectInput, target: &Path) -> io::Result<()> {
     let flags = OFlags::NONBLOCK.bits() as i32;
     let source = File::options()

@@ -17,7 +17,7 @@ impl DirFd {
     /// Opens the directory at `path`. The last component may not be a link; earlier ones may.
     ///
     /// # Errors
-    /// `NotADirectory` if it is a link or not a directory.
+    /// Returns `NotADirectory` if it is a link or not a directory.
     pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self(openat(CWD, path, DIRECTORY, Mode::empty())?))
     }
@@ -25,7 +25,7 @@ impl DirFd {
     /// Opens the subdirectory `name`, which may not be a link.
     ///
     /// # Errors
-    /// `NotFound`; `NotADirectory`.
+    /// Returns `NotFound` if the entry is missing, and `NotADirectory` if it is not a directory.
     pub fn open_dir(&self, name: &OsStr) -> io::Result<Self> {
         Ok(Self(openat(self, name, DIRECTORY, Mode::empty())?))
     }

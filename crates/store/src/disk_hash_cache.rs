@@ -51,7 +51,8 @@ impl DiskHashCache {
     /// Returns the digest and length of the file at `path`, and reads it only if it is not cached. A link is followed.
     ///
     /// # Errors
-    /// It is no regular file, or was written to meanwhile; the disk. A pipe is not waited for.
+    /// Fails if the file cannot be read, is not a regular file, or was modified while it was read.
+    /// The call does not block on a pipe.
     pub fn hash(&mut self, path: &Path) -> io::Result<(Digest, u64)> {
         let seen = read_fingerprint(path)?;
         if let Some(fingerprint) = seen

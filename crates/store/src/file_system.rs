@@ -37,7 +37,7 @@ impl FileSystem {
     /// Examines the file system of an open file or directory.
     ///
     /// # Errors
-    /// The file system does not answer.
+    /// Fails if the file system cannot be queried.
     pub fn of(file: impl AsFd) -> io::Result<FileSystem> {
         let number = rustix::fs::fstatfs(&file)?.f_type as u32;
         let known = KINDS.iter().find(|(known, _)| *known == number);
@@ -92,7 +92,7 @@ impl FileSystem {
 /// Returns the space of the file system of an open file or directory.
 ///
 /// # Errors
-/// The file system does not answer.
+/// Fails if the file system cannot be queried.
 pub fn measure_space(file: impl AsFd) -> io::Result<DiskSpace> {
     let disk = rustix::fs::fstatvfs(file)?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
@@ -106,7 +106,7 @@ pub fn measure_space(file: impl AsFd) -> io::Result<DiskSpace> {
 /// Creates a file in `dir` that has no name. Without `O_TMPFILE`, as on NFS, it has one for a moment.
 ///
 /// # Errors
-/// No file can be created there.
+/// Fails if no file can be created there.
 pub fn create_probe_file(dir: impl AsFd) -> io::Result<File> {
     let open = |name: &str, flags| {
         openat(

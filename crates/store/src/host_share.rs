@@ -102,7 +102,7 @@ impl HostShare {
     /// Registers `store` in `dir` under a unique name. The directory is created for its owner alone.
     ///
     /// # Errors
-    /// The directory belongs to another user, is accessible to others, or cannot be used.
+    /// Fails if the directory belongs to another user, is accessible to others, or cannot be used.
     pub fn register(
         dir: &Path,
         store: &ContentStore,
@@ -131,7 +131,7 @@ impl HostShare {
     /// Creates a directory for stores that end with one command of the user. They have one file for the same contents.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the file cannot be created.
     pub fn create_temporary(dir: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         File::create(dir.join(TEMPORARY_MARK)).map(drop)
@@ -148,7 +148,8 @@ impl HostShare {
     /// Opens the master's store that is registered in `dir` as `name`, for a process without a store.
     ///
     /// # Errors
-    /// There is none; the directory belongs to another user or is accessible to others.
+    /// Fails if there is no such store, or the directory belongs to another user or is accessible
+    /// to others.
     pub fn open_master_store(dir: &Path, name: &str) -> Result<ContentStore, ContentError> {
         check_private(dir)?;
         let prefix = StoreOwner::Master.entry_prefix();
@@ -159,7 +160,7 @@ impl HostShare {
     /// Copies contents from any store that has them, or claims them.
     ///
     /// # Errors
-    /// The own store fails, or claims cannot be used.
+    /// Fails if this process's store reports an error, or the claim files cannot be used.
     pub fn copy_or_claim(
         &self,
         store: &ContentStore,
@@ -274,7 +275,7 @@ impl FetchClaim {
     /// Tells waiting processes that the contents are still being fetched.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the lock file cannot be updated.
     pub fn renew(&self) -> io::Result<()> {
         let now = Timespec {
             tv_sec: 0,

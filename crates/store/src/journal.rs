@@ -81,8 +81,8 @@ impl Journal {
     /// reading all segments. All replayed records are durable when it returns.
     ///
     /// # Errors
-    /// [`JournalError::Locked`] if the journal is open already. The others are for damage: `each` may have been called
-    /// with the records before it, and nothing on disk has changed.
+    /// Returns [`JournalError::Locked`] if the journal is open already. The others are for damage:
+    /// `each` may have been called with the records before it, and nothing on disk has changed.
     pub fn open(
         dir: &Path,
         limits: Limits,
@@ -151,9 +151,10 @@ impl Journal {
     /// Makes the batch durable with one write and one `fdatasync`, and returns the last durable record.
     ///
     /// # Errors
-    /// [`JournalError::Full`] or [`JournalError::Disk`]: nothing of the batch counts as durable, and all of it is
-    /// kept. The next commit, with or without more records, writes it to a new segment, and any reader sees it exactly
-    /// once. [`JournalError::Locked`]: a process of another host has taken the directory.
+    /// Returns [`JournalError::Full`] or [`JournalError::Disk`]: nothing of the batch counts as
+    /// durable, and all of it is kept. The next commit, with or without more records, writes it to
+    /// a new segment, and any reader sees it exactly once. [`JournalError::Locked`]: a process of
+    /// another host has taken the directory.
     pub fn commit(&mut self) -> Result<Lsn, JournalError> {
         if self.batch.is_empty() {
             return Ok(self.durable);

@@ -42,7 +42,8 @@ impl LockWatch {
     /// Reads the lock file. It is opened anew, so that a network file system asks its server.
     ///
     /// # Errors
-    /// [`LockError::Held`] if another process has written it. A file that cannot be read says nothing.
+    /// Returns [`LockError::Held`] if another process has written it. A file that cannot be read
+    /// says nothing.
     pub fn check(&self) -> Result<(), LockError> {
         let Some(own) = &self.text else {
             return Ok(());
@@ -119,8 +120,8 @@ impl DirLock {
     /// Locks `dir`, which must exist, without waiting.
     ///
     /// # Errors
-    /// [`LockError::Held`] if the directory is locked; trying again later is reasonable. A link in the place of the
-    /// lock file is not followed.
+    /// Returns [`LockError::Held`] if the directory is locked; trying again later is reasonable. A
+    /// link in the place of the lock file is not followed.
     pub fn acquire(dir: &Path) -> Result<Self, LockError> {
         let this = &HostId::of_this();
         let mut options = OpenOptions::new();
@@ -178,7 +179,7 @@ impl DirLock {
     /// Returns a second descriptor of the lock, which holds it until it is closed too.
     ///
     /// # Errors
-    /// The system refuses.
+    /// Fails if the operating system refuses the request.
     pub fn duplicate(&self) -> io::Result<File> {
         self.file.try_clone()
     }

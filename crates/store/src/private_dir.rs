@@ -8,7 +8,7 @@ use std::path::Path;
 /// Creates a directory that only its owner can read, unless it exists. Command lines may hold secrets.
 ///
 /// # Errors
-/// It cannot be created.
+/// Fails if the directory cannot be created.
 pub fn create_private(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
@@ -16,7 +16,8 @@ pub fn create_private(dir: &Path) -> io::Result<()> {
 /// Creates a private directory in a place where other users may write, unless this user has it there.
 ///
 /// # Errors
-/// The disk, or the name is taken by a link or by a directory of another user.
+/// Fails if the name belongs to a symbolic link or to another user's directory. Also fails on an IO
+/// error.
 pub fn claim_private(dir: &Path) -> io::Result<()> {
     use std::os::unix::fs::MetadataExt;
 

@@ -38,7 +38,7 @@ pub trait Draft {
     /// Gives it its name.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the file cannot be renamed.
     fn rename(&self) -> io::Result<()>;
 }
 
@@ -74,7 +74,7 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
 /// Publishes what `write` writes as the file `path`. After an error, an earlier file is unchanged.
 ///
 /// # Errors
-/// The disk, or that of `write`.
+/// Fails if `write` returns an error, or the file cannot be written.
 pub fn write_file(
     path: &Path,
     durability: Durability,
@@ -99,7 +99,7 @@ pub fn write_file(
 /// Creates a directory and its parents, for files of this durability.
 ///
 /// # Errors
-/// The disk.
+/// Fails if a directory cannot be created or synced.
 pub fn create_dirs(path: &Path, durability: Durability) -> io::Result<()> {
     let is_new = |dir: &&Path| {
         durability == Durability::Synced && !dir.as_os_str().is_empty() && !dir.exists()
@@ -113,7 +113,7 @@ pub fn create_dirs(path: &Path, durability: Durability) -> io::Result<()> {
 /// Returns the error that the writes to a file have met on their way to its disk. It stays open.
 ///
 /// # Errors
-/// That error.
+/// Fails if an earlier write did not reach the disk.
 pub fn flush(file: &File, durability: Durability) -> io::Result<()> {
     if durability == Durability::Synced {
         sync(file)?;
@@ -125,7 +125,7 @@ pub fn flush(file: &File, durability: Durability) -> io::Result<()> {
 /// Syncs a file or a directory, unless its file system has no such operation.
 ///
 /// # Errors
-/// The disk.
+/// Fails if the data cannot be synced to disk.
 pub fn sync(file: &File) -> io::Result<()> {
     disk::sync_all(file).or_else(|error| match Errno::from_io_error(&error) {
         Some(Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),

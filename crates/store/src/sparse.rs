@@ -26,7 +26,7 @@ impl SparseWriter {
     /// Gives the file its whole length, and returns it.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if a file operation returns an IO error.
     pub fn finish(self) -> io::Result<File> {
         if self.ends_in_hole {
             self.file.set_len(self.bytes)?;
@@ -53,7 +53,7 @@ impl Write for SparseWriter {
 /// of zeros. Returns whether the last bytes were left out, so that the file may be too short.
 ///
 /// # Errors
-/// The disk.
+/// Fails if the file cannot be written.
 pub fn write_sparse_at(file: &File, mut bytes: &[u8], mut at: u64) -> io::Result<bool> {
     let mut is_hole = false;
     while !bytes.is_empty() {

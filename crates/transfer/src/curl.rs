@@ -18,7 +18,7 @@ impl Curl {
     /// It follows redirects, takes braces and brackets literally, and gives up when nothing arrives for 30 seconds.
     ///
     /// # Errors
-    /// `curl` is not installed, or cannot be started.
+    /// Fails if `curl` is not installed, or cannot be started.
     pub fn for_user(url: &str) -> io::Result<(Curl, ChildStdout)> {
         Curl::start(&["--config", "-"], &config(url, ""))
     }
@@ -56,7 +56,7 @@ impl Curl {
     /// Waits until the process has exited. Its output has been read completely.
     ///
     /// # Errors
-    /// The message of `curl` if it has failed.
+    /// Returns the error message of `curl` if the download failed.
     pub fn finish(mut self) -> io::Result<()> {
         let mut message = Vec::new();
         if let Some(errors) = self.0.stderr.take() {

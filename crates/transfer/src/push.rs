@@ -181,7 +181,7 @@ impl Pushes {
     /// Waits until the push with this number has arrived, or cannot any more.
     ///
     /// # Errors
-    /// No push arrives for too long.
+    /// Fails if no push arrives before the timeout.
     pub(super) async fn wait_for_push(&self, number: u64) -> Result<(), TransferError> {
         loop {
             let arrived = self.arrived.notified();

@@ -52,7 +52,7 @@ impl RangeReader {
     /// Returns the next bytes, which are empty at the end; none if the peer lacks the file.
     ///
     /// # Errors
-    /// The transfer fails, or the peer's file has another length.
+    /// Fails if the transfer fails, or the peer's file has another length.
     pub async fn read(&mut self) -> Result<Option<Vec<u8>>, TransferError> {
         self.request_ahead().await?;
         let Some(range) = self.requested.front_mut() else {
@@ -119,7 +119,7 @@ impl RangeReader {
 /// Waits for the request for an offered file's range at `offset`. Returns its stream and its length.
 ///
 /// # Errors
-/// The connection has ended.
+/// Fails if the connection has ended.
 pub async fn accept_range(
     link: &Link,
     file: FileRef,

@@ -113,7 +113,7 @@ impl StoreHandle {
     /// Starts the thread of `store`. A process starts one.
     ///
     /// # Errors
-    /// The system provides no thread.
+    /// Fails if a thread cannot be started.
     pub fn start(store: Arc<ContentStore>) -> io::Result<StoreHandle> {
         let (jobs, receiver) = mpsc::channel(JOBS_MAX);
         let thread_store = Arc::clone(&store);
@@ -215,7 +215,7 @@ impl StoreHandle {
     /// is small and could be copied from the peer's store on this host.
     ///
     /// # Errors
-    /// The thread has ended.
+    /// Fails if the thread has ended.
     pub async fn find_local(&self, peer: &Peer, wanted: Vec<HashTree>) -> io::Result<Vec<bool>> {
         let peer_store = self.host_share.clone();
         let peer_store = peer_store.map(|host_share| (host_share, entry_name(peer)));
@@ -226,7 +226,7 @@ impl StoreHandle {
     /// Returns for each of `digests` whether the store has it.
     ///
     /// # Errors
-    /// The thread has ended.
+    /// Fails if the thread has ended.
     pub async fn contains(&self, digests: Vec<Digest>) -> io::Result<Vec<bool>> {
         self.request(|answer| Job::Contains(digests, answer)).await
     }
@@ -316,7 +316,7 @@ impl StoreHandle {
     /// Starts to read parts of large contents that are stored or arriving; `None` if they are neither.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if a file cannot be opened or read.
     pub(super) async fn open_parts(
         &self,
         digest: Digest,
@@ -432,7 +432,7 @@ impl StoreHandle {
     /// Opens the first of `digests`: at least one, and up to about `bytes` of small contents.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if a file cannot be opened or read.
     pub async fn open_files(
         &self,
         digests: Vec<Digest>,
@@ -567,7 +567,7 @@ impl FileReader {
     /// Limits a new reader to the part of a range that the file has.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the authority's directory cannot be updated.
     pub fn limit_to(&mut self, offset: u64, bytes: u64) -> io::Result<()> {
         let offset = offset.min(self.remaining);
         self.remaining = bytes.min(self.remaining - offset);
@@ -577,7 +577,7 @@ impl FileReader {
     /// Reads the next bytes: at least one, and `most` at most.
     ///
     /// # Errors
-    /// The disk; the file is shorter than it was.
+    /// Fails if the file cannot be read or has become shorter.
     pub async fn read(&mut self, most: usize) -> io::Result<Vec<u8>> {
         let file = Arc::clone(&self.file);
         let most = self.remaining.min(most as u64);

@@ -172,7 +172,7 @@ pub async fn write(stream: &mut impl Sink, bytes: &[u8]) -> Result<(), TransferE
 /// Waits for `work`, for `limit` at most.
 ///
 /// # Errors
-/// `work` failed, or timed out.
+/// Fails if `work` failed, or timed out.
 pub async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = T>,

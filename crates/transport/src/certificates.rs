@@ -19,7 +19,7 @@ use crate::tasks::BoxFuture;
 /// and `name` is used if the invitation has none.
 ///
 /// # Errors
-/// Nobody answers, or the authority refuses.
+/// Fails if no process answers, or the authority refuses the request.
 pub async fn join(
     token: &Token,
     addresses: &[SocketAddr],
@@ -39,7 +39,7 @@ pub async fn join(
 /// nobody answers, for up to `patience`. Returns the text of the identity.
 ///
 /// # Errors
-/// Nobody answers, or the token is used, expired or unknown.
+/// Fails if no process answers, or the token is used, expired or unknown.
 pub async fn redeem_worker_token(
     token: &Token,
     addresses: &[SocketAddr],
@@ -74,7 +74,7 @@ pub async fn redeem_worker_token(
 /// Asks for credentials for a process of this host, by those that the host has.
 ///
 /// # Errors
-/// Nobody answers, or the authority refuses.
+/// Fails if no process answers, or the authority refuses the request.
 pub async fn derive(
     host: &Credentials,
     wanted: &Peer,
@@ -99,7 +99,7 @@ pub async fn derive(
 /// Asks for a later certificate for the same key and peer.
 ///
 /// # Errors
-/// Nobody answers, or the authority refuses.
+/// Fails if no process answers, or the authority refuses the request.
 pub async fn renew(
     credentials: &Credentials,
     addresses: &[SocketAddr],
@@ -160,7 +160,7 @@ fn shared_for(
 /// issued.
 ///
 /// # Errors
-/// Nobody answers, or the authority refuses.
+/// Fails if no process answers, or the authority refuses the request.
 pub async fn clock_ahead_ms(host: &Credentials, address: SocketAddr) -> Result<i64, IdentityError> {
     let applicant = Applicant::of(host)?;
     let request = applicant.ask_by_credentials(host, host.peer())?;
@@ -202,7 +202,7 @@ fn ask_all<'a>(
 /// Returns the process that listens at `address`, as it names itself. Only a link proves that.
 ///
 /// # Errors
-/// Nobody of this federation answers.
+/// Fails if no process of this federation answers.
 pub async fn peer_at(
     credentials: &Credentials,
     address: SocketAddr,

@@ -75,8 +75,8 @@ impl Authority {
     /// `authority.pem` is a copy of the certificate for people, and is created again when missing.
     ///
     /// # Errors
-    /// The directory or the key is accessible to others, belongs to another user or is damaged; this host has joined another's
-    /// federation; the disk.
+    /// Fails if the directory or the key is accessible to others, belongs to another user or is
+    /// damaged, or if this host has joined another user's federation. Also fails on an IO error.
     pub fn open_or_create(dir: &Path) -> Result<Authority, IdentityError> {
         key_files::private_dir(dir)?;
         let key_path = dir.join(KEY_FILE);
@@ -107,7 +107,7 @@ impl Authority {
     /// Opens the authority in `dir`, if there is one.
     ///
     /// # Errors
-    /// As for [`Authority::open_or_create`].
+    /// Returns the same errors as [`Authority::open_or_create`].
     pub fn open(dir: &Path) -> Result<Option<Authority>, IdentityError> {
         let text = key_files::read(&dir.join(KEY_FILE))?;
         text.map(|text| Authority::open_existing(dir, &text))
@@ -118,7 +118,7 @@ impl Authority {
     /// the authority, so it must be as hard to guess as a key. For launchers that pass a password to every host.
     ///
     /// # Errors
-    /// As for [`Authority::open_or_create`].
+    /// Returns the same errors as [`Authority::open_or_create`].
     pub fn from_secret(
         dir: &Path,
         secret: &[u8; SECRET_BYTES],
@@ -145,7 +145,7 @@ impl Authority {
     /// Creates an authority that is never written to disk, for an embedded federation. It ends with the process.
     ///
     /// # Errors
-    /// The system provides no random numbers.
+    /// Fails if the system provides no random numbers.
     pub fn ephemeral() -> Result<Authority, IdentityError> {
         let text = Authority::generate()?;
         Authority::parse(&text).map_err(|error| IdentityError::Damaged {
@@ -162,7 +162,7 @@ impl Authority {
     /// Issues a key and a certificate for `who`, valid for both ends of a connection.
     ///
     /// # Errors
-    /// A name is not valid, or the system provides no random numbers.
+    /// Fails if a name is not valid, or the system provides no random numbers.
     pub fn issue(&self, who: &Peer) -> Result<Credentials, IdentityError> {
         let life = match self.dir {
             Some(_) => Duration::from_millis(CERTIFICATE_LIFE_MS),
@@ -174,7 +174,7 @@ impl Authority {
     /// Issues the same for a limited time.
     ///
     /// # Errors
-    /// As for [`Authority::issue`].
+    /// Returns the same errors as [`Authority::issue`].
     pub fn issue_for(&self, who: &Peer, life: Duration) -> Result<Credentials, IdentityError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let leaf = self.certify(&key, who, None, life)?;

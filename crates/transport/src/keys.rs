@@ -31,7 +31,8 @@ impl Keys {
     /// Opens the keys in `dir`; makes an authority if there are none.
     ///
     /// # Errors
-    /// The directory or a key is accessible to others, belongs to another user or is damaged; the disk.
+    /// Fails if the directory or a key is accessible to others, belongs to another user or is
+    /// damaged. Also fails on an IO error.
     pub fn open(dir: &Path) -> Result<Keys, IdentityError> {
         match JoinedHost::open(dir)? {
             Some(joined) => Ok(Keys::Joined(joined)),
@@ -58,7 +59,7 @@ impl Keys {
     /// Returns credentials for a process of this host. A host that has joined asks `parents`, and those that it joined by. Blocks.
     ///
     /// # Errors
-    /// The name is not valid, nobody answers, or the authority refuses.
+    /// Fails if the name is invalid, no process answers, or the authority refuses the request.
     pub fn issue(&self, who: &Peer, parents: &[SocketAddr]) -> Result<Credentials, IdentityError> {
         match self {
             Keys::Authority(authority) => authority.issue(who),
@@ -70,7 +71,7 @@ impl Keys {
     /// has joined for three weeks; the worker renews it.
     ///
     /// # Errors
-    /// As for [`Keys::issue`].
+    /// Returns the same errors as [`Keys::issue`].
     pub fn issue_for(
         &self,
         who: &Peer,
@@ -86,7 +87,7 @@ impl Keys {
     /// Returns credentials for a command. `name` is that of the command; on a host that has joined, all have one name.
     ///
     /// # Errors
-    /// As for [`Keys::issue`].
+    /// Returns the same errors as [`Keys::issue`].
     pub fn issue_to_command(&self, name: String) -> Result<Credentials, IdentityError> {
         match self {
             Keys::Authority(authority) => {
@@ -116,7 +117,7 @@ impl Keys {
 /// Runs a request to its end. The caller may be in a runtime, which must not be blocked by another on its thread.
 ///
 /// # Errors
-/// The system provides no thread or runtime.
+/// Fails if the system provides no thread or runtime.
 pub fn block_on<T: Send>(request: impl Future<Output = T> + Send) -> Result<T, IdentityError> {
     thread::scope(|scope| {
         let asked = scope.spawn(|| {

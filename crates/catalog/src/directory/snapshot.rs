@@ -46,7 +46,7 @@ impl Directory {
     /// Decodes the bytes of [`Directory::to_snapshot`]. They may come from a peer.
     ///
     /// # Errors
-    /// The bytes are damaged, malformed or of a later release.
+    /// Fails if the bytes are damaged, malformed or of a later release.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
         let (checksum, body) = bytes
             .split_at_checked(CHECKSUM_BYTES)

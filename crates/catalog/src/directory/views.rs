@@ -68,7 +68,8 @@ impl Directory {
     /// Returns the matching changes after `since`, up to a page, and the revision up to which there are no others.
     ///
     /// # Errors
-    /// They are no longer kept; returns the first revision after which all are.
+    /// Fails if the changes are no longer kept. The error is the first revision after which all
+    /// changes are available.
     pub fn changes(
         &self,
         since: Revision,

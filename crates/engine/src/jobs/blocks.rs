@@ -51,7 +51,7 @@ impl Blocks {
     /// Prepares the threads, or the queue for workers.
     ///
     /// # Errors
-    /// They cannot be started.
+    /// Fails if the threads or the queue cannot be started.
     pub fn open(place: &Place, reporter: &dyn Reporter) -> Result<Blocks, CommandError> {
         let (events, received) = mpsc::channel();
         send_interrupts(events.clone())?;
@@ -107,7 +107,7 @@ impl Blocks {
     /// Computes a block at a worker.
     ///
     /// # Errors
-    /// The job cannot be submitted.
+    /// Fails if the job cannot be submitted.
     pub fn submit(&mut self, number: u64, job: WorkflowJob) -> Result<(), CommandError> {
         if let Some(manager) = &mut self.manager {
             manager.submit(&WorkflowJob { number, ..job })?;
@@ -124,7 +124,7 @@ impl Blocks {
     /// Waits for the next event.
     ///
     /// # Errors
-    /// Workers cannot be reached any more.
+    /// Fails if the workers can no longer be reached.
     pub fn next(&mut self) -> Result<BlockEvent, CommandError> {
         loop {
             if self.calls.is_ended() && (self.running == 0 || self.manager.is_some()) {

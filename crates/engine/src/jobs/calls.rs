@@ -23,7 +23,7 @@ impl Calls {
     /// Runs a program, and returns what it writes to standard output.
     ///
     /// # Errors
-    /// It cannot be started, or fails.
+    /// Fails if the program cannot be started or does not succeed.
     pub fn call<W: AsRef<OsStr>>(
         &self,
         program: &Path,

@@ -50,7 +50,7 @@ impl LocalJobs {
     /// Prepares so many slots, whose jobs' ends are sent to `events`.
     ///
     /// # Errors
-    /// The system refuses threads or files.
+    /// Fails if a thread or a file cannot be created.
     pub fn new(slots: usize, events: &Sender<WorkflowJobEvent>) -> Result<LocalJobs, CommandError> {
         let clock = Clock::start();
         let slot = |_| {
@@ -96,7 +96,7 @@ impl LocalJobs {
     /// Starts a job in a free slot. Returns the number of its process.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// Fails if the process cannot be started.
     pub fn start(&mut self, job: WorkflowJob) -> io::Result<u32> {
         let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
         let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
@@ -278,7 +278,7 @@ fn merge_path(from: &Path, to: &Path) -> io::Result<()> {
 /// Moves a file or directory, also to another file system.
 ///
 /// # Errors
-/// It cannot be moved.
+/// Fails if the path cannot be moved.
 pub fn move_path(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {

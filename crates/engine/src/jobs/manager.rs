@@ -69,7 +69,7 @@ impl JobManager {
     /// excluded hosts of `settings`.
     ///
     /// # Errors
-    /// The master cannot start, or cannot be reached.
+    /// Fails if the master cannot start, or cannot be reached.
     pub fn open(
         place: &ManagerPlace,
         keys: PathBuf,
@@ -98,7 +98,7 @@ impl JobManager {
     /// Starts a worker on this host as well.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// Fails if the process cannot be started.
     pub fn add_local_worker(&mut self, cores: u32) -> Result<(), CommandError> {
         let workers = LocalWorkers {
             binary: std::env::current_exe().map_err(SystemError)?,
@@ -138,7 +138,7 @@ impl JobManager {
     /// Checks that jobs can be submitted to the batch system.
     ///
     /// # Errors
-    /// They cannot.
+    /// Fails if jobs cannot be submitted.
     pub fn check_batch_workers(&mut self) -> Result<(), CommandError> {
         Ok(self
             .batch
@@ -177,7 +177,7 @@ impl JobManager {
     /// Submits a job, and returns its inputs.
     ///
     /// # Errors
-    /// One of its files cannot be read or has no name there.
+    /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
     pub fn submit(&mut self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
         let counted = self
             .batch
@@ -198,7 +198,7 @@ impl JobManager {
     /// Returns the inputs that a job would have if it were submitted now.
     ///
     /// # Errors
-    /// One of its files cannot be read or has no name there.
+    /// Fails if one of the job's files cannot be read or has no valid name in the sandbox.
     pub fn hash_inputs(&self, job: &WorkflowJob) -> Result<Vec<InputFile>, CommandError> {
         Ok(self
             .queue
@@ -210,7 +210,7 @@ impl JobManager {
     /// Waits until the master has all jobs that were begun. `note` gets their ids as they come.
     ///
     /// # Errors
-    /// The master cannot be reached any more, or `note` has failed.
+    /// Fails if the master cannot be reached any more, or `note` has failed.
     pub fn follow_ids(
         &self,
         mut note: impl FnMut(Vec<(u64, TaskIdentity)>) -> Result<(), CommandError>,
@@ -245,7 +245,7 @@ impl JobManager {
     /// Takes over jobs that an earlier process has submitted, with their outputs.
     ///
     /// # Errors
-    /// An output has no name there.
+    /// Fails if an output has no valid name in the sandbox.
     pub fn adopt(&self, jobs: Vec<(WorkflowJob, TaskId)>) -> Result<(), CommandError> {
         let adopted = jobs.into_iter().map(|(job, task)| {
             let destinations = outputs(&job)?.into_iter().map(|output| OutputDestination {
@@ -524,7 +524,7 @@ fn end_of(ended: EndedTask) -> JobEnd {
 /// Writes a port to a file, whole or not at all.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub fn write_port(path: &Path, port: u16) -> Result<(), FileError> {
     let draft = path.with_extension("new");
     let written = fs::write(&draft, format!("{port}\n")).and_then(|()| fs::rename(&draft, path));

@@ -12,7 +12,7 @@ use super::WorkflowJobEvent;
 /// Sends an event for each SIGINT and SIGTERM.
 ///
 /// # Errors
-/// The system refuses.
+/// Fails if the operating system refuses the request.
 pub fn send_interrupts(events: Sender<WorkflowJobEvent>) -> Result<(), CommandError> {
     let runtime = runtime()?;
     let mut interrupt = runtime.block_on(async { Interrupt::listen() })?;

@@ -39,7 +39,7 @@ pub enum CleanWhat {
 /// Removes files that rules make, and the log if all of them go. Returns their number.
 ///
 /// # Errors
-/// A file cannot be removed, or the workflow runs.
+/// Fails if a file cannot be removed, or the workflow is running.
 pub fn clean(options: &MakeflowOptions, what: CleanWhat) -> Result<usize, CommandError> {
     let log = &options.log;
     let (makeflow, graph) = &read_workflow(&options.file, &options.language, log)?;

@@ -36,7 +36,7 @@ pub fn decimals_of(log: &Path) -> Decimals {
 /// Locks a log until it is closed.
 ///
 /// # Errors
-/// Another run has it.
+/// Fails if another run has locked the log.
 pub fn lock(file: &File, path: &Path) -> Result<(), MakeflowError> {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(MakeflowError::Running(path.display().to_string())),
@@ -49,7 +49,7 @@ impl FileLog {
     /// Opens the log, and ends the processes that a killed run has left. Returns also what it says.
     ///
     /// # Errors
-    /// The log cannot be read or written, or another run has it.
+    /// Fails if the log cannot be read or written, or another run has locked it.
     pub fn open(
         path: &Path,
         makeflow: &Makeflow,
@@ -104,7 +104,7 @@ impl FileLog {
     /// Notes that a rule has another state. `more` are further lines, before it.
     ///
     /// # Errors
-    /// The log cannot be written.
+    /// Fails if the log cannot be written.
     pub fn add(
         &mut self,
         rule: u32,
@@ -124,7 +124,7 @@ impl FileLog {
     /// Notes how the run has ended: `COMPLETED`, `FAILED` or `ABORTED`.
     ///
     /// # Errors
-    /// The log cannot be written.
+    /// Fails if the log cannot be written.
     pub fn end(&mut self, how: &str) -> Result<(), FileError> {
         self.write(&format!("# {how} {}\n", now_us()))
     }
@@ -132,7 +132,7 @@ impl FileLog {
     /// Writes text at the end.
     ///
     /// # Errors
-    /// The log cannot be written.
+    /// Fails if the log cannot be written.
     pub fn write(&mut self, text: &str) -> Result<(), FileError> {
         let written = self.file.write_all(text.as_bytes());
         written.map_err(|source| FileError::new(&self.path, source))

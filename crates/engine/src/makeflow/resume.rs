@@ -17,7 +17,7 @@ use super::outputs::Outputs;
 /// Opens the log, and notes the start of a run. Returns it with what the rules have made, and their statuses.
 ///
 /// # Errors
-/// The log cannot be read or written, or another run has it.
+/// Fails if the log cannot be read or written, or another run has locked it.
 pub fn open_log<'a>(
     path: &Path,
     makeflow: &'a Makeflow,

@@ -41,7 +41,7 @@ pub struct AlignOptions {
 /// Aligns the pairs of one list, which is standard input by default. Returns the overlaps.
 ///
 /// # Errors
-/// The list is invalid or cannot be read.
+/// Fails if the list is invalid or cannot be read.
 pub fn align_list(list: Option<&Path>, options: &KernelOptions) -> Result<Vec<u8>, FileError> {
     let (name, mut input) = open_or_stdin(list)?;
     let mut output = Vec::new();
@@ -53,7 +53,7 @@ pub fn align_list(list: Option<&Path>, options: &KernelOptions) -> Result<Vec<u8
 /// Aligns all pairs.
 ///
 /// # Errors
-/// A file cannot be used, or the master cannot be reached.
+/// Fails if a file cannot be used, or the master cannot be reached.
 pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let AlignOptions {
         pairs,

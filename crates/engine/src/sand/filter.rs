@@ -62,7 +62,7 @@ impl PieceOptions {
 /// Compares the reads of one file with each other, or with those of a second one. Returns the pairs.
 ///
 /// # Errors
-/// A file cannot be read.
+/// Fails if a file cannot be read.
 pub fn compare_files(
     first: &Path,
     second: Option<&Path>,
@@ -86,7 +86,7 @@ fn find(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<u8> {
 /// Finds the pairs among all reads.
 ///
 /// # Errors
-/// A file cannot be used, or the master cannot be reached.
+/// Fails if a file cannot be used, or the master cannot be reached.
 pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let pieces = Arc::new(options.pieces.pieces()?);
     let mut input = open(&options.reads)?;

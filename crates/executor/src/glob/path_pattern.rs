@@ -74,7 +74,7 @@ impl PathPattern {
     /// [`PathPattern::base`]. No link below the base is followed.
     ///
     /// # Errors
-    /// The search is incomplete.
+    /// Fails if the search is incomplete.
     pub fn search_directory(
         &self,
         dir: &Path,

@@ -9,7 +9,7 @@ use muster_transport::endpoint::remember_host_name;
 /// Resolves `HOST:PORT` to the host's first address of IPv4, at which processes of all releases listen, or else of IPv6.
 ///
 /// # Errors
-/// The text is not an address, or the host is unknown.
+/// Fails if the text is not an address, or the host is unknown.
 pub fn resolve_address(text: &str) -> Result<SocketAddr, BadAddress> {
     let resolved = text
         .to_socket_addrs()
@@ -32,7 +32,7 @@ pub fn resolve_address(text: &str) -> Result<SocketAddr, BadAddress> {
 /// Resolves `HOST:PORT`, and keeps the text, for processes that look it up again later.
 ///
 /// # Errors
-/// As for [`resolve_address`].
+/// Returns the same errors as [`resolve_address`].
 pub fn given_address(text: &str) -> Result<GivenAddress, BadAddress> {
     Ok(GivenAddress {
         text: text.to_owned(),

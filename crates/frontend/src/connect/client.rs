@@ -135,7 +135,8 @@ impl Client {
     /// Connects to a master.
     ///
     /// # Errors
-    /// The master cannot be reached within the reconnect timeout, or refuses the connection.
+    /// Fails if the master cannot be reached within the reconnect timeout, or refuses the
+    /// connection.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -196,7 +197,7 @@ impl Client {
     /// Connects as [`Client::connect`] does, but waits for the first answer only until `timeout`.
     ///
     /// # Errors
-    /// The master does not answer in time, or refuses the connection.
+    /// Fails if the master does not answer in time, or refuses the connection.
     pub async fn connect_within(
         options: ClientOptions,
         timeout: Duration,
@@ -271,7 +272,7 @@ impl Client {
     /// results use an [`OutcomeWatch`].
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn watch(&self, ranges: Vec<TaskRange>) -> Result<OutcomeStream, ClientError> {
         self.check_allowed(FrameKind::Watch)?;
         self.identity.note_named(&ranges);
@@ -282,7 +283,7 @@ impl Client {
     /// wire version 8 sends only outcomes that the user may take.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn follow(&self, task: TaskId) -> Result<OutcomeStream, ClientError> {
         if !self.keeps_submits() {
             self.check_allowed(FrameKind::Watch)?;
@@ -304,7 +305,7 @@ impl Client {
     /// Tells the master that the user has the outcomes of `tasks` and their files, so that it may remove them.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn mark_delivered(&self, tasks: &[TaskId]) -> Result<(), ClientError> {
         for part in tasks.chunks(BATCH_MAX) {
             let tasks = part.to_vec();
@@ -317,7 +318,7 @@ impl Client {
     /// Cancels the tasks of `ranges` that have no outcome; returns their number.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn cancel(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.note_named(&ranges);
         self.request(CancelTasks { ranges }.into(), ReplySender::Cancelled)
@@ -328,7 +329,7 @@ impl Client {
     /// when all have ended.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn stop(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.note_named(&ranges);
         self.request(StopTasks { ranges }.into(), ReplySender::Cancelled)
@@ -338,7 +339,7 @@ impl Client {
     /// Cancels tasks that neither a worker nor a foreman has, and returns how many. A master of an earlier release cancels all.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn cancel_waiting(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
         self.identity.note_named(&ranges);
         self.request(CancelWaiting { ranges }.into(), ReplySender::Cancelled)
@@ -348,7 +349,7 @@ impl Client {
     /// Begins what [`Client::stop`] does, and does not wait for it.
     ///
     /// # Errors
-    /// The master cannot be reached.
+    /// Fails if the master cannot be reached.
     pub async fn begin_stop(&self, ranges: Vec<TaskRange>) -> Result<(), ClientError> {
         let (sender, _) = oneshot::channel();
         let frame = StopTasks { ranges }.into();
@@ -360,7 +361,7 @@ impl Client {
     /// the tasks that run again with their new numbers, or none if the master's release does not do it.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn retry(
         &self,
         tasks: &[(TaskId, Option<TaskId>)],
@@ -372,7 +373,7 @@ impl Client {
     /// Does the same, and gives the `changed` tasks other options. That needs [`Client::keeps_keys`].
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn retry_changed(
         &self,
         tasks: &[(TaskId, Option<TaskId>)],
@@ -409,7 +410,7 @@ impl Client {
     /// from, or none if the master's release does not do it. Without windows, it only returns them.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn drain(
         &self,
         change: DrainChange,
@@ -428,7 +429,7 @@ impl Client {
     /// still start. None if the master's release does not say.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn demand(&self, workers: u32) -> Result<Option<Demand>, ClientError> {
         self.request(PoolCapacity { workers }.into(), ReplySender::Demand)
             .await
@@ -437,7 +438,7 @@ impl Client {
     /// Makes the master forget a lost site. The next status shows the result.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn forget_site(&self, site: String) -> Result<(), ClientError> {
         self.check_allowed(FrameKind::ForgetSite)?;
         let frame = muster_proto::wire::ForgetSite { site };
@@ -447,7 +448,7 @@ impl Client {
     /// Tells the master or foreman the time of the pools whose jobs the caller starts, for its status.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn report_pools(&self, pools: Pools) -> Result<(), ClientError> {
         self.check_allowed(FrameKind::Pools)?;
         self.send_request(SessionRequest::Pools(pools)).await
@@ -456,7 +457,7 @@ impl Client {
     /// Returns the master's status.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn status(&self) -> Result<StatusReply, ClientError> {
         self.request(Status {}.into(), ReplySender::Status).await
     }
@@ -464,7 +465,7 @@ impl Client {
     /// Returns the history of a task or of a file, oldest event first.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn explain(&self, subject: ExplainSubject) -> Result<Vec<String>, ClientError> {
         let lines = self.explanation(subject).await?;
         Ok(lines.iter().map(ToString::to_string).collect())
@@ -473,7 +474,7 @@ impl Client {
     /// Returns the same lines with their types, for programs.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn explanation(
         &self,
         subject: ExplainSubject,
@@ -488,7 +489,7 @@ impl Client {
     /// release lists no tasks.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn list_tasks(
         &self,
         first: TaskId,
@@ -502,7 +503,7 @@ impl Client {
     /// Reads a part of what a running task has written to `source`, from byte `from` on.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn read_output(
         &self,
         task: TaskId,
@@ -525,7 +526,8 @@ impl Client {
     /// Sends those of `files` that the master lacks.
     ///
     /// # Errors
-    /// A file cannot be read or does not match its digest, or the master cannot be reached.
+    /// Fails if a file cannot be read or does not match its digest, or the master cannot be
+    /// reached.
     pub fn put_files<'a>(
         &'a self,
         files: &'a [(Digest, PathBuf)],
@@ -545,7 +547,7 @@ impl Client {
     /// skipped.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn put_source_urls(
         &self,
         sources: &[(FileRef, SourceUrl)],
@@ -556,7 +558,8 @@ impl Client {
     /// Downloads files to their names below `root`. Each is verified and appears whole or not at all.
     ///
     /// # Errors
-    /// The master lacks a file, a name cannot be written, or the master cannot be reached. Earlier files are in place.
+    /// Fails if the master lacks a file, a name cannot be written, or the master cannot be reached.
+    /// Earlier files are in place.
     pub fn get_files<'a>(
         &'a self,
         root: &'a Path,
@@ -571,7 +574,8 @@ impl Client {
     /// Downloads results of tasks below `root`, as `places` allows. Those that cannot be written are noted there.
     ///
     /// # Errors
-    /// The master cannot be reached, or lacks a file for a command. Earlier files are in place.
+    /// Fails if the master cannot be reached, or lacks a file for a command. Earlier files are in
+    /// place.
     pub(crate) async fn get_results(
         &self,
         root: &Path,
@@ -657,7 +661,7 @@ impl OutcomeStream {
     /// Each outcome is returned once, even if the master repeats it.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn next(&mut self) -> Result<Option<Outcomes>, ClientError> {
         match self.receiver.recv().await {
             Some(outcomes) => Ok(Some(outcomes)),

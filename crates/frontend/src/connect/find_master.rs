@@ -46,7 +46,7 @@ impl MasterLocation {
     /// Returns the master's name in files and JSON: the project, or else the address as given.
     ///
     /// # Errors
-    /// No project was given, and this host has none or several.
+    /// Fails if no project was given, and this host has none or several.
     pub fn name(&self) -> Result<String, CommandError> {
         match (&self.address, &self.project) {
             (Some(address), None) => Ok(address.clone()),
@@ -97,7 +97,7 @@ impl MasterLocation {
     /// Returns the master's address: as given, or by the project in the catalog or on this host.
     ///
     /// # Errors
-    /// The address is invalid, the project is unknown, or there are no keys.
+    /// Fails if the address is invalid, the project is unknown, or there are no keys.
     pub async fn address(&self) -> Result<SocketAddr, CommandError> {
         let credentials = Arc::new(user_credentials(self.keys.clone())?);
         self.find(&credentials).await
@@ -106,7 +106,7 @@ impl MasterLocation {
     /// Finds the master's address: as given, or by the project in the catalog or on this host.
     ///
     /// # Errors
-    /// The address is invalid, or the project is unknown.
+    /// Fails if the address is invalid, or the project is unknown.
     async fn find(&self, credentials: &Arc<Credentials>) -> Result<SocketAddr, CommandError> {
         if let Some(text) = &self.address {
             let first = resolve_master(text)?;
@@ -178,7 +178,7 @@ impl MasterLocation {
     /// Connects to the master. The connection survives interruptions of up to `reconnect_timeout`.
     ///
     /// # Errors
-    /// The master is not found, cannot be reached, or refuses.
+    /// Fails if the master is not found, cannot be reached, or refuses.
     pub fn connect(
         &self,
         reconnect_timeout: Duration,
@@ -229,7 +229,7 @@ impl MasterLocation {
 /// Finds a project's master in the catalog, if there is one, else on this host, else by this host's token. Blocks.
 ///
 /// # Errors
-/// The catalog does not answer within `timeout`, or the system refuses.
+/// Fails if the catalog does not answer within `timeout`, or a system call fails.
 pub fn find_project(
     project: &str,
     catalog: Vec<String>,
@@ -267,7 +267,7 @@ pub(crate) fn local_keys_of(project: &str, keys: Option<&Path>) -> Option<PathBu
 /// Looks up the address of a project's master in the catalog; `None` if the catalog does not know one.
 ///
 /// # Errors
-/// The catalog does not answer.
+/// Fails if the catalog does not answer.
 pub fn find_in_catalog<'a>(
     catalog: Vec<String>,
     project: &'a str,
@@ -294,7 +294,7 @@ async fn find_in_catalog_within(
 /// Returns the address of a master of the user's that runs on this host; `None` if there is none of this project.
 ///
 /// # Errors
-/// The file in which the master registers cannot be read, or holds no address.
+/// Fails if the file in which the master registers cannot be read, or holds no address.
 pub fn find_on_this_host(project: &str) -> Result<Option<SocketAddr>, CommandError> {
     let path = projects_dir()?.join(project);
     match fs::read_to_string(&path) {
@@ -476,7 +476,7 @@ fn with_waiting_tasks(name: &str) -> String {
 /// Returns the addresses at which other hosts reach the masters of this one.
 ///
 /// # Errors
-/// There is no home directory.
+/// Fails if there is no home directory.
 pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
     let mut found = Vec::new();
     for project in projects_here()? {

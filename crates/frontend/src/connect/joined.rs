@@ -79,7 +79,7 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
 /// Finds a project in the token's catalog, or among its masters.
 ///
 /// # Errors
-/// The catalog does not answer, and none of the masters has the project.
+/// Fails if the catalog does not answer, and none of the masters has the project.
 pub(crate) async fn find(
     host: &JoinedHost,
     project: &str,

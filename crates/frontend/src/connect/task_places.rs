@@ -29,7 +29,7 @@ impl TaskPlaces {
     /// Asks the sites of a master. One of an earlier release tells nothing.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn ask(client: &Client) -> Result<TaskPlaces, ClientError> {
         Ok(TaskPlaces::of(client.workers().await?.unwrap_or_default()))
     }

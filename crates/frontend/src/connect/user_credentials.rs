@@ -12,7 +12,7 @@ use crate::records::dirs;
 /// Issues a certificate for one command of the user; `keys` overrides the user's key directory.
 ///
 /// # Errors
-/// The keys cannot be used.
+/// Fails if the keys cannot be used.
 pub fn user_credentials(keys: Option<PathBuf>) -> Result<Credentials, CommandError> {
     let keys = keys.map_or_else(dirs::keys, Ok)?;
     Ok(issue_user_credentials(&keys, "command")?)
@@ -21,7 +21,7 @@ pub fn user_credentials(keys: Option<PathBuf>) -> Result<Credentials, CommandErr
 /// Returns a certificate by the keys in `keys`. `program` is the kind of the program, as status pages show it.
 ///
 /// # Errors
-/// The keys cannot be used.
+/// Fails if the keys cannot be used.
 pub fn issue_user_credentials(keys: &Path, program: &str) -> Result<Credentials, IdentityError> {
     // Earlier releases closed the connection of a peer with the same name.
     let name = format!("{program}-{}-{}", std::process::id(), wall_ms());

@@ -153,7 +153,7 @@ impl Ensemble {
     /// Creates the ensemble that `spec` describes. Reads the files of arguments that it names.
     ///
     /// # Errors
-    /// The description is invalid, or a file of arguments cannot be read.
+    /// Fails if the description is invalid, or a file of arguments cannot be read.
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
         check_excluded(&spec.settings.excluded)?;
         let (words, sources, mut warnings) = parse_arguments(spec)?;
@@ -336,7 +336,7 @@ impl Ensemble {
     /// Refuses outputs that several tasks would write to the same path.
     ///
     /// # Errors
-    /// Names the first such output.
+    /// Returns an error that names the first conflicting output.
     pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
         self.check_destinations()?;
         if self.task_count() <= 1 || self.settings.in_place.is_some() {
@@ -389,7 +389,7 @@ impl Ensemble {
     /// Refuses outputs that cannot be written: something else is in their way, or their directory is closed.
     ///
     /// # Errors
-    /// Names the first such place.
+    /// Returns an error that names the first path that cannot be written.
     pub fn check_places(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
         let mut seen = HashSet::new();
         let returned = self.outputs.iter();
@@ -418,7 +418,7 @@ impl Ensemble {
     /// Returns the template of all tasks, with its files hashed.
     ///
     /// # Errors
-    /// A file cannot be read, or a name is invalid.
+    /// Fails if a file cannot be read, or a name is invalid.
     pub fn template(
         &self,
         input_files: &mut InputFiles,
@@ -467,7 +467,7 @@ impl Ensemble {
     /// Returns the tasks of `range`, counted from 0, with their files hashed. Blocks while files are read.
     ///
     /// # Errors
-    /// A file cannot be read, or a name is invalid.
+    /// Fails if a file cannot be read, or a name is invalid.
     pub fn tasks(
         &self,
         input_files: &mut InputFiles,
@@ -483,7 +483,7 @@ impl Ensemble {
     /// Returns the tasks of `range`, counted from 0. A file that cannot be read concerns its own task only.
     ///
     /// # Errors
-    /// A name is invalid, or a command line too long.
+    /// Fails if a name is invalid, or a command line too long.
     pub fn readable_tasks(
         &self,
         input_files: &mut InputFiles,

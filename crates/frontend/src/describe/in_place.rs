@@ -35,7 +35,7 @@ impl DirectoryMarker {
     /// Creates a marker of the current directory. Returns it with the description of the directory.
     ///
     /// # Errors
-    /// There is no directory on the same file system in which it could be.
+    /// Fails if no directory on the same file system can hold the marker.
     pub fn create(lifetime: MarkerLifetime) -> io::Result<(DirectoryMarker, InPlace)> {
         let directory = env::current_dir()?;
         let found = fs::metadata(&directory)?;

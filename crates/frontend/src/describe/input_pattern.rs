@@ -20,7 +20,7 @@ pub fn is_input_pattern(text: &str) -> bool {
 /// without a wildcard.
 ///
 /// # Errors
-/// Nothing matches, too much does, or a directory cannot be read.
+/// Fails if the pattern matches no path or too many paths, or a directory cannot be read.
 pub fn matching_paths(text: &str) -> io::Result<Vec<(String, String)>> {
     let root = if text.starts_with('/') { "/" } else { "" };
     let pattern = PathPattern::new(text.trim_start_matches('/'));

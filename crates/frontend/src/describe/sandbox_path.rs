@@ -11,7 +11,7 @@ pub use muster_executor::glob::is_pattern;
 /// Parses a name in the sandbox. Empty and `.` components are dropped; absolute paths and `..` are errors.
 ///
 /// # Errors
-/// The name leads out of the sandbox, or is not valid.
+/// Fails if the name leads out of the sandbox, or is not valid.
 pub fn parse_sandbox_path(text: &str) -> Result<RelPath, InvalidPath> {
     if text.starts_with('/') {
         return RelPath::new(text);

@@ -48,7 +48,7 @@ impl UrlInputs {
     /// Returns the file that `url` names; fetches it with `curl` the first time.
     ///
     /// # Errors
-    /// `curl` fails, or the file cannot be written.
+    /// Fails if `curl` fails, or the file cannot be written.
     pub fn fetch(&self, url: &str) -> io::Result<FetchedFile> {
         // The lock is held while fetching, so that concurrent callers fetch a URL once.
         let mut fetched = lock(&self.fetched);

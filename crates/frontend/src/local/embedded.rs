@@ -122,7 +122,7 @@ impl EmbeddedFederation {
     /// Starts master, foremen and workers. Returns when tasks can be submitted; the workers may still be connecting.
     ///
     /// # Errors
-    /// The directory cannot be used, or a child does not become ready.
+    /// Fails if the directory cannot be used, or a child does not become ready.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -133,7 +133,7 @@ impl EmbeddedFederation {
     /// Does the same with foremen that listen at `ip`, for workers of other hosts.
     ///
     /// # Errors
-    /// As [`EmbeddedFederation::start`].
+    /// Returns the same errors as [`EmbeddedFederation::start`].
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -224,7 +224,7 @@ impl ChildProcesses {
     /// send all files over the network, as separate hosts do.
     ///
     /// # Errors
-    /// The directory cannot be used, or a child does not become ready.
+    /// Fails if the directory cannot be used, or a child does not become ready.
     ///
     /// # Panics
     /// Outside a tokio runtime.

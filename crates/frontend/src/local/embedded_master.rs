@@ -50,7 +50,7 @@ impl EmbeddedMaster {
     /// Starts a master; returns when it accepts connections.
     ///
     /// # Errors
-    /// The master cannot start.
+    /// Fails if the master cannot start.
     pub fn start(options: EmbeddedMasterOptions) -> Result<EmbeddedMaster, DaemonError> {
         let daemon_options = MasterOptions {
             resources: muster_proto::counted::Counted::NONE,

@@ -67,7 +67,7 @@ impl LocalSites {
     /// Starts foremen and workers; returns while the workers connect.
     ///
     /// # Errors
-    /// The child process does not start. Its log is `sites.log` in its directory.
+    /// Fails if the child process does not start. Its log is `sites.log` in its directory.
     pub fn start(plan: LocalSitesPlan) -> io::Result<LocalSites> {
         fs::create_dir_all(&plan.dir)?;
         let control = Arc::new(Control::default());

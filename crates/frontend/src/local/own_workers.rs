@@ -36,7 +36,7 @@ impl Diagnostic for AllExcluded {
 /// Refuses names that exclude this host, or each of the workers in `federations` if there are any.
 ///
 /// # Errors
-/// No worker is left.
+/// Fails if every worker is excluded.
 pub fn check_own_workers(
     excluded: &[String],
     federations: &[OwnWorkers],

@@ -11,7 +11,7 @@ const NOT_INSTALLED: &str = "local workers need the program muster, which is not
 /// `bundled` are the directories in which the caller's package may have it.
 ///
 /// # Errors
-/// There is none. The message says how to install it.
+/// Fails if the executable is not found. The message says how to install it.
 pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
     if let Some(named) = env::var_os("MUSTER_BIN").filter(|named| !named.is_empty()) {
         return check_program(Path::new(&named), "MUSTER_BIN");
@@ -29,7 +29,7 @@ pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
 /// Returns the absolute path of a program that the setting `origin` names.
 ///
 /// # Errors
-/// It cannot be executed.
+/// Fails if the file cannot be executed.
 pub fn check_program(program: &Path, origin: &str) -> io::Result<PathBuf> {
     if !is_executable(program) {
         let program = program.display();

@@ -36,7 +36,7 @@ impl Scratch {
     /// Creates a directory below `base`. With [`Cleanup::Remove`], it first removes directories of killed processes.
     ///
     /// # Errors
-    /// `base` cannot be used.
+    /// Fails if `base` cannot be used.
     pub fn create(base: &Path, cleanup: Cleanup) -> io::Result<Scratch> {
         create_private_dir(base)?;
         match cleanup {
@@ -61,7 +61,7 @@ impl Scratch {
     /// Opens the directory `path` and creates it if missing. It is kept.
     ///
     /// # Errors
-    /// It cannot be used, or another process has locked it.
+    /// Fails if the directory cannot be used, or another process has locked it.
     pub fn open(path: &Path) -> io::Result<Scratch> {
         create_private_dir(path)?;
         let lock = DirLock::acquire(path).map_err(io::Error::other)?;
@@ -80,7 +80,7 @@ impl Scratch {
     /// Creates a directory in it; returns its path.
     ///
     /// # Errors
-    /// The directory cannot be created.
+    /// Fails if the directory cannot be created.
     pub fn create_dir(&self, name: &str) -> io::Result<PathBuf> {
         let path = self.path.join(name);
         create_private_dir(&path)?;
@@ -91,7 +91,7 @@ impl Scratch {
 /// Creates a directory for one command below the user's scratch or state directory, and removes those of killed commands.
 ///
 /// # Errors
-/// The state directory cannot be used.
+/// Fails if the state directory cannot be used.
 pub fn command_scratch(cleanup: Cleanup) -> Result<Scratch, CommandError> {
     let state = dirs::data()?;
     let base = match cleanup {

@@ -38,7 +38,8 @@ impl CheckedOptions {
     /// category.
     ///
     /// # Errors
-    /// Options exclude each other or are beyond a limit, or the directory of `in_place` is unusable.
+    /// Fails if options exclude each other or are beyond a limit, or the directory of `in_place` is
+    /// unusable.
     pub fn for_program(options: TaskOptions, program: &str) -> Result<CheckedOptions, CallError> {
         CheckedOptions::new(options, default_template().command, program)
     }
@@ -187,7 +188,7 @@ impl CheckedOptions {
 /// Returns the name that an input has in the sandbox unless it is given another.
 ///
 /// # Errors
-/// The path makes no valid name.
+/// Fails if no valid name can be derived from the path.
 pub fn input_name(path: &str) -> Result<String, CallError> {
     if is_current_dir(path) {
         return Ok(".".to_owned());

@@ -42,7 +42,7 @@ impl OutcomeReceiver {
     /// Downloads the files of outcomes. If a task's files cannot be written here, its ended task has the error.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub(super) async fn receive(
         &self,
         client: &Client,

@@ -61,7 +61,7 @@ impl QueueInputs {
     /// Adds a file.
     ///
     /// # Errors
-    /// It cannot be read, or is no regular file.
+    /// Fails if the file cannot be read or is not a regular file.
     pub fn add_file(&mut self, path: &Path) -> io::Result<QueueInput> {
         let metadata = fs::metadata(path)?;
         if !metadata.is_file() {
@@ -110,7 +110,7 @@ impl QueueInputs {
     /// there, have none.
     ///
     /// # Errors
-    /// Something cannot be read, or it is too large.
+    /// Fails if an entry cannot be read, or the directory is too large.
     pub fn add_directory(
         &mut self,
         path: &Path,
@@ -168,7 +168,7 @@ impl QueueInputs {
     /// Adds contents from memory.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn add_bytes(&mut self, bytes: &[u8]) -> io::Result<QueueInput> {
         let digest = Digest(*blake3::hash(bytes).as_bytes());
         let path = self.buffer_path(digest);
@@ -194,7 +194,7 @@ impl QueueInputs {
     /// Adds the bytes of a file from `first` to `last`. They are released as contents from memory.
     ///
     /// # Errors
-    /// The file cannot be read or ends before them, or the copy cannot be written.
+    /// Fails if the file cannot be read or is too short, or the copy cannot be written.
     pub fn add_piece(&mut self, path: &Path, first: u64, last: u64) -> io::Result<QueueInput> {
         let mut copy = tempfile::NamedTempFile::new_in(&self.dir)?;
         copy_piece(path, first, last, copy.as_file_mut())?;

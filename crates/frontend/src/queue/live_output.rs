@@ -73,8 +73,8 @@ impl LiveOutputReader {
     /// Reads the watched outputs of running tasks once. Of the tasks that waited so far, it asks for some.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses. A file that cannot be written is skipped; the task's final download
-    /// reports the error.
+    /// Fails if the master cannot be reached or refuses. A file that cannot be written is skipped;
+    /// the task's final download reports the error.
     pub async fn read_all(
         &mut self,
         client: &Client,

@@ -156,7 +156,7 @@ pub fn shell_words(script: String) -> Vec<String> {
 /// Converts cores to thousandths.
 ///
 /// # Errors
-/// The number is negative or too large.
+/// Fails if the number is negative or too large.
 pub fn cores_milli(cores: f64) -> Result<u32, CallError> {
     if (0.0..=1e6).contains(&cores) {
         Ok((cores * 1e3).round() as u32)
@@ -168,7 +168,7 @@ pub fn cores_milli(cores: f64) -> Result<u32, CallError> {
 /// Parses a name in the sandbox.
 ///
 /// # Errors
-/// The name is invalid.
+/// Fails if the name is invalid.
 pub fn parse_name(text: &str) -> Result<RelPath, CallError> {
     parse_sandbox_path(text)
         .map_err(|why| CallError::invalid(format!("{text:?} cannot be a name in a sandbox: {why}")))
@@ -177,7 +177,7 @@ pub fn parse_name(text: &str) -> Result<RelPath, CallError> {
 /// Parses a command line.
 ///
 /// # Errors
-/// The command is empty or too long.
+/// Fails if the command is empty or too long.
 pub fn parse_command(list: &[String]) -> Result<Argv, CallError> {
     if list.first().is_none_or(String::is_empty) {
         return Err(CallError::invalid("a task needs a command"));
@@ -189,7 +189,7 @@ pub fn parse_command(list: &[String]) -> Result<Argv, CallError> {
 /// Checks the limits for which a master would close the connection.
 ///
 /// # Errors
-/// The template is beyond one.
+/// Fails if the template exceeds a limit.
 pub fn check_template(template: &Template) -> Result<(), CallError> {
     check_excluded(&template.excluded)?;
     let pairs = template.environment.iter();

@@ -272,7 +272,7 @@ impl QueueState {
     /// Sends a request to the connection.
     ///
     /// # Errors
-    /// The connection has failed.
+    /// Fails if the connection has failed.
     pub fn send_request(&self, request: QueueRequest) -> Result<(), QueueFailed> {
         let mut state = self.lock();
         if let Some(failure) = &state.failure {
@@ -480,7 +480,7 @@ impl QueueState {
     /// Adds a part of a running task's output, for the program to take.
     ///
     /// # Errors
-    /// The program has not taken earlier parts.
+    /// Fails if the application has not consumed the earlier output.
     pub(super) fn add_written(&self, part: WrittenPart) -> io::Result<()> {
         let mut state = self.lock();
         if state.written.len() >= WRITTEN_PARTS_MAX {
@@ -573,7 +573,7 @@ impl QueueState {
     /// Removes and returns an ended task, or else wakes `waker` when there may be one.
     ///
     /// # Errors
-    /// There is none, and the connection has failed.
+    /// Fails if no task has ended and the connection has failed.
     pub fn poll_ended(&self, waker: &Waker) -> Poll<Result<EndedTask, QueueFailed>> {
         let mut state = self.lock();
         if let Some(ended) = state.take_ended() {
@@ -599,7 +599,7 @@ impl QueueState {
     /// Waits until more than `count` outcomes have gone to channels, or the time is over.
     ///
     /// # Errors
-    /// The connection has failed before that.
+    /// Fails if the connection is lost while waiting.
     pub fn wait_for_redirected(&self, count: u64, timeout: Duration) -> Result<(), QueueFailed> {
         let is_waiting =
             |state: &mut StateFields| state.redirected_count <= count && state.failure.is_none();
@@ -616,7 +616,7 @@ impl QueueState {
     /// Waits for an ended task or a part of a running one's output; returns whether there is one.
     ///
     /// # Errors
-    /// There is none, and the connection has failed.
+    /// Fails if no task has ended and the connection has failed.
     pub fn wait_for_ended(&self, timeout: Duration) -> Result<bool, QueueFailed> {
         let has_news = |state: &StateFields| !state.ready.is_empty() || !state.written.is_empty();
         let is_waiting = |state: &mut StateFields| !has_news(state) && state.failure.is_none();

@@ -34,7 +34,7 @@ impl SubmissionLog {
     /// it starts empty.
     ///
     /// # Errors
-    /// It cannot be read or written.
+    /// Fails if the log cannot be read or written.
     pub fn open(
         path: &Path,
         pending: &TaskSet,
@@ -56,7 +56,7 @@ impl SubmissionLog {
     /// keys only that is known, because some may continue earlier ones.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn announce(&mut self, first: TaskId, tasks: &[PendingTask]) -> io::Result<()> {
         let tasks = (first.0..).map(TaskId).zip(tasks);
         self.write(tasks.map(|(id, task)| match task.key {
@@ -68,7 +68,7 @@ impl SubmissionLog {
     /// Records those of the submitted tasks that have keys.
     ///
     /// # Errors
-    /// The file cannot be written.
+    /// Fails if the file cannot be written.
     pub fn add_keyed<'a>(
         &mut self,
         tasks: impl Iterator<Item = (TaskId, &'a PendingTask)>,

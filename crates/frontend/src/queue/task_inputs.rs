@@ -30,7 +30,7 @@ impl TaskInputs {
     /// Stores contents from memory and from URLs in directories of `scratch`.
     ///
     /// # Errors
-    /// The directories cannot be created.
+    /// Fails if the directories cannot be created.
     pub fn new(scratch: &Scratch) -> io::Result<TaskInputs> {
         let inputs = QueueInputs::new(scratch.create_dir("buffers")?);
         Ok(TaskInputs {
@@ -42,7 +42,7 @@ impl TaskInputs {
     /// Hashes the inputs of a task. Returns a body with them, and those of them whose contents are on this host.
     ///
     /// # Errors
-    /// An input cannot be read, or a name or kind is invalid.
+    /// Fails if an input cannot be read, or a name or kind is invalid.
     pub fn add(
         &self,
         mut task_inputs: Vec<NewInput>,

@@ -71,7 +71,7 @@ impl OutputDestination {
     /// and their destinations.
     ///
     /// # Errors
-    /// The directory cannot be searched completely.
+    /// Fails if the directory cannot be searched completely.
     pub fn find_matches(&self, dir: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
         let pattern = PathPattern::new(&self.name);
         let (mut matches, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);

@@ -37,7 +37,7 @@ pub struct TaskStreams {
 /// So is a file that the master has lost, and for a library any other that does not arrive.
 ///
 /// # Errors
-/// The master cannot be reached or refuses, or a file for a command does not arrive.
+/// Fails if the master cannot be reached or refuses, or a file for a command does not arrive.
 pub async fn download(
     client: &Client,
     streams_dir: &Path,

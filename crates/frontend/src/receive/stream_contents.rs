@@ -62,7 +62,7 @@ impl StreamContents {
     /// Writes the contents to `sink`.
     ///
     /// # Errors
-    /// The file cannot be read, or `sink` cannot be written.
+    /// Fails if the file cannot be read, or `sink` cannot be written.
     pub fn write_to(&self, sink: &mut impl Write) -> io::Result<()> {
         match self {
             StreamContents::Memory(bytes) => sink.write_all(bytes),
@@ -74,7 +74,7 @@ impl StreamContents {
     /// Reads at most the last `bytes_max` bytes. Returns them, and the length of the whole.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn read_end(&self, bytes_max: u64) -> io::Result<(Vec<u8>, u64)> {
         let end_of = |all: &[u8]| {
             let start = all.len().saturating_sub(bytes_max as usize);
@@ -96,7 +96,7 @@ impl StreamContents {
     /// Reads all the contents.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn read(&self) -> io::Result<Vec<u8>> {
         match self {
             StreamContents::Memory(bytes) => Ok(bytes.clone()),

@@ -42,7 +42,7 @@ pub(super) struct Unpacked {
 /// Unpacks the archive `pack` of a task. An entry that cannot be placed holds up no other.
 ///
 /// # Errors
-/// The archive cannot be read.
+/// Fails if the archive cannot be read.
 pub(super) fn unpack_results(
     pack: &Path,
     task: TaskId,

@@ -68,7 +68,7 @@ impl Deliveries {
     /// Reads those records below `state` that are wanted.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn read(
         state: &Path,
         is_wanted: impl Fn(&RunRecord) -> bool,

@@ -13,7 +13,7 @@ pub use muster_store::create_private;
 /// Returns the directory of the user's personal authority: `MUSTER_KEYS`, or `muster` in the configuration directory.
 ///
 /// # Errors
-/// There is no home directory.
+/// Fails if there is no home directory.
 pub fn keys() -> Result<PathBuf, NoHome> {
     match directory("MUSTER_KEYS") {
         Some(keys) => Ok(keys),
@@ -24,7 +24,7 @@ pub fn keys() -> Result<PathBuf, NoHome> {
 /// Returns the directory of the keys without `MUSTER_KEYS`.
 ///
 /// # Errors
-/// There is no home directory.
+/// Fails if there is no home directory.
 pub fn default_keys() -> Result<PathBuf, NoHome> {
     Ok(base("XDG_CONFIG_HOME", ".config")?.join("muster"))
 }
@@ -32,7 +32,7 @@ pub fn default_keys() -> Result<PathBuf, NoHome> {
 /// Returns the directory for state that outlives a command: `MUSTER_STATE`, or `muster` in the state directory.
 ///
 /// # Errors
-/// There is no home directory.
+/// Fails if there is no home directory.
 pub fn state() -> Result<PathBuf, NoHome> {
     match directory("MUSTER_STATE") {
         Some(state) => Ok(state),
@@ -53,7 +53,7 @@ pub fn own_below(base: &std::path::Path) -> PathBuf {
 /// Creates and returns this user's directory below `MUSTER_SCRATCH`, if that is set.
 ///
 /// # Errors
-/// It cannot be used.
+/// Fails if the directory cannot be used.
 pub fn scratch() -> Result<Option<PathBuf>, FileError> {
     let Some(dir) = named_scratch().map(|base| own_below(&base)) else {
         return Ok(None);
@@ -71,7 +71,7 @@ pub fn scratch() -> Result<Option<PathBuf>, FileError> {
 /// Returns the directory for caches, sandboxes and other large files: [`scratch`], or else [`state`].
 ///
 /// # Errors
-/// It cannot be used, or there is no home directory.
+/// Fails if the directory cannot be used, or there is no home directory.
 pub fn data() -> Result<PathBuf, CommandError> {
     Ok(scratch()?.map_or_else(state, Ok)?)
 }

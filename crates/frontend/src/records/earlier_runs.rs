@@ -104,7 +104,7 @@ impl EarlierRuns {
     /// Reads the records, below `state`, of the runs in `directory`.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn read(state: &Path, directory: &str) -> Result<EarlierRuns, FileError> {
         let mut earlier = EarlierRuns::default();
         for number in run_numbers(state) {

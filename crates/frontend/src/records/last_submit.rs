@@ -73,7 +73,7 @@ impl LastSubmit {
     /// Remembers it. It counts for all names by which tasks were submitted to the client's master.
     ///
     /// # Errors
-    /// The state directory cannot be written.
+    /// Fails if the state directory cannot be written.
     pub fn write(&mut self, client: &Client) -> Result<(), CommandError> {
         self.newest = self
             .ranges
@@ -87,7 +87,7 @@ impl LastSubmit {
     /// Returns the commands that have submitted to the master `name`, the newest first.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn all(name: &str) -> Result<Vec<LastSubmit>, CommandError> {
         let mut all = Vec::new();
         for index in SubmittedTasks::of_name(name)? {
@@ -111,7 +111,7 @@ impl LastSubmit {
     /// Asks the master for the tasks of a submit that has not ended.
     ///
     /// # Errors
-    /// The master cannot be reached.
+    /// Fails if the master cannot be reached.
     pub async fn complete(&mut self, client: &Client) -> Result<(), CommandError> {
         if let Some(key) = self.key {
             let runs = client.submit_by_key(key).await?.map(|submit| submit.runs);

@@ -69,7 +69,7 @@ impl RecordedTasks {
     /// Opens those of a master.
     ///
     /// # Errors
-    /// The list of its tasks exists and cannot be read.
+    /// Fails if the task list exists but cannot be read.
     pub fn open(master: MasterId) -> Result<RecordedTasks, CommandError> {
         Ok(RecordedTasks {
             submitted: SubmittedTasks::read(master)?,
@@ -86,7 +86,7 @@ impl RecordedTasks {
     /// Returns the directories in which `tasks` were submitted here.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn origins(
         &mut self,
         client: &Client,
@@ -106,7 +106,7 @@ impl RecordedTasks {
     /// The earliest run comes first.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn with_ancestors(
         &mut self,
         client: &Client,
@@ -144,7 +144,7 @@ impl RecordedTasks {
     /// Finds a task, if this computer has submitted it.
     ///
     /// # Errors
-    /// Its record cannot be read.
+    /// Fails if the record cannot be read.
     pub fn find(
         &mut self,
         client: &Client,
@@ -157,7 +157,7 @@ impl RecordedTasks {
     /// Finds a task by its run and its number there.
     ///
     /// # Errors
-    /// Its record cannot be read.
+    /// Fails if the record cannot be read.
     pub fn find_at(
         &mut self,
         (RunPart { run, read_at }, number): RunPlace,
@@ -235,7 +235,7 @@ impl RecordedRun {
     /// Reads the record of a run, if there is one below `state`.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the stored data cannot be read.
     pub fn read(state: &Path, number: u64) -> Result<Option<RecordedRun>, FileError> {
         let Some(record) = RunRecord::open(state, number)? else {
             return Ok(None);

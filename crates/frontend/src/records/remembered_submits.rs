@@ -73,7 +73,7 @@ impl RememberedSubmit {
     /// Returns the submits of `tasks` whose notes this computer has written.
     ///
     /// # Errors
-    /// The master cannot be reached.
+    /// Fails if the master cannot be reached.
     pub async fn at_master(
         client: &Client,
         tasks: &TaskSet,
@@ -119,7 +119,7 @@ impl RememberedSubmit {
     /// Returns the recorded commands that have submitted some of `tasks`, and that have left no note.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn of_runs(
         client: &Client,
         records: &mut RecordedTasks,

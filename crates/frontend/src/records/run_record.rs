@@ -345,7 +345,7 @@ impl RecordWriter {
     /// Begins a record below the directory `state`, and removes those whose time is over.
     ///
     /// # Errors
-    /// The record cannot be written.
+    /// Fails if the record cannot be written.
     pub fn create(state: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
         let dir = state.join(RECORDS);
         dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
@@ -372,7 +372,7 @@ impl RecordWriter {
     /// still appends whole lines.
     ///
     /// # Errors
-    /// The record cannot be written.
+    /// Fails if the record cannot be written.
     pub fn reopen(state: &Path, number: u64) -> Result<RecordWriter, FileError> {
         let path = state.join(RECORDS).join(number.to_string());
         let file = lines::open_for_append(&path)?;
@@ -389,7 +389,7 @@ impl RecordWriter {
     /// Appends entries.
     ///
     /// # Errors
-    /// The record cannot be written.
+    /// Fails if the record cannot be written.
     pub fn add(&mut self, entries: &[RunEntry]) -> Result<(), FileError> {
         lines::append(&self.file, &self.path, entries)
     }
@@ -399,7 +399,7 @@ impl RunRecord {
     /// Opens the record of a run; `None` if there is none, or if its first line is not written.
     ///
     /// # Errors
-    /// The record cannot be read.
+    /// Fails if the record cannot be read.
     pub fn open(state: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
         let path = state.join(RECORDS).join(number.to_string());
         let failed = |source| FileError::new(&path, source);
@@ -446,7 +446,7 @@ impl RunRecord {
     /// Visits the entries that were added since the last call.
     ///
     /// # Errors
-    /// The record cannot be read.
+    /// Fails if the record cannot be read.
     pub fn read_entries(&mut self, visit: &mut dyn FnMut(RunEntry)) -> Result<(), FileError> {
         self.offset = lines::read(&self.path, self.offset, &mut |mut entry| {
             if let RunEntry::Task(end) = &mut entry {

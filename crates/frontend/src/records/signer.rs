@@ -26,7 +26,7 @@ impl Signer {
     /// Reads the secret, or creates it.
     ///
     /// # Errors
-    /// The state directory cannot be written.
+    /// Fails if the state directory cannot be written.
     pub fn open() -> Result<Signer, CommandError> {
         if let Some(signer) = Signer::read() {
             return Ok(signer);
@@ -112,7 +112,7 @@ pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
 /// Draws the key of a new submit.
 ///
 /// # Errors
-/// The system has no random numbers.
+/// Fails if the system has no random numbers.
 pub fn random_key() -> io::Result<SubmitKey> {
     random().map(SubmitKey)
 }

@@ -53,7 +53,7 @@ impl StreamWriter {
     /// Keeps the ends of a task's streams. Returns none if they are empty.
     ///
     /// # Errors
-    /// A stream cannot be read, or the segment cannot be written.
+    /// Fails if a stream cannot be read, or the segment cannot be written.
     pub fn add(
         &mut self,
         streams: &TaskStreams,

@@ -159,7 +159,7 @@ impl SubmitRecorder {
     /// Begins a submit to the master that `client` has reached by `name`.
     ///
     /// # Errors
-    /// The state directory cannot be written.
+    /// Fails if the state directory cannot be written.
     pub fn begin(
         client: &Client,
         name: &str,
@@ -201,7 +201,7 @@ impl SubmitRecorder {
     /// Adds tasks that `client` has submitted. `output_dir` gives a directory for all or for none.
     ///
     /// # Errors
-    /// The state directory cannot be written.
+    /// Fails if the state directory cannot be written.
     pub fn add(
         &mut self,
         client: &Client,
@@ -263,7 +263,7 @@ impl SubmittedTasks {
     /// Reads the tasks of a master.
     ///
     /// # Errors
-    /// Their file exists and cannot be read.
+    /// Fails if the file exists but cannot be read.
     pub fn read(master: MasterId) -> Result<SubmittedTasks, CommandError> {
         let mut tasks = SubmittedTasks {
             master,
@@ -321,7 +321,7 @@ impl SubmittedTasks {
     /// Notes tasks that were submitted again at a master which does not remember that.
     ///
     /// # Errors
-    /// The state directory cannot be written.
+    /// Fails if the state directory cannot be written.
     pub fn note_retried(&self, client: &Client, tasks: &[TaskId]) -> Result<(), CommandError> {
         let tasks = tasks.iter().filter_map(|task| client.identify(*task));
         append_to_index(self.master, &[IndexEntry::Retried(tasks.collect())])
@@ -353,7 +353,7 @@ impl SubmittedTasks {
     /// waits until it is known whether they belong to that.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// Fails if the file cannot be read.
     pub async fn await_records(
         &mut self,
         client: &Client,
@@ -548,7 +548,7 @@ impl Part {
 /// Notes that tasks belong to a recorded run. Each has its number there.
 ///
 /// # Errors
-/// The state directory cannot be written.
+/// Fails if the state directory cannot be written.
 pub fn add_to_run(
     client: &Client,
     run: RunPart,

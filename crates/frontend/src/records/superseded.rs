@@ -11,7 +11,7 @@ use muster_proto::task_set::tasks_of;
 /// delivered result the user has edited.
 ///
 /// # Errors
-/// A record cannot be read.
+/// Fails if a record cannot be read.
 pub fn find_superseded(
     client: &Client,
     tasks: &TaskSet,
@@ -25,7 +25,7 @@ pub fn find_superseded(
 /// Returns those of `tasks` that a later run has repeated with success.
 ///
 /// # Errors
-/// A record cannot be read.
+/// Fails if a record cannot be read.
 pub fn find_repaired(
     client: &Client,
     tasks: &TaskSet,

@@ -47,7 +47,7 @@ impl RunPlan {
     /// the place of the files for streams.
     ///
     /// # Errors
-    /// The description is invalid, or several tasks would write the same output.
+    /// Fails if the description is invalid, or several tasks would write the same output.
     pub fn new(spec: &EnsembleSpec, mut start: RunStart) -> Result<RunPlan, CommandError> {
         let ensemble = Ensemble::new(spec)?;
         let given = spec.filled_texts.first().map_or(".", String::as_str);

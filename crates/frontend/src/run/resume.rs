@@ -55,7 +55,7 @@ impl Resume {
     /// Reads the records of the plan's directory.
     ///
     /// # Errors
-    /// A record cannot be read, or another command is working on some of the tasks.
+    /// Fails if a record cannot be read, or another command is working on some of the tasks.
     pub fn read(plan: &mut RunPlan, resumed: Resumed) -> Result<Resume, CommandError> {
         let (earlier, mut wanted) = (
             EarlierRuns::read(&dirs::state()?, &plan.start.directory)?,
@@ -129,7 +129,7 @@ impl Resume {
     /// Asks the plan's master about open tasks, and its sites about their files.
     ///
     /// # Errors
-    /// The master cannot be reached, or a site cannot tell whether an input exists.
+    /// Fails if the master cannot be reached, or a site cannot tell whether an input exists.
     pub async fn ask(&mut self, client: &Client, plan: &RunPlan) -> Result<(), CommandError> {
         self.at_master = self.find_at(client).await?;
         let unfinished = self.at_master.iter().filter(|(identity, (task, _))| {
@@ -178,7 +178,7 @@ impl Resume {
     /// Submits the tasks that write kept outputs to sites' storage, so that [`Resume::ask`] finds them.
     ///
     /// # Errors
-    /// The master cannot be reached.
+    /// Fails if the master cannot be reached.
     pub async fn store_kept_outputs(&self, client: &Client) -> Result<(), CommandError> {
         let there = self.find_at(client).await?;
         let tasks = self
@@ -202,7 +202,7 @@ impl Resume {
     /// Checks that another master works on none of the wanted tasks.
     ///
     /// # Errors
-    /// It does, or it cannot be reached.
+    /// Fails if the other master is working on one of the tasks, or cannot be reached.
     pub async fn check_other_master(&self, client: &Client) -> Result<(), CommandError> {
         let there = self.find_at(client).await?;
         let open = BTreeMap::from_iter(

@@ -41,7 +41,7 @@ pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
 /// their outputs are gone. Returns the new task for each.
 ///
 /// # Errors
-/// The master cannot be reached, or the records cannot be read or written.
+/// Fails if the master cannot be reached, or the records cannot be read or written.
 pub async fn store_again(
     client: &Client,
     tasks: &TaskSet,

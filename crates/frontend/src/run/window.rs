@@ -40,7 +40,7 @@ impl Window {
     /// Shrinks the window of `total` tasks until the master has room for it.
     ///
     /// # Errors
-    /// The master cannot be reached.
+    /// Fails if the master cannot be reached.
     pub async fn fit_master(&mut self, client: &Client, total: u64) -> Result<(), ClientError> {
         while self.reserve > 1 {
             // The last part may reach beyond the window by the window's size.

@@ -45,7 +45,7 @@ impl InputGroups {
     /// Sends the inputs of as many of the first tasks as leave room for their results.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses the user.
+    /// Fails if the master cannot be reached or refuses the user.
     pub async fn send_next(
         &mut self,
         client: &Client,

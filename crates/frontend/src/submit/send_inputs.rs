@@ -14,7 +14,7 @@ use crate::{Client, ClientError};
 /// each file that has changed since it was read, or that the master has no room for.
 ///
 /// # Errors
-/// The master cannot be reached or refuses the user.
+/// Fails if the master cannot be reached or refuses the user.
 pub(crate) async fn send_inputs(
     client: &Client,
     files: &[(Digest, PathBuf)],

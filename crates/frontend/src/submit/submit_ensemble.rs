@@ -61,7 +61,7 @@ pub(crate) struct SubmitOptions {
 /// Once `stop` is true, a submit in progress is completed, but the transfer of files is not.
 ///
 /// # Errors
-/// A file that all tasks need cannot be read, or the master cannot be reached or refuses.
+/// Fails if a file that all tasks need cannot be read, or the master cannot be reached or refuses.
 pub(crate) async fn submit_ensemble(
     client: &Client,
     ensemble: &Arc<Ensemble>,

@@ -23,7 +23,7 @@ impl Diagnostic for InvalidPassword {
 /// The password is not stored. Who sees a certificate can try passwords, at the cost of scrypt for each.
 ///
 /// # Errors
-/// The password is empty, or the authority cannot be written.
+/// Fails if the password is empty, or the authority cannot be written.
 pub fn keys_of_password(password: &[u8]) -> Result<PathBuf, CommandError> {
     let password = password.trim_ascii();
     if password.is_empty() {

@@ -140,7 +140,7 @@ impl TaskSpec {
 /// Returns the name of a file in the sandbox: `remote`, or the last part of `local`.
 ///
 /// # Errors
-/// The name is not within the sandbox.
+/// Fails if the name is not within the sandbox.
 pub fn remote_name(local: &str, remote: Option<&str>) -> Result<String, CallError> {
     let name = remote
         .or_else(|| local.trim_end_matches('/').rsplit('/').next())

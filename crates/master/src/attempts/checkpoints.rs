@@ -58,7 +58,7 @@ pub(crate) fn is_interruption(state: &DurableState, task: TaskId, ran: &RunResul
 /// Frees the slot of an interrupted attempt, records what it has saved, and lets its task run again.
 ///
 /// # Errors
-/// The task cannot be continued, or is being cancelled.
+/// Fails if the task cannot be continued, or is being cancelled.
 pub(crate) fn continue_task(
     now: Time,
     journal: &mut MasterJournal,

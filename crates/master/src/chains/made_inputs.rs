@@ -13,7 +13,7 @@ impl DurableState {
     /// that may hold some of it.
     ///
     /// # Errors
-    /// The task has not returned it, or it is gone.
+    /// Fails if the task did not return the output, or the output no longer exists.
     pub(crate) fn made_input(
         &self,
         producer: TaskId,

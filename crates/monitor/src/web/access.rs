@@ -29,7 +29,7 @@ impl Access {
     /// Makes the access to the pages of a project, with a new token if none is given.
     ///
     /// # Errors
-    /// The system provides no random numbers.
+    /// Fails if the system provides no random numbers.
     pub fn new(
         project: &str,
         address: SocketAddr,
@@ -78,7 +78,7 @@ impl Access {
     /// Checks the headers of a request.
     ///
     /// # Errors
-    /// It may not be answered.
+    /// Fails if the request is not authorized.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), AccessRefusal> {
         let header = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = header(HOST).unwrap_or_default();
@@ -141,7 +141,7 @@ fn random_token() -> io::Result<String> {
 /// Parses a token that a user has chosen.
 ///
 /// # Errors
-/// It is short, or does not fit a link.
+/// Fails if the token is too short or cannot be used in a URL.
 pub fn parse_token(text: &str) -> Result<String, String> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric());
     if is_plain && text.len() >= TOKEN_MIN {

@@ -180,7 +180,7 @@ impl CatalogClient {
     /// Returns the storage and identity of the replica at `address`.
     ///
     /// # Errors
-    /// It cannot be reached.
+    /// Fails if the replica cannot be reached.
     pub async fn identify_replica(
         address: &str,
         credentials: &Arc<Credentials>,

@@ -13,7 +13,7 @@ use super::{CatalogClient, CatalogError};
 /// Returns the addresses of a project's master; none if the name is not registered.
 ///
 /// # Errors
-/// The catalog does not answer.
+/// Fails if the catalog does not answer.
 pub async fn find_project(
     client: &CatalogClient,
     project: &str,
@@ -67,7 +67,7 @@ pub async fn has_standby(client: &CatalogClient, project: &str, timeout: Duratio
 /// Returns the record of a master's primary.
 ///
 /// # Errors
-/// The catalog does not answer, or is of an earlier release.
+/// Fails if the catalog does not answer, or is of an earlier release.
 pub async fn find_primary(
     client: &CatalogClient,
     master: MasterId,

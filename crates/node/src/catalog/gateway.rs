@@ -45,7 +45,7 @@ pub struct Gateway {
 /// Opens a gateway at `address`.
 ///
 /// # Errors
-/// The address cannot be used.
+/// Fails if the address cannot be used.
 pub async fn open_gateway(address: SocketAddr) -> io::Result<Gateway> {
     let listener = TcpListener::bind(address).await?;
     let address = listener.local_addr()?;

@@ -65,7 +65,7 @@ pub struct LocalReplicaRequest {
 /// Runs `catalog` until `stop` is ready or the state machine halts; returns the reason of the latter.
 ///
 /// # Errors
-/// No thread can be started for the journal, or the journal has failed.
+/// Fails if no thread can be started for the journal, or the journal has failed.
 ///
 /// # Panics
 /// Outside a tokio runtime.

@@ -28,7 +28,7 @@ pub(super) struct Registered {
 /// Looks at the name. A master that takes over does not care whether the other runs.
 ///
 /// # Errors
-/// A copy of this master runs there.
+/// Fails if a copy of this master is running at the registered address.
 pub(super) async fn look_up(
     client: &CatalogClient,
     credentials: &Credentials,
@@ -81,7 +81,7 @@ impl Registered {
     /// Takes a name that has an entry.
     ///
     /// # Errors
-    /// Another project uses it.
+    /// Fails if another project uses the name.
     pub(super) async fn claim(
         &self,
         client: &CatalogClient,

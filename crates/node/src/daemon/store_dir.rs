@@ -60,7 +60,7 @@ pub(super) fn open_store(
 /// it has, the `needed` files move and the others are deleted.
 ///
 /// # Errors
-/// One of the disks. The state directory then has its store as before.
+/// Fails if either disk reports an error. The state directory then keeps its previous store.
 pub(super) fn relocate_store(
     dir: &Path,
     scratch: &Path,
@@ -147,7 +147,7 @@ pub(super) fn spooled_files(events: &[SpoolEvent]) -> BTreeSet<Digest> {
 /// Deletes the cache of a foreman that does not run. Results and site outputs stay.
 ///
 /// # Errors
-/// The foreman runs, or its state cannot be read.
+/// Fails if the foreman is running, or its state cannot be read.
 pub fn clean_stopped_foreman(dir: &Path) -> Result<(), DaemonError> {
     // It holds the lock until the end.
     let opened = state::open_journal::<SpoolEvent>(dir)?;

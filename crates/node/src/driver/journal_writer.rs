@@ -30,13 +30,15 @@ pub trait JournalBackend: Send + 'static {
     /// Makes everything appended durable.
     ///
     /// # Errors
-    /// The disk failed, with a message for people. Appended records are kept, and the commit is retried later.
+    /// Returns a readable message after an IO error. Appended records are kept, and the commit is
+    /// retried later.
     fn commit(&mut self) -> Result<(), String>;
 
     /// Replaces all records by these, which get the next numbers, and returns the last of those.
     ///
     /// # Errors
-    /// The disk failed, with a message for people. Either all old records are there or all new ones.
+    /// Returns a readable message after an IO error. The journal then holds either all old records
+    /// or all new records.
     fn rewrite(&mut self, records: Vec<Vec<u8>>) -> Result<Lsn, String>;
 
     /// Begins or ends work that goes on in the background. Called after each commit, also one that has failed, and soon again
@@ -128,7 +130,7 @@ impl JournalWriter {
     /// records name.
     ///
     /// # Errors
-    /// The system provides no thread.
+    /// Fails if a thread cannot be started.
     pub(crate) fn start(
         backend: Box<dyn JournalBackend>,
         next: Lsn,

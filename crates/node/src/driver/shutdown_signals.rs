@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 /// A signal that was ignored when the process started stays ignored, as `nohup` wants it.
 ///
 /// # Errors
-/// The system does not let the signals be watched.
+/// Fails if the signal handlers cannot be installed.
 ///
 /// # Panics
 /// Outside a tokio runtime.

@@ -15,7 +15,7 @@ pub const SLURM_COMMANDS: [&str; 9] = [
 /// Returns the program to start for a command of a batch system. For those of Slurm, links to Muster in the search path are skipped.
 ///
 /// # Errors
-/// There is no other.
+/// Fails if the search path has no such program other than links to Muster.
 pub fn real_program(name: &str, search_path: Option<&str>) -> io::Result<PathBuf> {
     if !SLURM_COMMANDS.contains(&name) {
         return Ok(name.into());

@@ -30,7 +30,7 @@ impl Ran {
     /// Returns what it printed.
     ///
     /// # Errors
-    /// If it failed: what it said.
+    /// Returns the command's error message if the command failed.
     pub fn result(&self) -> Result<&str, String> {
         if self.code == Some(0) {
             return Ok(&self.stdout);

@@ -9,7 +9,7 @@ use muster_proto::wire::DrainWindow;
 /// Reads the drains of the foreman with this state directory.
 ///
 /// # Errors
-/// The file cannot be read or understood.
+/// Fails if the file cannot be read or understood.
 pub fn read(state_dir: &Path) -> io::Result<Vec<DrainWindow>> {
     match fs::read(state_dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -20,7 +20,7 @@ pub fn read(state_dir: &Path) -> io::Result<Vec<DrainWindow>> {
 /// Changes the drains, and returns all of them. Commands that run at once take turns.
 ///
 /// # Errors
-/// The disk.
+/// Fails if a file operation returns an IO error.
 pub fn update(
     state_dir: &Path,
     change: impl FnOnce(&mut Vec<DrainWindow>),

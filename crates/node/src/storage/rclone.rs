@@ -62,7 +62,7 @@ impl fmt::Display for Remote {
 /// Returns the file of rclone's configuration.
 ///
 /// # Errors
-/// rclone cannot be run, or does not know one of the remotes.
+/// Fails if rclone cannot be run, or does not know one of the remotes.
 pub fn rclone_configuration<'a>(
     remotes: impl Iterator<Item = &'a Remote>,
 ) -> io::Result<Option<PathBuf>> {

@@ -26,7 +26,7 @@ pub trait Handler {
     /// Reads the output of a command of [`Handler::list`].
     ///
     /// # Errors
-    /// The list is incomplete.
+    /// Fails if the list is incomplete.
     fn listed(
         &self,
         definition: &Definition,

@@ -96,7 +96,7 @@ enum OutcomeKind {
 /// Reads the bytes that follow a payload of `schema` into its `results`.
 ///
 /// # Errors
-/// They are not what that schema has there.
+/// Fails if the bytes do not match the schema.
 pub fn read_measurements<'a>(
     schema: u16,
     rest: &[u8],

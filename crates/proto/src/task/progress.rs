@@ -115,7 +115,7 @@ impl MadeInput {
     /// for each archive that may hold some of it, and the last part has the separate files.
     ///
     /// # Errors
-    /// The producer has not returned it.
+    /// Fails if the producing task did not return the output.
     pub fn from_outputs(
         producer: TaskId,
         outputs: &[ReturnedFile],

@@ -37,7 +37,7 @@ pub const SPAN_MAX: Span = Span::secs(100 * 365 * 86_400);
 /// Parses a number of cores into thousandths.
 ///
 /// # Errors
-/// The text is no number from 0.001 to a million.
+/// Fails if the text is not a number from 0.001 to a million.
 pub fn parse_cores(text: &str) -> Result<u32, InvalidValue> {
     match split_number(text.trim()) {
         Some((cores, "")) if (0.001..=1e6).contains(&cores) => Ok((cores * 1e3).round() as u32),
@@ -48,7 +48,7 @@ pub fn parse_cores(text: &str) -> Result<u32, InvalidValue> {
 /// Parses a size in bytes: `512`, `100k`, `4G`, `2GiB`, `1.5TB`.
 ///
 /// # Errors
-/// The text is no size, or too large.
+/// Fails if the text is not a size, or the size is too large.
 pub fn parse_bytes(text: &str) -> Result<u64, InvalidValue> {
     parse_bytes_with(text, |number| number)
 }
@@ -57,7 +57,7 @@ pub fn parse_bytes(text: &str) -> Result<u64, InvalidValue> {
 /// Work Queue. From 1 048 576 on it is bytes: scripts write bytes, and no task needs a terabyte.
 ///
 /// # Errors
-/// The text is no size, or too large.
+/// Fails if the text is not a size, or the size is too large.
 pub fn parse_memory(text: &str) -> Result<u64, InvalidValue> {
     const MIB: f64 = (1 << 20) as f64;
     parse_bytes_with(
@@ -70,7 +70,7 @@ pub fn parse_memory(text: &str) -> Result<u64, InvalidValue> {
 /// seconds, `1:30:00` begins with hours, and `2-12` is days and hours.
 ///
 /// # Errors
-/// The text is no time, zero, or too long.
+/// Fails if the text is not a duration, or the duration is zero or too long.
 pub fn parse_span(text: &str) -> Result<Span, InvalidValue> {
     let micros = match (clock_seconds(text.trim()), parse_duration(text)) {
         (Some(seconds), _) => seconds as f64 * 1e6,

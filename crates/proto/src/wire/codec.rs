@@ -66,7 +66,7 @@ impl Header {
     /// Reads a header.
     ///
     /// # Errors
-    /// [`WireError::Long`] or [`WireError::Unknown`].
+    /// Returns [`WireError::Long`] or [`WireError::Unknown`].
     pub fn read(bytes: [u8; HEADER_BYTES]) -> Result<Header, WireError> {
         let [a, b, c, d, k0, k1, s0, s1] = bytes;
         let length = u32::from_le_bytes([a, b, c, d]);
@@ -151,7 +151,7 @@ impl Frame {
     /// Decodes the payload that followed `header`, from a peer of the newest version.
     ///
     /// # Errors
-    /// [`WireError::Malformed`], [`WireError::UnknownField`] or [`WireError::Beyond`].
+    /// Returns [`WireError::Malformed`], [`WireError::UnknownField`] or [`WireError::Beyond`].
     pub fn decode(header: Header, payload: &[u8]) -> Result<Frame, WireError> {
         Frame::decode_from(VERSIONS.1, header, payload)
     }
@@ -159,7 +159,7 @@ impl Frame {
     /// Decodes the payload that followed `header`, from a peer that speaks `version`.
     ///
     /// # Errors
-    /// As [`Frame::decode`].
+    /// Returns the same errors as [`Frame::decode`].
     pub fn decode_from(version: u16, header: Header, payload: &[u8]) -> Result<Frame, WireError> {
         let kind = header.kind as u16;
         let decoded = if payload.len() != header.bytes as usize {

@@ -69,7 +69,7 @@ impl FileVersion {
     /// that were open together would lose one result in silence.
     ///
     /// # Errors
-    /// The earlier version stays, and has other contents.
+    /// Fails if the existing version must be kept and has different contents.
     pub fn replaces(&self, earlier: &FileVersion) -> Result<bool, WriteFailure> {
         let is_later = if self.master != earlier.master {
             true

@@ -51,7 +51,7 @@ impl QueueSize {
     /// Checks that a queue of this size has room and numbers for `added`.
     ///
     /// # Errors
-    /// The limit that would be exceeded.
+    /// Returns the limit that would be exceeded.
     pub fn check_room(
         self,
         added: QueueSize,

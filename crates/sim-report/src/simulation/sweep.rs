@@ -43,7 +43,7 @@ impl Sweep {
     /// Pairs `settings` with their reports, one for each seed; at least one.
     ///
     /// # Errors
-    /// A report cannot be written as JSON.
+    /// Fails if a report cannot be written as JSON.
     pub fn new(
         settings: Vec<Vec<Override>>,
         reports: Vec<Vec<RunReport>>,

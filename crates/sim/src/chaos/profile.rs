@@ -162,7 +162,7 @@ impl Profile {
     /// Returns the profile of this name.
     ///
     /// # Errors
-    /// There is none; the error lists the known names.
+    /// Fails if the name is unknown. The error lists the known names.
     pub fn named(name: &str) -> Result<Profile, UnknownProfile> {
         let mut all = Self::all().into_iter();
         all.find(|profile| profile.name == name)

@@ -120,7 +120,7 @@ impl LoggedRun {
     /// Returns the scenario.
     ///
     /// # Errors
-    /// No task has run to its end.
+    /// Fails if no task has run to its end.
     pub fn scenario(&self, choice: WorkerChoice) -> Result<RunScenario, NotReplayable> {
         if !self.has_runs() {
             return Err(NotReplayable::Unmeasured);

@@ -36,7 +36,7 @@ impl JournaledRun {
     /// Checks that there is something to simulate.
     ///
     /// # Errors
-    /// No task was submitted, or none has run.
+    /// Fails if no task was submitted, or none has run.
     pub fn check_replayable(&self) -> Result<(), NotReplayable> {
         if self.submits.is_empty() {
             return Err(NotReplayable::Empty);

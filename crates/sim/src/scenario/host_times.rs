@@ -16,7 +16,7 @@ impl HostTimes {
     /// Reads a table with the columns `host`, `from` and `to`. Times are seconds since the start, unless they have a unit.
     ///
     /// # Errors
-    /// A column is missing, or a row is invalid.
+    /// Fails if a column is missing, or a row is invalid.
     pub fn read(text: &str) -> Result<HostTimes, InvalidJobs> {
         let mut reader = csv_reader(text);
         let mut rows = (1..).zip(reader.records().flatten());

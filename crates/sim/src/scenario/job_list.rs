@@ -117,7 +117,7 @@ pub struct FoundJob {
 /// Reads a list of jobs in any of the formats. `usual` has what the list does not say.
 ///
 /// # Errors
-/// There are no jobs, or invalid ones.
+/// Fails if there are no jobs, or invalid ones.
 pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
     let mut found = if wfformat::is_json(text) {
         wfformat::read(text, usual)?

@@ -48,7 +48,7 @@ impl MeasuredTimes {
     /// heading. Skips empty rows and those that begin with `#`.
     ///
     /// # Errors
-    /// There are no numbers, or invalid ones.
+    /// Fails if there are no numbers, or invalid ones.
     pub fn read(text: &str, column: Option<&str>) -> Result<Self, InvalidTimes> {
         let mut reader = csv_reader(text);
         // Text in memory is always readable, and rows may have any number of fields.

@@ -100,7 +100,7 @@ impl<'d> OverrideSet<'d> {
 /// changing fastest. Commas within quotes, brackets and braces do not separate values.
 ///
 /// # Errors
-/// A spec has no key or no value, or there are more than [`RUNS_MAX`] runs.
+/// Fails if a spec has no key or no value, or there are more than [`RUNS_MAX`] runs.
 pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
     let mut runs: Vec<Vec<(String, String)>> = vec![Vec::new()];
     for spec in specs {

@@ -65,7 +65,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     /// Returns the value that `get` finds under `key`.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if the key is missing.
     pub fn require<T>(
         &mut self,
         key: &'static str,

@@ -189,7 +189,7 @@ impl LimitCase {
 /// Returns the tasks of each layer for a new master. `store` takes the contents of each input.
 ///
 /// # Errors
-/// Those of `store`.
+/// Returns any error from `store`.
 pub fn real_tasks<E>(
     layers: &[Vec<FoundJob>],
     mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,

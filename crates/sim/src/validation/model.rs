@@ -67,7 +67,7 @@ impl Model {
     /// Simulates the same tasks that are run for real.
     ///
     /// # Errors
-    /// The scenario is invalid, which would be a fault of this module.
+    /// Fails if the scenario is invalid, which would be a bug in this module.
     pub fn run(&self, tasks: &WorkloadTasks, seed: u64) -> Result<RunReport, InvalidScenario> {
         let mut read = |_: &str| Ok(self.lengths.clone());
         let scenario = Scenario::load(&self.toml, &[], &mut read)?;

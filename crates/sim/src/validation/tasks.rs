@@ -24,7 +24,7 @@ impl WorkloadTasks {
     /// Makes the tasks of `workload`; `store` takes the contents of each input file as they are generated.
     ///
     /// # Errors
-    /// Those of `store`.
+    /// Returns any error from `store`.
     pub fn new<E>(
         workload: &Workload,
         mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,

@@ -98,7 +98,7 @@ impl WorkShape {
     /// the contents of each input.
     ///
     /// # Errors
-    /// Those of `store`.
+    /// Returns any error from `store`.
     pub fn work<E>(
         self,
         host: &HostParameters,
@@ -230,7 +230,7 @@ impl Step {
 /// Returns the seconds that the simulator needs for `work` at a site behind `link`.
 ///
 /// # Errors
-/// The link is beyond the bounds of a scenario.
+/// Fails if the link is beyond the bounds of a scenario.
 pub fn predict_seconds(
     work: &[RecordedWork],
     host: &HostParameters,

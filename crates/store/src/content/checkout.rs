@@ -126,8 +126,9 @@ impl ContentStore {
     /// Programs are linked to an executable variant of the object, which is created and verified once per store.
     ///
     /// # Errors
-    /// [`ContentError::Absent`]; [`ContentError::WrongDigest`] if the object is corrupt: nothing is at `target` then,
-    /// and [`verify`](Self::verify) removes the object; [`ContentError::Disk`] if `target` exists.
+    /// Returns [`ContentError::Absent`]; [`ContentError::WrongDigest`] if the object is corrupt:
+    /// nothing is at `target` then, and [`verify`](Self::verify) removes the object;
+    /// [`ContentError::Disk`] if `target` exists.
     pub fn checkout(
         &self,
         digest: Digest,
@@ -165,7 +166,8 @@ impl ContentStore {
     /// again when its stamp or seal has changed.
     ///
     /// # Errors
-    /// [`ContentError::Absent`]; [`ContentError::WrongDigest`] if it is corrupt.
+    /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
+    /// if it is corrupt.
     pub fn ensure_verified(&self, digest: Digest, usage: FileUse) -> Result<(), ContentError> {
         let mut source = self.open_source_for(digest, usage)?;
         let remembered = self.verified().get(&(digest, usage)).copied();

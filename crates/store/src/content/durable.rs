@@ -34,7 +34,7 @@ impl ContentStore {
     /// Makes these contents and their names durable. Those that the store lacks are skipped.
     ///
     /// # Errors
-    /// The disk. The call may be repeated.
+    /// Fails if the files cannot be written or synced. The call may be repeated.
     pub fn make_durable(&self, digests: &BTreeSet<Digest>) -> Result<(), ContentError> {
         if self.durability == Durability::Unsynced || digests.is_empty() {
             return Ok(());

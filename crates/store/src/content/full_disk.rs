@@ -99,7 +99,7 @@ impl ContentStore {
     /// Returns the free space of the disk, without a probe.
     ///
     /// # Errors
-    /// The file system does not answer.
+    /// Fails if the file system cannot be queried.
     pub fn space(&self) -> io::Result<DiskSpace> {
         measure_space(&self.full_disk.dir)
     }
@@ -133,7 +133,7 @@ impl ContentStore {
     /// Returns whether the disk was full at or after a time in milliseconds since 1970.
     ///
     /// # Errors
-    /// The attributes of a file cannot be read.
+    /// Fails if the attributes of a file cannot be read.
     pub fn was_full_since(&self, wall_ms: u64) -> io::Result<bool> {
         Ok(is_since(
             self.full_disk.file.metadata()?.modified()?,
@@ -144,7 +144,7 @@ impl ContentStore {
     /// Measures the disk, with the writes that have failed since a time in milliseconds since 1970.
     ///
     /// # Errors
-    /// The file system does not answer.
+    /// Fails if the file system cannot be queried.
     pub fn measure_space(&self, since_ms: u64) -> io::Result<DiskSpace> {
         let space = measure_space(&self.full_disk.dir)?;
         if space.is_short() {

@@ -29,7 +29,7 @@ pub(super) fn is_worthwhile(bytes: u64) -> bool {
 /// Hashes the first `bytes` of a file, and passes each piece to `each`, in any order and from several threads.
 ///
 /// # Errors
-/// An error of `each`; the disk, including `UnexpectedEof`.
+/// Returns any error from `each`, or an IO error such as `UnexpectedEof`.
 pub(super) fn hash(file: &File, bytes: u64, each: Each<'_>) -> Result<TreeHash, ContentError> {
     let groups = for_each_range(bytes, &|range| read(file, range, each))?;
     Ok(TreeHash::from_groups(&groups.concat()))
@@ -39,7 +39,7 @@ pub(super) fn hash(file: &File, bytes: u64, each: Each<'_>) -> Result<TreeHash, 
 /// system has that. Holes stay.
 ///
 /// # Errors
-/// The disk, including `UnexpectedEof`.
+/// Returns any IO error, including `UnexpectedEof`.
 pub(crate) fn copy(from: &File, to: &File, bytes: u64) -> Result<(), ContentError> {
     if ioctl_ficlone(to, from).is_ok() {
         return Ok(());

@@ -216,8 +216,8 @@ impl ContentStore {
     /// Starts to receive contents in parts, or continues an earlier transfer.
     ///
     /// # Errors
-    /// [`ContentError::Full`] if the disk has no space for the missing parts; [`ContentError::Busy`] while another
-    /// process receives them; the disk.
+    /// Returns [`ContentError::Full`] if the disk has no space for the missing parts;
+    /// [`ContentError::Busy`] while another process receives them. Also fails on an IO error.
     pub fn open_partial(&self, tree: HashTree) -> Result<Partial, ContentError> {
         self.restore_reserve()?;
         let dir = open_or_create(&self.partial_dir())?;
@@ -281,7 +281,7 @@ impl ContentStore {
     /// Syncs complete contents before they are published, so that the journal does not wait for them.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the data cannot be synced to disk.
     pub fn sync_partial(&self, partial: &Partial) -> Result<(), ContentError> {
         Ok(flush(&partial.contents, self.durability)?)
     }
@@ -289,7 +289,7 @@ impl ContentStore {
     /// Publishes contents that are complete.
     ///
     /// # Errors
-    /// [`ContentError::NotProved`] if a part is missing; the disk.
+    /// Returns [`ContentError::NotProved`] if a part is missing. Also fails on an IO error.
     pub fn publish(&self, partial: &Partial) -> Result<(), ContentError> {
         if !partial.missing().is_empty() {
             return Err(partial.not_proved());
@@ -327,7 +327,7 @@ impl ContentStore {
     /// Removes partial contents that are no longer needed.
     ///
     /// # Errors
-    /// The directory cannot be changed.
+    /// Fails if the directory cannot be changed.
     pub fn remove_partial(&self, digest: Digest) -> Result<(), ContentError> {
         let dir = DirFd::open(&self.partial_dir())?;
         for name in partial_names(digest) {

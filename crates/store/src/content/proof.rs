@@ -125,7 +125,7 @@ impl PartsReader {
     /// yet.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the file cannot be read.
     pub fn read(&mut self, least: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(least + GROUP_BYTES as usize);
         let mut batch = ReadBatch::default();
@@ -164,7 +164,7 @@ impl PartsReader {
     /// parent in pre-order. Returns `None` if some have not arrived yet.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the file cannot be read.
     pub fn pairs(mut self) -> io::Result<Option<Vec<u8>>> {
         let mut pairs = Vec::new();
         for item in self.next.into_iter().chain(self.items) {
@@ -281,7 +281,8 @@ impl ContentStore {
     /// When parts of an object are first requested, all of it is read once, and its pairs are stored.
     ///
     /// # Errors
-    /// [`ContentError::Absent`]; [`ContentError::WrongDigest`] if it is corrupt, which also removes and counts it.
+    /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
+    /// if it is corrupt. A corrupt object is removed and counted.
     pub fn open_parts(
         &self,
         digest: Digest,

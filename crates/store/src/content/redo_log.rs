@@ -50,7 +50,7 @@ impl<'a> RedoLog<'a> {
     /// Does what [`ContentStore::make_durable`] does, and is faster for many small files.
     ///
     /// # Errors
-    /// The disk. The call may be repeated.
+    /// Fails if the files cannot be written or synced. The call may be repeated.
     pub fn make_durable(&mut self, digests: &BTreeSet<Digest>) -> Result<(), ContentError> {
         let store = self.store;
         if store.durability == Durability::Unsynced || digests.is_empty() {
@@ -163,7 +163,7 @@ impl ContentStore {
     /// that the process had deleted come back, and are deleted again as files that no record names.
     ///
     /// # Errors
-    /// The disk. The rest of the log stays.
+    /// Fails if a file cannot be read or written. The rest of the log is kept.
     pub fn replay_redo_log(&self) -> Result<(), ContentError> {
         for entry in fs::read_dir(&self.root)? {
             let entry = entry?;

@@ -34,7 +34,7 @@ impl ContentStore {
     /// error.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the file's attributes cannot be changed.
     pub fn unseal(&self, stored: &StoredFile) -> io::Result<()> {
         let second = stored.mtime_ns.div_euclid(SECOND_NS) as i64;
         for usage in [FileUse::Data, FileUse::Program] {
@@ -55,7 +55,7 @@ impl ContentStore {
     /// Reads a file of a store and seals it if its contents have this digest. Returns its stamp.
     ///
     /// # Errors
-    /// [`ContentError::WrongDigest`]; the disk.
+    /// Returns [`ContentError::WrongDigest`] if the file is corrupt. Also fails on an IO error.
     pub(super) fn verify_and_seal(
         &self,
         source: &mut SourceFile,

@@ -47,8 +47,9 @@ impl ContentStore {
     /// file can be linked. During a copy, `on_progress` is called from time to time.
     ///
     /// # Errors
-    /// [`ContentError::Absent`] if that store has no readable file of this length; [`ContentError::WrongDigest`] or
-    /// [`ContentError::Changed`] if it is corrupt there; errors of the own store.
+    /// Returns [`ContentError::Absent`] if that store has no readable file of this length;
+    /// [`ContentError::WrongDigest`] or [`ContentError::Changed`] if it is corrupt there; errors of
+    /// the own store.
     pub fn copy_from(
         &self,
         other: &Path,
@@ -75,7 +76,8 @@ impl ContentStore {
     /// Takes a file by a hard link, and makes it read-only. The caller guarantees that nothing writes to it.
     ///
     /// # Errors
-    /// [`ContentError::WrongDigest`] if it has other contents; it cannot be linked.
+    /// Returns [`ContentError::WrongDigest`] if the file has different contents. Also fails if the
+    /// file cannot be linked.
     pub fn link_in(&self, path: &Path, digest: Digest) -> Result<(), ContentError> {
         let mut source = SourceFile::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK)?;
         source

@@ -33,7 +33,8 @@ impl ContentStore {
     /// if it has those of another file or can have none.
     ///
     /// # Errors
-    /// [`ContentError::Absent`]; [`ContentError::WrongDigest`] if it is corrupt.
+    /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
+    /// if it is corrupt.
     pub fn give_attributes(
         &self,
         digest: Digest,

@@ -48,8 +48,8 @@ impl VerifiedWriter {
     /// bytes of contents that were written, and whether the stream is complete.
     ///
     /// # Errors
-    /// [`ContentError::NotProved`] at the first item that does not belong to the contents, which ends the stream; the
-    /// disk. Earlier parts stay.
+    /// Returns [`ContentError::NotProved`] at the first item that does not belong to the contents,
+    /// which ends the stream. Also fails on an IO error. Earlier parts stay.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(u64, WriteProgress), ContentError> {
         let partial = Arc::clone(&self.partial);
         let mut batch = WriteBatch::new(&partial);

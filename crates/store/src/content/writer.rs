@@ -52,7 +52,8 @@ impl<'a> Writer<'a> {
     /// Adds bytes.
     ///
     /// # Errors
-    /// [`ContentError::TooLong`] before anything beyond the limit is written. The contents cannot be finished then.
+    /// Returns [`ContentError::TooLong`] before anything beyond the limit is written. The contents
+    /// cannot be finished then.
     pub fn write_all(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         if bytes.len() as u64 > self.bytes_max - self.bytes {
             return Err(ContentError::TooLong {
@@ -68,7 +69,8 @@ impl<'a> Writer<'a> {
     /// Copies the first `bytes` of a large file as all of the contents. Calls `on_progress` from time to time.
     ///
     /// # Errors
-    /// As [`write_all`](Self::write_all); the disk, including `UnexpectedEof`.
+    /// Returns the errors of [`write_all`](Self::write_all), or an IO error such as
+    /// `UnexpectedEof`.
     pub(super) fn copy_in_parallel(
         &mut self,
         file: &File,
@@ -93,7 +95,7 @@ impl<'a> Writer<'a> {
     /// Publishes the contents under their digest, and returns it with their length.
     ///
     /// # Errors
-    /// [`ContentError::WrongDigest`] if they are not `expected`.
+    /// Returns [`ContentError::WrongDigest`] if the digest differs from `expected`.
     pub fn finish(self, expected: Option<Digest>) -> Result<(Digest, u64), ContentError> {
         self.finish_for(expected, FileUse::Data)
     }

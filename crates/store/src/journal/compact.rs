@@ -41,7 +41,8 @@ impl Journal {
     /// No compaction may be running.
     ///
     /// # Errors
-    /// As [`Journal::rewrite`]; there are more records than numbers up to `last`.
+    /// Returns the errors of [`Journal::rewrite`]. Also fails if there are more records than
+    /// numbers up to `last`.
     pub fn replace(&mut self, records: Vec<Vec<u8>>, last: Lsn) -> Result<(), JournalError> {
         let before = last.0.checked_sub(records.len() as u64);
         let before =
@@ -60,7 +61,7 @@ impl Journal {
     /// Begins a compaction of all records that are durable now.
     ///
     /// # Errors
-    /// The system provides no random number.
+    /// Fails if the system provides no random number.
     pub fn begin_compaction(&mut self) -> Result<Compaction, JournalError> {
         self.commit()?;
         self.appended = Some(Vec::new());
@@ -75,7 +76,7 @@ impl Journal {
     /// Ends a compaction: its records take the place of those that it has read. Those appended since keep their numbers.
     ///
     /// # Errors
-    /// As [`Journal::rewrite`]; the compaction has failed.
+    /// Returns the errors of [`Journal::rewrite`], or the error of the compaction.
     pub fn finish_compaction(
         &mut self,
         compacted: Result<CompactedRecords, JournalError>,
@@ -162,7 +163,7 @@ impl Compaction {
     /// Calls `each` with every record that it replaces, in order.
     ///
     /// # Errors
-    /// The journal cannot be read.
+    /// Fails if the journal cannot be read.
     pub fn read(&self, mut each: impl FnMut(&[u8])) -> Result<(), JournalError> {
         let mut replay = Replay::open(&self.dir)?;
         while replay.wanted <= self.last && replay.next()?.is_some() {
@@ -175,7 +176,7 @@ impl Compaction {
     /// records keep theirs.
     ///
     /// # Errors
-    /// The disk; there are more records than there have been.
+    /// Fails if there are more records than the journal has ever had. Also fails on an IO error.
     pub fn write(self, records: Vec<Vec<u8>>) -> Result<CompactedRecords, JournalError> {
         let count = records.len() as u64;
         if count > self.last.0 {

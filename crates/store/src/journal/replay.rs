@@ -41,7 +41,7 @@ pub struct Report {
 /// ([`JournalError::Missing`]): try again.
 ///
 /// # Errors
-/// The errors of [`Journal::open`](super::Journal::open), except that of the lock.
+/// Returns the errors of [`Journal::open`](super::Journal::open), except for the lock error.
 pub fn verify(dir: &Path) -> Result<Report, JournalError> {
     let mut replay = Replay::open(dir)?;
     while replay.next()?.is_some() {}
@@ -51,7 +51,7 @@ pub fn verify(dir: &Path) -> Result<Report, JournalError> {
 /// Reads the records of a journal one by one, without the lock and without changing anything; see [`verify`].
 ///
 /// # Errors
-/// When the manifest or the first segment cannot be used.
+/// Fails if the manifest or the first segment cannot be used.
 pub fn read(dir: &Path) -> Result<Records, JournalError> {
     Ok(Records {
         replay: Some(Replay::open(dir)?),

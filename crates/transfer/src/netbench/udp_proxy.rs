@@ -84,7 +84,7 @@ impl UdpProxy {
     /// Starts a proxy for `target`, with perfect conditions. The same seed drops the same datagrams.
     ///
     /// # Errors
-    /// No socket or no thread is available.
+    /// Fails if no socket or no thread is available.
     pub fn start(target: SocketAddr, seed: u64) -> io::Result<UdpProxy> {
         UdpProxy::start_with(target, seed, NetworkConditions::GOOD)
     }
@@ -92,7 +92,7 @@ impl UdpProxy {
     /// Starts a proxy with these conditions.
     ///
     /// # Errors
-    /// No socket or no thread is available.
+    /// Fails if no socket or no thread is available.
     pub fn start_with(
         target: SocketAddr,
         seed: u64,

@@ -22,7 +22,7 @@ use crate::tasks::Tasks;
 /// authority or has credentials. A process that is slow to answer does not hold up the next.
 ///
 /// # Errors
-/// No process answers.
+/// Fails if no process answers.
 pub(crate) async fn ask_any(
     addresses: &[SocketAddr],
     credentials: &Credentials,

@@ -72,7 +72,8 @@ pub enum DialError {
 /// answer.
 ///
 /// # Errors
-/// The step that failed; see [`DialError`]. Without an answer it takes 11 seconds.
+/// Returns a [`DialError`] that names the failed step. If the peer does not answer, the call fails
+/// after 11 seconds.
 ///
 /// # Panics
 /// Outside a tokio runtime.
@@ -95,7 +96,7 @@ pub fn dial<'a>(
 /// and a transfer thread drives it at each end.
 ///
 /// # Errors
-/// As [`dial`].
+/// Returns the same errors as [`dial`].
 pub fn dial_parallel(
     address: SocketAddr,
     credentials: &Credentials,

@@ -142,7 +142,7 @@ impl Link {
     /// Opens a stream, and waits while the peer allows no more. The peer sees it when something is written.
     ///
     /// # Errors
-    /// The connection has ended.
+    /// Fails if the connection has ended.
     pub async fn open(&self) -> Result<(SendStream, RecvStream), CloseReason> {
         Ok(self.connection.open_bi().await?)
     }
@@ -150,7 +150,7 @@ impl Link {
     /// Waits for a stream that the peer opens.
     ///
     /// # Errors
-    /// The connection has ended.
+    /// Fails if the connection has ended.
     pub async fn accept(&self) -> Result<(SendStream, RecvStream), CloseReason> {
         Ok(self.connection.accept_bi().await?)
     }

@@ -44,7 +44,7 @@ pub struct Listener {
 /// Listens at `address` with `credentials`, for peers of the roles `allowed`.
 ///
 /// # Errors
-/// The address or the credentials cannot be used.
+/// Fails if the address or the credentials cannot be used.
 ///
 /// # Panics
 /// Outside a tokio runtime.
@@ -127,7 +127,7 @@ impl Listener {
     /// Accepts peers by TCP at another address as well, such as port 443, which most proxies let through.
     ///
     /// # Errors
-    /// The address cannot be used.
+    /// Fails if the address cannot be used.
     pub fn listen_by_tcp(&mut self, address: SocketAddr) -> Result<(), EndpointError> {
         let Some(context) = self.context.upgrade() else {
             return Ok(());

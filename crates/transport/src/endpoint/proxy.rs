@@ -166,7 +166,7 @@ impl Proxy {
     /// Connects to `far`.
     ///
     /// # Errors
-    /// The proxy cannot be reached, or refuses.
+    /// Fails if the proxy cannot be reached, or refuses.
     pub async fn connect(&self, far: SocketAddr) -> Result<TcpStream, ProxyError> {
         let Some(name) = host_name_of(far) else {
             return self.connect_to(&far.to_string()).await;

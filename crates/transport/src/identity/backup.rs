@@ -39,7 +39,7 @@ impl Authority {
     /// Writes a backup that only this user can read. It replaces an earlier backup, and no other file.
     ///
     /// # Errors
-    /// Another file has the name; the disk.
+    /// Fails if another file has the name. Also fails on an IO error.
     pub fn write_backup(&self, path: &Path) -> Result<BackupSummary, IdentityError> {
         if fs::read(path)
             .is_ok_and(|text| !text.is_empty() && serde_json::from_slice::<Backup>(&text).is_err())
@@ -83,7 +83,8 @@ impl Authority {
 /// newer. If it has other keys, `set_aside` is called first.
 ///
 /// # Errors
-/// The text is no backup, is damaged, or was made before a rotation that `dir` knows; the disk.
+/// Fails if the text is not a backup, is damaged, or predates a key rotation that `dir` knows. Also
+/// fails on an IO error.
 pub fn restore_backup<E: From<IdentityError>>(
     text: &str,
     dir: &Path,

@@ -61,7 +61,8 @@ impl Credentials {
     /// Loads what [`Credentials::save`] wrote into `dir`; `None` if there is nothing yet.
     ///
     /// # Errors
-    /// The file or the directory is accessible to others, belongs to another user or is damaged; the disk.
+    /// Fails if the file or the directory is accessible to others, belongs to another user or is
+    /// damaged. Also fails on an IO error.
     pub fn load(dir: &Path) -> Result<Option<Credentials>, IdentityError> {
         key_files::private_dir(dir)?;
         let path = file_in(dir);
@@ -79,7 +80,8 @@ impl Credentials {
     /// there, too.
     ///
     /// # Errors
-    /// The directory is accessible to others or belongs to another user; the disk.
+    /// Fails if the directory is accessible to others or belongs to another user. Also fails on an
+    /// IO error.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
         key_files::private_dir(dir)?;
         key_files::write_atomically(&file_in(dir), &self.to_pem(), WriteMode::Replace)?;
@@ -92,7 +94,8 @@ impl Credentials {
     /// Parses a text of certificate, private key and authority's certificate, in that order.
     ///
     /// # Errors
-    /// The missing or wrong part. Peers check whether the authority signed the certificate.
+    /// Returns the part that is missing or invalid. Peers check whether the authority signed the
+    /// certificate.
     pub fn from_pem(text: &str) -> Result<Credentials, PemError> {
         let certificate = Certificate::parse(text)?;
         let federation = federation_of(&certificate.authority)?;

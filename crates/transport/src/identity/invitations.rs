@@ -209,7 +209,7 @@ impl Authority {
     /// catalog and at the `others`.
     ///
     /// # Errors
-    /// A name is not valid; the disk.
+    /// Fails if a name is not valid. Also fails on an IO error.
     pub fn invite(
         &self,
         invitation: &Invitation,
@@ -314,7 +314,7 @@ impl Authority {
     /// Voids the uses that a token has left.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the authority's directory cannot be updated.
     pub fn withdraw(&self, token: &Token) -> Result<(), IdentityError> {
         let (_, certificate) = one_time_key(&token.secret)?;
         let id = key_digest(&certificate)
@@ -350,7 +350,7 @@ impl Authority {
     /// The invitations that can still be used, and how often.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the authority's directory cannot be read.
     pub fn invitations(&self) -> Result<Vec<(Invitation, u32)>, IdentityError> {
         let dir = self.invitations_dir()?;
         remove_expired(&dir);

@@ -47,7 +47,7 @@ impl Authority {
     /// The hosts and people that have joined by invitations, by their names.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the authority's directory cannot be read.
     pub fn members(&self) -> Result<Vec<JoinedMember>, IdentityError> {
         let dir = self.dir()?.join("members");
         let mut members = Vec::new();

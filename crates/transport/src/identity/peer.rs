@@ -49,7 +49,7 @@ pub enum CertificateError {
 /// This checks the certificate's contents. The TLS handshake has verified its signature.
 ///
 /// # Errors
-/// The rule that the certificate breaks.
+/// Returns the rule that the certificate violates.
 pub fn peer_of(
     certificate: &CertificateDer<'_>,
     federation: &str,

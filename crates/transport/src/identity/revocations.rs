@@ -21,7 +21,7 @@ impl Authority {
     /// Revokes keys of members. Peers that hear of it end their links and refuse new ones.
     ///
     /// # Errors
-    /// There are too many revocations; the disk.
+    /// Fails if there are too many revocations. Also fails on an IO error.
     pub fn revoke(&self, members: &[JoinedMember], reason: &str) -> Result<Trust, IdentityError> {
         let _lock = self.begin_change()?;
         let mut list = self.trusted.list();
@@ -55,7 +55,7 @@ impl Authority {
     /// deleted.
     ///
     /// # Errors
-    /// The system provides no random numbers; the disk.
+    /// Fails if the system provides no random numbers. Also fails on an IO error.
     pub fn rotate(&self) -> Result<Trust, IdentityError> {
         let _lock = self.begin_change()?;
         let dir = self.dir()?;
@@ -100,7 +100,7 @@ impl Authority {
     /// Trusts the newest authority only. Whoever has no certificate of it needs an invitation.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the authority's directory cannot be updated.
     pub fn finish_rotation(&self) -> Result<Trust, IdentityError> {
         let _lock = self.begin_change()?;
         let mut list = self.trusted.list();

@@ -26,7 +26,7 @@ const TOKENS: &str = "tokens";
 /// Keeps the identity of a worker in the directory of its pool, and returns the token for it.
 ///
 /// # Errors
-/// The disk.
+/// Fails if the token's file cannot be written.
 pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, IdentityError> {
     let dir = pool.join(TOKENS);
     fs::create_dir_all(&dir).map_err(|source| IdentityError::Disk {

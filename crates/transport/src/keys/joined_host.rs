@@ -59,7 +59,8 @@ impl JoinedHost {
     /// roles, it is the one that allows commands the most.
     ///
     /// # Errors
-    /// The directory or a key is accessible to others, belongs to another user or is damaged; the disk.
+    /// Fails if the directory or a key is accessible to others, belongs to another user or is
+    /// damaged. Also fails on an IO error.
     pub fn open(dir: &Path) -> Result<Option<JoinedHost>, IdentityError> {
         Ok(roles::open_all(dir)?.into_iter().next())
     }
@@ -389,7 +390,7 @@ impl KnownReplicas {
     /// Makes these the replicas of the account with the keys in `dir`.
     ///
     /// # Errors
-    /// The disk.
+    /// Fails if the file cannot be written.
     pub fn write(dir: &Path, replicas: &[String]) -> Result<(), IdentityError> {
         write_lines(&dir.join(CATALOG), replicas)
     }
@@ -421,7 +422,7 @@ fn account_dir(credentials: &Credentials) -> Option<PathBuf> {
 /// stay. `prepare` is called before anything is written, when the authority has agreed. Blocks.
 ///
 /// # Errors
-/// Nobody answers, or the authority refuses; the disk.
+/// Fails if no process answers, or the authority refuses the request. Also fails on an IO error.
 pub fn join_host<E: From<IdentityError>>(
     dir: &Path,
     token: &Token,

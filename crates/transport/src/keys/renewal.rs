@@ -44,7 +44,7 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
 /// Makes the credentials of a process that starts usable, if they are not. Blocks.
 ///
 /// # Errors
-/// Nobody answers, or the authority refuses.
+/// Fails if no process answers, or the authority refuses the request.
 pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
     credentials.certificate();
     if credentials.need() < Need::NewKey || credentials.has_authority() {

@@ -42,7 +42,7 @@ impl Graph {
     /// Orders the rules of a workflow.
     ///
     /// # Errors
-    /// They have no order.
+    /// Fails if two rules make the same file, or the rules form a cycle.
     pub fn of(makeflow: &Makeflow) -> Result<Graph, GraphError> {
         let mut makers: Vec<Option<u32>> = vec![None; makeflow.files.len()];
         for (number, rule) in (0..).zip(&makeflow.rules) {

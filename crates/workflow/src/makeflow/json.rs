@@ -28,7 +28,7 @@ fn invalid(place: &str, message: impl Into<String>) -> InvalidWorkflow {
 /// Reads a workflow out of JSON.
 ///
 /// # Errors
-/// It is none.
+/// Fails if the value is not a valid workflow.
 pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     let known = [
         "rules",

@@ -27,13 +27,13 @@ pub trait External {
     /// Returns the contents of a file.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the stored data cannot be read.
     fn read(&self, file: &str) -> Result<String, String>;
 
     /// Returns the names in a directory.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Fails if the stored data cannot be read.
     fn list(&self, directory: &str) -> Result<Vec<String>, String>;
 }
 
@@ -43,7 +43,7 @@ pub type Variables = BTreeMap<String, Json>;
 /// Evaluates a workflow in JX, with the variables of its `define`. Those in `given` take their place.
 ///
 /// # Errors
-/// The text cannot be read or evaluated, or exceeds one of the [limits](super::limits).
+/// Fails if the text cannot be read or evaluated, or exceeds one of the [limits](super::limits).
 pub fn evaluate(
     text: &str,
     given: &Variables,

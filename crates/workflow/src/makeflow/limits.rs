@@ -19,7 +19,7 @@ impl Limit {
     /// Checks an amount.
     ///
     /// # Errors
-    /// It is above the limit, which the message names.
+    /// Fails if the value exceeds the limit. The message names the limit.
     pub fn check(self, amount: impl TryInto<u64>) -> Result<(), Problem> {
         if amount.try_into().is_ok_and(|amount| amount <= self.max) {
             return Ok(());

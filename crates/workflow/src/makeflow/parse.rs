@@ -14,7 +14,7 @@ use crate::makeflow::error::Problem;
 /// Reads a workflow. `process` returns variables of the process, which count if the workflow has none of that name.
 ///
 /// # Errors
-/// The text is no workflow.
+/// Fails if the text is not a valid workflow.
 pub fn parse(
     text: &str,
     process: &dyn Fn(&str) -> Option<String>,

@@ -110,7 +110,7 @@ impl Schedule {
     /// Limits the bytes that files may take at a time. Files are removed when they are not needed any more.
     ///
     /// # Errors
-    /// Even one rule after the other needs more.
+    /// Fails if the workflow needs more storage even when its rules run one at a time.
     pub fn limit_storage(
         &mut self,
         makeflow: &Makeflow,

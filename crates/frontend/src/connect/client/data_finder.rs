@@ -30,7 +30,7 @@ impl DataFinder {
     /// Returns the contents of a file in a directory that the foreman of a site offers. Blocks until the site has read it.
     ///
     /// # Errors
-    /// The site does not have it, or the master cannot be reached.
+    /// Fails if the site does not have the file, or the master cannot be reached.
     pub fn find(&self, site: &str, path: &str) -> io::Result<FileRef> {
         self.ask(site, path)?.map_err(io::Error::other)
     }
@@ -111,7 +111,7 @@ impl super::Client {
     /// Asks a site about a place in its storage, and returns its answer.
     ///
     /// # Errors
-    /// The connection to the master is lost.
+    /// Fails if the connection to the master is lost.
     pub async fn check_storage(
         &self,
         place: &DataPlace,

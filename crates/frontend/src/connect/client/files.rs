@@ -322,7 +322,7 @@ impl From<ClientError> for TransferFailure {
 /// Returns the remaining tries after a failure, and after a pause that doubles with each.
 ///
 /// # Errors
-/// The failure is permanent, or it was the last try.
+/// Returns the failure if it is permanent or no retry is left.
 async fn count_failure(failure: TransferFailure, tries: u32) -> Result<u32, ClientError> {
     match failure {
         TransferFailure::Connection(stop) if tries > 1 => {

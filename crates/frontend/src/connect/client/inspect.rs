@@ -19,7 +19,7 @@ impl Client {
     /// Returns what the master knows without asking its sites. It is cheap at any size.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn overview(&self) -> Result<Option<Overview>, ClientError> {
         let Answer::Overview(overview) = self.inspect(Question::Overview).await? else {
             return Ok(None);
@@ -30,7 +30,7 @@ impl Client {
     /// Returns the workers at any depth, with this project's tasks, as one page.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn workers(&self) -> Result<Option<WorkerPage>, ClientError> {
         let mut all = WorkerPage::default();
         loop {
@@ -61,7 +61,7 @@ impl Client {
     /// be. [`TaskPlaces`](crate::connect::task_places::TaskPlaces) tells them apart.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn list_phase(
         &self,
         (first, last): TaskRange,
@@ -78,7 +78,7 @@ impl Client {
     /// Returns the first tasks of a range that wait in one queue with `other`.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn list_queue(
         &self,
         range: TaskRange,
@@ -90,7 +90,7 @@ impl Client {
     /// Returns the size and the first task of the largest groups of equal failures.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn failures(&self) -> Result<Option<Vec<(u64, TaskRecord)>>, ClientError> {
         let Answer::Failures(groups) = self.inspect(Question::Failures).await? else {
             return Ok(None);
@@ -103,7 +103,7 @@ impl Client {
     /// Returns the load of the project over time, downsampled, the oldest sample first.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn load_history(&self) -> Result<Option<Vec<LoadSample>>, ClientError> {
         let mut all: Vec<LoadSample> = Vec::new();
         loop {
@@ -121,7 +121,7 @@ impl Client {
     /// Returns the lines of the event log behind a position, as many as are sent at once.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn events(&self, after: LogPosition) -> Result<Option<EventLines>, ClientError> {
         let Answer::Events(lines) = self.inspect(Question::Events(after)).await? else {
             return Ok(None);

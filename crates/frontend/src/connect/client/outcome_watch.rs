@@ -92,7 +92,7 @@ impl<'a> OutcomeWatch<'a> {
     /// Waits until some tasks arrive; for ever if none is awaited. Cancel safe.
     ///
     /// # Errors
-    /// The master has lost the tasks, refuses, or is gone for good.
+    /// Fails if the master has lost the tasks, refuses the request, or is permanently unreachable.
     pub async fn next(&mut self) -> Result<WatchedOutcomes, ClientError> {
         loop {
             let arrivals = self.step().await?;
@@ -105,7 +105,7 @@ impl<'a> OutcomeWatch<'a> {
     /// Waits for the next task with an outcome. Returns none if all awaited tasks are taken.
     ///
     /// # Errors
-    /// As [`OutcomeWatch::next`].
+    /// Returns the same errors as [`OutcomeWatch::next`].
     pub async fn next_outcomes(&mut self) -> Result<Option<Vec<Outcome>>, ClientError> {
         while !self.is_complete() {
             let outcomes = self.next().await?.outcomes;
@@ -159,7 +159,7 @@ impl<'a> OutcomeWatch<'a> {
     /// Tells the master the tasks now. Otherwise [`OutcomeWatch::next`] does it.
     ///
     /// # Errors
-    /// As [`OutcomeWatch::next`].
+    /// Returns the same errors as [`OutcomeWatch::next`].
     pub async fn subscribe(&mut self) -> Result<(), ClientError> {
         let ranges: Vec<TaskRange> = match self.master_use {
             MasterUse::Exclusive => vec![(TaskId(1), TaskId(u64::MAX))],

@@ -41,7 +41,8 @@ impl Client {
     /// Many tasks are sent in several frames. Returns the task ids in order, in as few ranges as possible.
     ///
     /// # Errors
-    /// The master refused the tasks, or cannot be reached. Frames before the refused one are submitted.
+    /// Fails if the master refused the tasks, or cannot be reached. Frames before the refused one
+    /// are submitted.
     pub async fn submit(
         &self,
         template: &Template,
@@ -60,7 +61,7 @@ impl Client {
     /// Does the same for rows of an ensemble.
     ///
     /// # Errors
-    /// As [`Client::submit`].
+    /// Returns the same errors as [`Client::submit`].
     pub async fn submit_rows(
         &self,
         template: &Template,
@@ -154,7 +155,7 @@ impl Client {
     /// Returns the user's submit with this key, with all tasks that the master knows of it.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn submit_by_key(&self, key: SubmitKey) -> Result<Option<SubmitRecord>, ClientError> {
         self.read_submit(Some(key), (TaskId(1), TaskId(u64::MAX)))
             .await
@@ -163,7 +164,7 @@ impl Client {
     /// Returns the user's first submit that has tasks of a range, with these.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn submit_in(&self, range: TaskRange) -> Result<Option<SubmitRecord>, ClientError> {
         self.read_submit(None, range).await
     }

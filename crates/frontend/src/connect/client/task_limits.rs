@@ -19,7 +19,7 @@ pub struct ExceededLimit {
 /// Checks a task whose inputs are packed.
 ///
 /// # Errors
-/// The first limit that it exceeds.
+/// Returns the first limit that the task exceeds.
 pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), ExceededLimit> {
     if let Some((name, value)) = template
         .environment

@@ -19,7 +19,7 @@ impl Client {
     /// Returns the task numbers that the master has issued.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn numbering(&self) -> Result<Numbering, ClientError> {
         Ok(self.queue_info().await?.numbering)
     }
@@ -28,7 +28,7 @@ impl Client {
     /// Returns the numbers that it has issued.
     ///
     /// # Errors
-    /// They exceed a limit, or the master cannot be reached.
+    /// Fails if the tasks exceed a limit, or the master cannot be reached.
     pub async fn check_room(&self, added: QueueSize) -> Result<Numbering, ClientError> {
         let info = self.queue_info().await?;
         let room = info.open.check_room(added, info.open_max, &info.numbering);
@@ -66,7 +66,7 @@ impl Client {
     /// does not tell them.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn durable_states(
         &self,
         tasks: &TaskSet,
@@ -94,7 +94,7 @@ impl Client {
     /// come from its event log, and all tasks count as own and as delivered.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn task_states(&self, tasks: &TaskSet) -> Result<Vec<StateRange>, ClientError> {
         if let Some(states) = self.durable_states(tasks).await? {
             return Ok(states);
@@ -137,7 +137,7 @@ impl Client {
     /// does not tell it.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn pending(&self, tasks: &TaskSet) -> Result<Option<TaskSet>, ClientError> {
         let is_pending =
             |found: &StateRange| found.is_undelivered || found.state == KnownState::Open;
@@ -154,7 +154,7 @@ impl Client {
     /// Cancels tasks that others have replaced, waits for their end, and drops their results.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn discard(&self, tasks: &TaskSet) -> Result<(), ClientError> {
         for ranges in Vec::from_iter(tasks.ranges()).chunks(RANGES_MAX) {
             // A task in place may write until it has exited, also over the files of its successor.
@@ -169,7 +169,7 @@ impl Client {
     /// or earlier. Such a master sends an owner everybody's outcomes.
     ///
     /// # Errors
-    /// The master cannot be reached or refuses.
+    /// Fails if the master cannot be reached or refuses the request.
     pub async fn find_unfiltered_tasks_of_others(
         &self,
         tasks: &[TaskId],

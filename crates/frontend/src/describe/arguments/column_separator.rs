@@ -17,7 +17,7 @@ impl ColumnSeparator {
     /// Parses the value of `--colsep`.
     ///
     /// # Errors
-    /// It is empty, or is a pattern that Muster cannot match as Perl does.
+    /// Fails if the separator is empty, or is a pattern that Muster cannot match as Perl does.
     pub fn parse(written: &str) -> Result<ColumnSeparator, String> {
         let text = written.replace("\\t", "\t");
         if text.is_empty() {

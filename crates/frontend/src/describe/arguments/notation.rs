@@ -12,7 +12,7 @@ use super::sources::ArgumentSources;
 /// Checks a command, and the texts of its options. Returns the warnings.
 ///
 /// # Errors
-/// Braces are clearly meant as a placeholder, and none can fill them.
+/// Fails if braces are clearly meant as a placeholder but cannot be filled.
 pub fn check_notation(
     command: &CommandPattern,
     options: &[PlaceholderText],

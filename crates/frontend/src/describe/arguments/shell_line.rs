@@ -13,7 +13,7 @@ impl Shell {
     /// Parses the value of `--shell`: a program, which may have options.
     ///
     /// # Errors
-    /// The text names no program.
+    /// Fails if the text names no program.
     pub fn parse(text: &str) -> Result<Shell, String> {
         let chosen =
             shlex::split(text).filter(|words| words.first().is_some_and(|it| !it.is_empty()));

@@ -123,7 +123,7 @@ impl Column {
     /// Parses a range such as `1-1000` or `0-100:5`, or several such as `1,5,9-12`.
     ///
     /// # Errors
-    /// The text is no range, or the range is empty.
+    /// Fails if the text is not a range, or the range is empty.
     pub fn parse_array(text: &str) -> Result<Column, InvalidArguments> {
         let invalid = || InvalidArguments::NoArray(text.to_owned());
         if text.contains(',') {
@@ -290,7 +290,7 @@ impl ArgumentSources {
     /// Combines groups.
     ///
     /// # Errors
-    /// There are more combinations than can be counted.
+    /// Fails if the number of combinations overflows.
     pub fn new(groups: Vec<Group>) -> Result<ArgumentSources, InvalidArguments> {
         groups
             .iter()
@@ -485,7 +485,7 @@ impl ArgumentSources {
 /// standard input.
 ///
 /// # Errors
-/// There is no command, a `:::+` follows no source, or a file cannot be read.
+/// Fails if there is no command, a `:::+` follows no source, or a file cannot be read.
 pub fn split_command_line(
     line: &[String],
     read: &mut dyn FnMut(&str) -> io::Result<String>,

@@ -88,7 +88,7 @@ impl TableDoubt {
 /// and positions in the braces of the command, which show which row is the header.
 ///
 /// # Errors
-/// `text` is no table, its rows differ in width, or a number has two readings.
+/// Fails if `text` is not a table, its rows differ in width, or a number is ambiguous.
 pub fn read_table(
     file: &str,
     text: &str,
@@ -111,7 +111,7 @@ pub fn read_table(
 /// short, and lines that begin with `#` are comments.
 ///
 /// # Errors
-/// `text` is no table, a row has units or totals, or a number has two readings.
+/// Fails if `text` is not a table, a row has units or totals, or a number is ambiguous.
 pub fn read_measurements(
     file: &str,
     text: &str,

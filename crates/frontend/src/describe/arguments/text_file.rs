@@ -33,7 +33,7 @@ pub(super) fn lines(text: &str) -> Vec<String> {
 /// Returns the text of a table. Windows-1252 is taken for what its bytes say where each stands alone between letters.
 ///
 /// # Errors
-/// The first line whose bytes are neither, counted from 1.
+/// Returns the number of the first line that cannot be decoded, counted from 1.
 pub(super) fn decode_table(text: &str) -> Result<String, usize> {
     let bytes = os_text::decode(text);
     if let Some(decoded) = decode_utf_16(&bytes) {

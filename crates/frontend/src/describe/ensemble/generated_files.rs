@@ -49,7 +49,7 @@ impl GeneratedFiles {
     /// Copies the first `bytes` of a file that others append to.
     ///
     /// # Errors
-    /// What was copied has changed meanwhile.
+    /// Fails if the copied data has changed in the meantime.
     pub fn copy_start(&mut self, path: &Path, bytes: u64) -> io::Result<PathBuf> {
         let (mut copy, copy_path) = self.create_file()?;
         let mut hasher = blake3::Hasher::new();

@@ -53,7 +53,7 @@ impl Ensemble {
     /// Makes the tasks wait for others.
     ///
     /// # Errors
-    /// A task would have no predecessor of its own, or could not get an output.
+    /// Fails if a task would have no predecessor of its own, or could not get an output.
     pub fn wait_for(&mut self, dependencies: Vec<TaskDependency>) -> Result<(), EnsembleError> {
         for dependency in &dependencies {
             match dependency {

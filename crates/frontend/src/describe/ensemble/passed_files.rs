@@ -58,7 +58,7 @@ impl Ensemble {
     /// Reads from the records of this computer which outputs its predecessors declare.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn find_passed_files(
         &mut self,
         client: &Client,

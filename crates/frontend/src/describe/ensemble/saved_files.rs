@@ -19,7 +19,7 @@ impl Ensemble {
     /// Reads what earlier runs have delivered to this directory, if the tasks have checkpoints.
     ///
     /// # Errors
-    /// A record cannot be read.
+    /// Fails if a record cannot be read.
     pub fn find_saved_files(&mut self) -> Result<(), CommandError> {
         if self.settings.checkpoint && self.in_place().is_none() {
             let here = env::current_dir().unwrap_or_default();

@@ -24,7 +24,7 @@ impl EmbeddedCatalog {
     /// Starts `count` replicas with all files in `dir`. The first one creates the catalog, the others join it.
     ///
     /// # Errors
-    /// The directory cannot be used, or a child does not become ready.
+    /// Fails if the directory cannot be used, or a child does not become ready.
     ///
     /// # Panics
     /// Outside a tokio runtime.

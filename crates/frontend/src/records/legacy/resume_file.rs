@@ -36,7 +36,7 @@ impl ResumeFile {
     /// Opens the file for the master `name` and the job log at `job_log`.
     ///
     /// # Errors
-    /// There is no state directory.
+    /// Fails if there is no state directory.
     pub fn open(name: &str, job_log: &Path) -> Result<ResumeFile, CommandError> {
         let job_log = std::path::absolute(job_log).unwrap_or_else(|_| job_log.to_owned());
         let mut hasher = blake3::Hasher::new();
@@ -51,7 +51,7 @@ impl ResumeFile {
     /// each with its place.
     ///
     /// # Errors
-    /// The master cannot be reached.
+    /// Fails if the master cannot be reached.
     pub async fn find(
         &self,
         client: &Client,

@@ -30,7 +30,7 @@ impl<'a> SubmitHistory<'a> {
     /// Reads the submits to `name`, whose master has issued `numbering`.
     ///
     /// # Errors
-    /// A file exists and cannot be read.
+    /// Fails if a file exists and cannot be read.
     pub fn read(name: &str, numbering: &'a Numbering) -> Result<SubmitHistory<'a>, CommandError> {
         let mut former = SubmittedTasks::of_name(name)?;
         let present = former

@@ -25,7 +25,7 @@ impl Expression {
     /// Parses an expression.
     ///
     /// # Errors
-    /// A sentence about the first part that is not supported.
+    /// Returns a message about the first unsupported part of the expression.
     pub fn parse(text: &str) -> Result<Expression, String> {
         let pattern = Regex::new(TOKEN).expect("the pattern is valid");
         let tokens: Vec<&str> = pattern

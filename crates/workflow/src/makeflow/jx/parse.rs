@@ -65,7 +65,7 @@ pub(super) struct Loop {
 /// Reads a text with one expression.
 ///
 /// # Errors
-/// It has none, or more.
+/// Fails if the text is not exactly one expression.
 pub(super) fn parse(text: &str) -> Result<Expression, SyntaxError> {
     let mut parser = Parser {
         text,

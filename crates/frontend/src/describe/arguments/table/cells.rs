@@ -74,7 +74,7 @@ fn with_decimal_point(text: &str) -> Option<String> {
 /// Writes the decimal commas of a table as points. Returns a doubt if they could be something else.
 ///
 /// # Errors
-/// A mark in a number may separate thousands.
+/// Fails if a comma or point in a number could be a thousands separator.
 pub(super) fn convert_decimal_commas(
     layout: &mut Layout,
     cells: Cells,
