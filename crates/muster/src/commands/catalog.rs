@@ -16,7 +16,7 @@ mod start;
 mod status;
 mod watch;
 
-/// Run, use and administer the catalog, by which masters, foremen and workers find each other
+/// Run, use and administer the catalog, which masters, foremen and workers use to find each other
 #[derive(Subcommand, Debug)]
 pub enum Catalog {
     Start(Box<start::StartArgs>),

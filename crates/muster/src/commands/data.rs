@@ -8,7 +8,7 @@ use crate::args::values::parse_name;
 use crate::output::print;
 use crate::site_probe::probe_site;
 
-/// Bring files to sites before tasks need them
+/// Transfer files to sites before tasks need them
 #[derive(Subcommand, Debug)]
 pub enum DataCommand {
     Push(PushArgs),

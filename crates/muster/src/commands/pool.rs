@@ -21,7 +21,8 @@ use muster_proto::sort::IndexSort as _;
 use crate::output::print;
 use crate::pool_site::{INTERVAL, PoolError, Site, ask_for_job, wait_for_removal};
 
-/// Keep workers running on Slurm, PBS, Grid Engine, HTCondor, EC2, ssh hosts or this host, as many as waiting tasks can use
+/// Manage pools, which start workers on demand on Slurm, PBS, Grid Engine, HTCondor, EC2, ssh hosts
+/// or this host
 #[derive(Subcommand, Debug)]
 pub enum PoolCommand {
     Add(Box<add::AddArgs>),

@@ -13,7 +13,7 @@ use muster_proto::text::quantity::counted;
 use align::{AlignArgs, AlignKernelArgs};
 use filter::{FilterArgs, FilterKernelArgs};
 
-/// Find overlaps of a genome's reads: compress them, filter pairs that may overlap, align these
+/// Find overlaps of a genome's reads: compress the reads, find candidate pairs, and align the pairs
 #[derive(Subcommand, Debug)]
 pub enum SandCommand {
     Compress(CompressArgs),

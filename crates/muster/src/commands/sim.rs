@@ -22,7 +22,8 @@ mod validate;
 use clap::Subcommand;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
-/// Simulate masters, foremen and workers: how long a project takes, and what is lost
+/// Simulate masters, foremen and workers to predict how long a project takes and how much work is
+/// lost
 #[derive(Subcommand, Debug)]
 pub enum Sim {
     Run(run::RunArgs),

@@ -18,7 +18,7 @@ use crate::foreman_dir::{NoSite, foreman_dir};
 use crate::output::print;
 use crate::remote_site::{SiteError, SiteRecord};
 
-/// Add, remove or forget a site, or decide at the host of its foreman what it does
+/// Add, remove or forget a site, or control a site from its foreman's host
 #[derive(Subcommand, Debug)]
 pub enum SiteCommand {
     Add(Box<add::AddArgs>),

@@ -3,7 +3,7 @@
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use muster_engine::Unsupported;
 
-/// Those of them that were given.
+/// The unsupported options that were given.
 #[derive(Debug, Default)]
 pub struct OtherOptions {
     without_effect: Vec<&'static str>,
@@ -18,7 +18,7 @@ impl OtherOptions {
             .map_or(Ok(()), |name| Err(Unsupported(format!("--{name}"))))
     }
 
-    /// Names those that have no effect.
+    /// Names the options that have no effect.
     pub fn warn(&self) {
         for name in &self.without_effect {
             eprintln!("muster: warning: --{name} has no effect");
