@@ -1,4 +1,4 @@
-//! U1: a command line means what it means in bash, and what a task lacks or leaves is named.
+//! U1: a command line behaves as in bash, and missing or discarded files are reported.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;

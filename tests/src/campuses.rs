@@ -1,4 +1,4 @@
-//! Hosts and people that join a federation, and are shut out again.
+//! Hosts and people join a federation, and their access is revoked.
 
 use std::fs;
 use std::path::Path;

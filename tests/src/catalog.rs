@@ -1,5 +1,5 @@
-//! Kills, pauses, disconnects and wipes replicas of the catalog while clients work, and checks that the history of each key is
-//! linearizable.
+//! Kills, pauses, disconnects and wipes replicas of the catalog while clients work, and checks that
+//! the history of each key is linearizable.
 
 use std::collections::BTreeMap;
 use std::fs;

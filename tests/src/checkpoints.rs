@@ -1,4 +1,4 @@
-//! Interrupted tasks go on with what they have saved.
+//! Interrupted tasks resume from their checkpoints.
 
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -1,4 +1,5 @@
-//! The page "Coming from GNU parallel, xargs, make, sbatch": each line is run with both programs, whose output and files are compared.
+//! The page "Coming from GNU parallel, xargs, make, sbatch": each line is run with both programs,
+//! whose output and files are compared.
 
 use std::collections::BTreeMap;
 use std::fs;

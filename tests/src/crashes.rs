@@ -1,4 +1,5 @@
-//! Kills masters, foremen and workers at random moments: every task has exactly one outcome, which does not change.
+//! Kills masters, foremen and workers at random moments: every task has exactly one outcome, which
+//! does not change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

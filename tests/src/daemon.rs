@@ -1,4 +1,5 @@
-//! A master, foreman, worker or catalog replica, which a test starts, kills and restarts with the same state.
+//! A master, foreman, worker or catalog replica, which a test starts, kills and restarts with the
+//! same state.
 
 use std::fs::{self, OpenOptions};
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Files of `muster run` that bypass the stores. A run with two sites uses the stores, and is the oracle.
+//! Files of `muster run` that bypass the stores. A run with two sites uses the stores, and is the
+//! oracle.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

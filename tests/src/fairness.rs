@@ -1,6 +1,6 @@
-//! Who gets the workers when all want them: wide tasks among small ones, and masters that share a site.
+//! Scheduling under contention: wide tasks among small tasks, and masters that share a site.
 //!
-//! The tests count what has run, in the order in which it ran, and no time.
+//! The tests check the number and order of executed tasks, not their timing.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Two campuses behind NAT, 40 ms and 120 ms away. One blocks UDP for a while, the other has only a proxy.
+//! Two campuses behind NAT, 40 ms and 120 ms away. One blocks UDP for a while, the other has only a
+//! proxy.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};

@@ -1,4 +1,5 @@
-//! The environment of one test: a directory with keys and state, and the program under test run in it.
+//! The environment of one test: a directory with keys and state, and the program under test run in
+//! it.
 //!
 //! Command lines are written as typed: `fixture.run("wait --project p", SOON)`.
 

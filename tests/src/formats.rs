@@ -1,6 +1,7 @@
 //! JSON that other programs or later releases read keeps its field names.
 //!
-//! The golden files in `tests/golden/` are never changed. A missing one is written when `MUSTER_GOLDEN=write` is set.
+//! The golden files in `tests/golden/` are never changed. A missing one is written when
+//! `MUSTER_GOLDEN=write` is set.
 
 use std::collections::BTreeSet;
 use std::fs;

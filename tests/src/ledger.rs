@@ -1,6 +1,8 @@
-//! A record of attempts that does not depend on Muster: a file to which each attempt appends a line at its start and its end.
+//! A record of attempts that does not depend on Muster: a file to which each attempt appends a line
+//! at its start and its end.
 //!
-//! Each line is appended in one write, so the lines are in the order of events. Tests append notes between them.
+//! Each line is appended in one write, so the lines are in the order of events. Tests append notes
+//! between them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};

@@ -1,9 +1,11 @@
-//! Tests of real processes: they start the program `muster`, kill it, cut its network, and check what Muster guarantees.
+//! Tests of real processes: they start the program `muster`, kill it, cut its network, and check
+//! what Muster guarantees.
 //!
-//! Each test has a directory with its own keys and state (`fixture`), listens on loopback at ports that the system chooses, and
-//! leaves no process behind, so tests run side by side. A test checks against records of its own: a ledger that tasks append to,
-//! contents that it computes, or `/proc`. `MUSTER_BIN` names the program under test; without it, the program is built first.
-//! With `MUSTER_SOAK` set, tests of faults run for minutes.
+//! Each test has a directory with its own keys and state (`fixture`), listens on loopback at ports
+//! that the system chooses, and leaves no process behind, so tests run side by side. A test checks
+//! against records of its own: a ledger that tasks append to, contents that it computes, or
+//! `/proc`. `MUSTER_BIN` names the program under test; without it, the program is built first. With
+//! `MUSTER_SOAK` set, tests of faults run for minutes.
 //!
 //! Tests of single processes are beside their code.
 

@@ -1,4 +1,5 @@
-//! U1: generated commands give the bytes that GNU parallel gives with bash, in place and in a sandbox.
+//! U1: generated commands give the bytes that GNU parallel gives with bash, in place and in a
+//! sandbox.
 //!
 //! A case with a known difference may instead be refused or warned of, in words that name it. Any
 //! other case must succeed without a warning. `MUSTER_SEED` repeats a failed case as the first one.

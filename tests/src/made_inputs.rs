@@ -1,4 +1,4 @@
-//! Outputs of one task as inputs of another, and inputs that lie at a site.
+//! Inputs that come from another task's outputs or from site storage.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, sh};

@@ -1,6 +1,8 @@
-//! Muster on hosts with less than this one has: old kernels, containers without privileges, file systems without locks.
+//! Muster on restricted hosts: old kernels, unprivileged containers, and file systems without
+//! locks.
 //!
-//! A filter makes system calls fail, for the program under test and all that it starts. It knows the numbers of x86-64.
+//! A filter makes system calls fail in the program under test and its descendants. It uses x86-64
+//! system call numbers.
 
 use muster_testkit::{require_root, require_unprivileged};
 

@@ -1,4 +1,5 @@
-//! W2: no process survives the command or daemon that started it. Tests kill these, and search `/proc`.
+//! W2: no process survives the command or daemon that started it. Tests kill these, and search
+//! `/proc`.
 
 use std::time::Duration;
 

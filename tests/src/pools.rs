@@ -1,4 +1,4 @@
-//! `muster pool` starts workers for waiting tasks, here and by commands that stand for a batch system.
+//! `muster pool` starts workers for waiting tasks, locally and through a mock batch system.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,5 +1,4 @@
-//! A command gives the same files with `muster run` before it: random scripts in random directories, compared with the plain
-//! command.
+//! Random scripts in random directories produce the same files with and without `muster run`.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};

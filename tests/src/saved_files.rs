@@ -1,4 +1,5 @@
-//! Lists, reads and logs as people have them are read rightly, or refused with the cause.
+//! Lists, genome reads and logs in real-world formats are either parsed correctly or rejected with
+//! a reason.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! A host on which scripts stand for service managers and batch systems. They find its files in `$HOST`.
+//! A host with mock service managers and batch systems. The mock scripts find the host's files in
+//! `$HOST`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -1,4 +1,4 @@
-//! `muster service` keeps daemons running, by systemd or by cron. Scripts stand for the two.
+//! `muster service` keeps daemons running through systemd or cron, both of which are mocked.
 
 use std::fs;
 use std::net::UdpSocket;

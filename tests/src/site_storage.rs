@@ -1,4 +1,5 @@
-//! Outputs in sites' storage, and object stores as site data. The tests read the storage themselves.
+//! Outputs in sites' storage, and object stores as site data. The tests read the storage
+//! themselves.
 
 use std::fs;
 use std::net::TcpStream;

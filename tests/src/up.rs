@@ -1,4 +1,4 @@
-//! `muster up` and `muster down`, on hosts without systemd and cron. Scripts stand for batch systems.
+//! `muster up` and `muster down` on hosts without systemd or cron, with mock batch systems.
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};

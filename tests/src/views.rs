@@ -1,4 +1,4 @@
-//! The views of a federation from an observer's home, against what the tasks themselves record.
+//! Compares an observer's views of a federation with what the tasks themselves record.
 
 use std::collections::BTreeSet;
 use std::fs;

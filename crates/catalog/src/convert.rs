@@ -1,5 +1,5 @@
-//! Conversion between our messages and those of the Raft library, field by field. Bytes of peers are moved, never
-//! parsed.
+//! Conversion between our messages and those of the Raft library, field by field. Bytes of peers
+//! are moved, never parsed.
 
 use muster_proto::catalog::NodeId;
 use muster_proto::catalog::raft::{

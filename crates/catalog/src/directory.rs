@@ -1,8 +1,9 @@
 //! The directory: the replicated state machine, the same on every replica.
 //!
-//! It has no clock and does not know the replicas. Leases end by a command that the leader proposes, and each command
-//! is applied at its position in the log. Every command has a reply, whatever its bytes, and every collection has a
-//! limit. Each change updates a hash of the state, so that replicas can compare (C7).
+//! It has no clock and does not know the replicas. Leases end by a command that the leader
+//! proposes, and each command is applied at its position in the log. Every command has a reply,
+//! whatever its bytes, and every collection has a limit. Each change updates a hash of the state,
+//! so that replicas can compare (C7).
 
 mod claims;
 mod keys;

@@ -1,13 +1,14 @@
-//! Passes commands and membership changes on to the leader, so that one reachable replica is enough (C11).
+//! Passes commands and membership changes on to the leader, so that one reachable replica is enough
+//! (C11).
 //!
 //! ```text
 //! client ──request──> follower ──Forward──> leader
 //!        <─response──          <─ForwardResponse──
 //! ```
 //!
-//! A request is passed on once. If its leader or the link to it is lost, its outcome is unknown, and
-//! the client repeats it under the same number (C10). A leader of an earlier release gets no such
-//! message: the client is referred to it.
+//! A request is passed on once. If its leader or the link to it is lost, its outcome is unknown,
+//! and the client repeats it under the same number (C10). A leader of an earlier release gets no
+//! such message: the client is referred to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,9 @@
-//! Lease timers: the leader measures leases from the last renewal that it applied, and proposes their end.
+//! Lease timers: the leader measures leases from the last renewal that it applied, and proposes
+//! their end.
 //!
-//! No clock decides alone (C6). The command that ends a lease names the renewals that the leader has seen, and a
-//! further renewal before it in the log makes it void. A new leader restarts all timers, so a lease can only last
-//! longer.
+//! A clock alone never ends a lease (C6). The expiry command names the renewals that the leader has
+//! seen, and has no effect if the log contains another renewal before it. A new leader restarts all
+//! timers, so a change of leader can only extend a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 

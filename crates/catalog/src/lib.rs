@@ -1,13 +1,14 @@
-//! The catalog: a replicated directory in which masters, foremen and workers find each other by name.
+//! The catalog: a replicated directory in which masters, foremen and workers find each other by
+//! name.
 //!
-//! [`Directory`] is the replicated state. [`CatalogReplica`] is one replica: a state machine around the Raft library.
-//! Like the state machines of all roles it uses no socket, file, thread or clock. Its driver passes it messages of
-//! other replicas, requests of clients and the progress of the journal, followed by a tick. It returns journal
-//! records, gated messages and responses.
+//! [`Directory`] is the replicated state. [`CatalogReplica`] is one replica: a state machine around
+//! the Raft library. Like the state machines of all roles it uses no socket, file, thread or clock.
+//! Its driver passes it messages of other replicas, requests of clients and the progress of the
+//! journal, followed by a tick. It returns journal records, gated messages and responses.
 //!
-//! Nothing is acknowledged to a replica before it is durable here, nor to a client before it is durable on a
-//! majority. Reads are linearizable unless a stale one is requested; one round of heartbeats confirms all reads of a
-//! tick. Every request has a deadline and gets a response.
+//! Nothing is acknowledged to a replica before it is durable here, nor to a client before it is
+//! durable on a majority. Reads are linearizable unless a stale one is requested; one round of
+//! heartbeats confirms all reads of a tick. Every request has a deadline and gets a response.
 //!
 //! Links, frames and client retries are in `muster-node`.
 //!

@@ -1,8 +1,8 @@
 //! Membership changes: one at a time, new members first as learners, votes by joint consensus.
 //!
-//! The library silently turns an invalid change into an empty entry. So a change is answered only when the entry with
-//! its id is applied and committed, and a joint change when it is complete. Any leader completes a joint change, also
-//! one that another leader started.
+//! The library silently turns an invalid change into an empty entry. So a change is answered only
+//! when the entry with its id is applied and committed, and a joint change when it is complete. Any
+//! leader completes a joint change, also one that another leader started.
 
 use std::collections::BTreeSet;
 

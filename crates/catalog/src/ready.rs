@@ -1,7 +1,8 @@
-//! Processes the library's `Ready` states: records first, then the messages that depend on them, then committed
-//! entries.
+//! Processes the library's `Ready` states: records first, then the messages that depend on them,
+//! then committed entries.
 //!
-//! One sync of the journal may cover several `Ready` states; the library is told of each once it is durable.
+//! One sync of the journal may cover several `Ready` states; the library is told of each once it is
+//! durable.
 
 use muster_proto::catalog::CatalogCommand;
 use muster_proto::catalog::NodeId;

@@ -1,6 +1,7 @@
 //! The records of a replica's journal.
 //!
-//! Entries, hard state and snapshot of one tick are one record, so that they become durable together.
+//! Entries, hard state and snapshot of one tick are one record, so that they become durable
+//! together.
 
 use muster_proto::catalog::raft::{Entry, HardState, Snapshot};
 use muster_proto::catalog::{Member, NodeId};

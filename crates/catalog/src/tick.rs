@@ -1,4 +1,5 @@
-//! Handles ticks, links and messages: inputs are collected, and the tick at the end of a batch processes them.
+//! Handles ticks, links and messages: inputs are collected, and the tick at the end of a batch
+//! processes them.
 
 use muster_proto::catalog::raft::{Message, MessageBody};
 use muster_proto::catalog::{NodeId, ReplicaStatus};

@@ -1,8 +1,8 @@
-//! Validates messages of peers before the library sees them, because it panics on messages that no correct peer
-//! sends.
+//! Validates messages of peers before the library sees them, because it panics on messages that no
+//! correct peer sends.
 //!
-//! Each rule is next to the defect that it prevents. Validation changes no state. Invalid messages are dropped, as
-//! links lose messages too.
+//! Each rule is next to the defect that it prevents. Validation changes no state. Invalid messages
+//! are dropped, as links lose messages too.
 
 use std::collections::BTreeSet;
 

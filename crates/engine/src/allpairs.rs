@@ -1,7 +1,7 @@
 //! Compares each file of one set with each of another.
 //!
-//! Pairs are computed in blocks: by threads here, or by this program at workers, which gets the numbers of its pairs. What is known is in
-//! the output file, so the same command goes on after an interruption.
+//! Pairs are computed in blocks, either by local threads or by `muster` processes on workers.
+//! Finished results are in the output file, so repeating the command resumes an interrupted run.
 
 mod compare;
 mod sets;

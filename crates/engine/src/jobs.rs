@@ -1,6 +1,7 @@
-//! Jobs of workflow commands: shell commands with their files, run by processes of this host or by workers.
+//! Jobs of workflow commands: shell commands with their files, run by processes of this host or by
+//! workers.
 //!
-//! Whoever starts jobs receives their ends, and signals, as [`WorkflowJobEvent`]s of one channel.
+//! The caller receives job completions and signals as [`WorkflowJobEvent`]s on one channel.
 
 mod batch_workers;
 mod blocks;

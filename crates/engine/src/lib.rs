@@ -1,4 +1,4 @@
-//! Runs workflows, by processes of this host or at workers.
+//! Runs workflows, either as local processes or on workers.
 //!
 //! | workflow | start at |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | a table whose cells depend on their neighbours | [`wavefront::run`] |
 //! | overlaps of a genome's reads | [`sand::filter::run`], [`sand::align::run`] |
 //!
-//! Each takes its options, a [`Place`] for its jobs and a [`Reporter`] for its messages. Each resumes
-//! after an interruption. The parts without IO are in `muster-workflow` and `muster-sand`.
+//! Each takes its options, a [`Place`] for its jobs and a [`Reporter`] for its messages. Each
+//! resumes after an interruption. The parts without IO are in `muster-workflow` and `muster-sand`.
 //!
 //! # Where to change what
 //!

@@ -1,7 +1,7 @@
 //! Runs workflows written for Makeflow.
 //!
-//! Rules run by processes of this host in the user's directory, or at workers. What was done is in
-//! the log beside the workflow, in the format of the original, so a later run resumes from it.
+//! Rules run as local processes in the user's directory, or on workers. Progress is logged next to
+//! the workflow file in Makeflow's format, so that a later run can resume.
 
 mod adoption;
 mod clean;

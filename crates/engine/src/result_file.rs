@@ -1,4 +1,4 @@
-//! A file of results to which lines are added as they come, and which a later run goes on with.
+//! An append-only file of results, from which a later run can resume.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};

@@ -1,4 +1,5 @@
-//! Marks directories in which nothing is to be removed. While the mark holds they need not be read again.
+//! Marks directories that need no cleanup. While the mark is valid, the directory is not listed
+//! again.
 
 use std::ffi::CStr;
 use std::os::fd::BorrowedFd;

@@ -1,7 +1,8 @@
 //! Collects what a task has written into the content store.
 //!
-//! All processes of the task are dead by then, so nothing changes while files are read. The files themselves are
-//! untrusted: no link is followed out of the sandbox. Inputs that the task has left alone are no outputs.
+//! All processes of the task have exited by then, so files do not change while they are read. The
+//! files are untrusted, so no symbolic link is followed out of the sandbox. Unmodified inputs are
+//! not collected.
 
 mod for_later_runs;
 mod linked_directory;

@@ -1,7 +1,8 @@
-//! The control group of a slot: by it the kernel limits the memory of its tasks, and shares the processors out among slots.
+//! A slot's cgroup, which limits the memory of its tasks and divides CPU time among slots.
 //!
-//! Version 1 has a tree of directories for each controller, version 2 one for all. A slot has a group where this user may make
-//! directories. Elsewhere memory is measured instead, and nothing shares the processors out.
+//! cgroup v1 has one hierarchy per controller, and v2 has a single hierarchy. A slot gets a cgroup
+//! only if this user may create one. Otherwise memory use is polled, and CPU time is not
+//! controlled.
 
 use std::fs::{self, File};
 use std::io;

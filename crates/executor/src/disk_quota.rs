@@ -1,4 +1,5 @@
-//! Limits the disk space and the number of files of a task, measured while it runs and once more at its end.
+//! Limits the disk space and the number of files of a task, measured while it runs and once more at
+//! its end.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;

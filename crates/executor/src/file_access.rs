@@ -1,5 +1,5 @@
-//! Limits the files that a task can reach (P8). It holds from the task's first instruction, and for
-//! what the supervisor opens in its name.
+//! Restricts the files that a task can access (P8). The restriction applies from the task's first
+//! instruction, and also to files that the supervisor opens for the task.
 
 mod landlock_rules;
 mod mounts;

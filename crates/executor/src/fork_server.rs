@@ -1,7 +1,7 @@
 //! Starts the fork server and asks it for slot supervisors. This is the worker's side.
 //!
-//! What may be repaired is repaired when the next supervisor is wanted: a fork server that has died is started again, and
-//! directories that were removed are created again.
+//! Each request for a supervisor first restarts the fork server if it has died, and recreates any
+//! directories that were removed.
 
 use std::fs;
 use std::io::{self, IoSlice, Read};

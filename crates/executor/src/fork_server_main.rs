@@ -1,4 +1,5 @@
-//! The fork server: a small process that starts slot supervisors and finds out which confinement the system allows.
+//! The fork server: a small process that starts slot supervisors and finds out which confinement
+//! the system allows.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,8 +1,8 @@
 //! Function servers: programs that stay in a slot and handle one call after another.
 //!
-//! The standard input of a server is a socket for both directions; `docs/internals/servers.md` specifies the bytes. A server is
-//! trusted no more than a task: before the slot runs anything else, the server and all processes that it started are
-//! killed.
+//! The standard input of a server is a socket for both directions; `docs/internals/servers.md`
+//! specifies the bytes. A server is trusted no more than a task: before the slot runs anything
+//! else, the server and all processes that it started are killed.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};

@@ -1,9 +1,12 @@
 //! Tasks that run in the user's own directory instead of a sandbox.
 //!
-//! A worker on another host may see another directory of the same name, or none. So the user's command makes a marker: a
-//! private directory on the same file system, which tasks do not see. There each worker also keeps a file that it renews, under
-//! the names of the tasks that it runs. The next attempt at a task waits until that name is gone, the file's lock is free on
-//! this host, or the file has stood still for a minute: two attempts never write to one directory.
+//! On another host, the same path may be a different directory or may not exist. The user's command
+//! therefore creates a marker: a private directory on the same file system, which tasks do not see.
+//!
+//! The marker also prevents two attempts at a task from writing at the same time. Each worker keeps
+//! a heartbeat file there, under the names of its running tasks. A new attempt waits until the
+//! task's name is gone, the file's lock is free on this host, or the file has not been renewed for
+//! a minute.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,8 +1,9 @@
 //! An input directory that is worth placing once for many runs.
 //!
-//! A directory travels as archives of its small files, and as separate large files. Together they
-//! are a **tree**, named by a digest of all its parts. A worker shows one copy of a tree to all slots
-//! through an overlay (`shared_trees.rs`). Where it cannot, each slot keeps a copy (`slot_trees.rs`).
+//! A directory is transferred as archives of its small files plus separate large files. Together
+//! they form a **tree**, named by a digest of all parts. A worker shares one copy of a tree among
+//! its slots through an overlay mount (`shared_trees.rs`). Without overlays, each slot keeps a copy
+//! (`slot_trees.rs`).
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,10 @@
-//! A writable view of large inputs that takes no copy.
+//! Gives a task a writable view of large inputs without copying them.
 //!
-//! The store's own files lie in a directory beside the sandbox, under the names of the inputs. An overlay is mounted on the
-//! sandbox: it shows these files and those of the sandbox as one directory. What a task writes goes to the sandbox, and the first
-//! write to an input copies it there. Shared trees are further lower layers. The mount exists in the supervisor's own mount namespace only, and ends with it.
+//! The store's own files lie in a directory beside the sandbox, under the names of the inputs. An
+//! overlay is mounted on the sandbox: it shows these files and those of the sandbox as one
+//! directory. What a task writes goes to the sandbox, and the first write to an input copies it
+//! there. Shared trees are further lower layers. The mount exists in the supervisor's own mount
+//! namespace only, and ends with it.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;

@@ -1,19 +1,21 @@
-//! Runs task processes: fork server, sandboxes, limits and outputs. No process of a task survives its end.
+//! Runs task processes: fork server, sandboxes, limits and outputs. No process of a task survives
+//! its end.
 //!
 //! ```text
 //! worker ─── fork server ─┬─ supervisor of slot 0 ─── processes of a task
 //!                         └─ supervisor of slot 1 ─── processes of a task
 //! ```
 //!
-//! A worker has many threads and never forks. It starts its own executable again as a small *fork server*, which forks
-//! one *slot supervisor* per slot. A supervisor has a single thread and runs one task after
-//! another. It is a subreaper, so all processes of a task stay its descendants, even a daemon in
-//! its own session. It kills them when the task ends or the fork server dies. The fork server kills
-//! them when the worker or the supervisor dies. If both are killed at once, the kernel kills the
-//! task's process groups (`orphan_guard`). Tasks have the PIDs of the host.
+//! A worker has many threads and never forks. It starts its own executable again as a small *fork
+//! server*, which forks one *slot supervisor* per slot. A supervisor has a single thread and runs
+//! one task after another. It is a subreaper, so all processes of a task stay its descendants, even
+//! a daemon in its own session. It kills them when the task ends or the fork server dies. The fork
+//! server kills them when the worker or the supervisor dies. If both are killed at once, the kernel
+//! kills the task's process groups (`orphan_guard`). Tasks have the PIDs of the host.
 //!
-//! The worker talks to each supervisor over a stream socket, in frames of [`ToSupervisor`] and [`FromSupervisor`].
-//! Messages to a supervisor are trusted; what a task leaves in its sandbox is not.
+//! The worker talks to each supervisor over a stream socket, in frames of [`ToSupervisor`] and
+//! [`FromSupervisor`]. Messages to a supervisor are trusted; what a task leaves in its sandbox is
+//! not.
 //!
 //! Start reading at [`ForkServer`], then at `slot_supervisor`, the main loop of a supervisor.
 //! `docs/decisions/0002-slot-supervisor.md` records the reasons, and what tasks notice of it.

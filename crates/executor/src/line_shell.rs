@@ -1,6 +1,7 @@
 //! Prepares the command line of a task for its shell.
 //!
-//! A task that prefers bash arrives as `sh -c LINE`, so earlier releases and hosts without bash can run it too.
+//! A task that prefers bash arrives as `sh -c LINE`, so earlier releases and hosts without bash can
+//! run it too.
 
 use std::borrow::Cow;
 use std::io;

@@ -1,7 +1,7 @@
 //! Reads what a running task writes.
 //!
-//! The task may change its files meanwhile. So only regular files inside the slot are opened, through no symbolic link
-//! and no mount point.
+//! The task may change its files meanwhile. So only regular files inside the slot are opened,
+//! through no symbolic link and no mount point.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};

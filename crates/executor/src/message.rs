@@ -1,7 +1,7 @@
 //! Messages between a worker and its slot supervisors.
 //!
-//! Both ends are the same executable, so frames have no versions: a length in four bytes, little-endian, and a
-//! postcard value.
+//! Both ends are the same executable, so frames have no versions: a length in four bytes,
+//! little-endian, and a postcard value.
 
 mod logged_run;
 

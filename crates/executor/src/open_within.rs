@@ -1,5 +1,5 @@
-//! Opens files of a sandbox without leaving it: `openat2`, and what stands for it on kernels before 5.6 and in containers that
-//! forbid it.
+//! Opens files without escaping from the sandbox. Uses `openat2`, with a fallback for kernels
+//! before 5.6 and for containers that forbid the call.
 
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};

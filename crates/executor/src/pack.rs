@@ -1,4 +1,4 @@
-//! Packs outputs into one archive: links, directories, and files where there are many.
+//! Packs symbolic links, directories and large numbers of output files into one archive.
 
 use std::io::{self, BufWriter, Read};
 use std::os::fd::{AsFd, BorrowedFd};

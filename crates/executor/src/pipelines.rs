@@ -1,7 +1,8 @@
 //! Finds the filters of a task's pipelines, such as `tee` in `simulate | tee log`.
 //!
-//! SIGTERM would end a filter before the program in front of it has saved. The snapshot would then
-//! have the program's state, and lack its last output. A filter needs no signal: it ends with its input.
+//! SIGTERM would kill a filter before the upstream program has saved its checkpoint, so the
+//! snapshot would lack the program's last output. A filter needs no signal, because it exits at the
+//! end of its input.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,8 +1,9 @@
 //! Private copies of large inputs, kept from one run of a slot to the next.
 //!
-//! A task may write to its inputs, and each has the permissions and the time that it has at the user's. So tasks get
-//! copies, but copying a large file for every run would take longer than most runs. A sandbox gets a hard link to a copy
-//! that no other sandbox uses. After the run the copy is kept only if all its attributes are unchanged.
+//! Tasks get copies because they may modify their inputs, and because each input keeps its original
+//! permissions and modification time. Copying a large file every time would take longer than most
+//! tasks. A sandbox therefore gets a hard link to a copy that no other sandbox uses. The copy is
+//! reused only if all its attributes are unchanged afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString};

@@ -1,5 +1,5 @@
-//! Starts fork servers, on a thread of its own: the parent-death signal of a process comes at the
-//! end of the *thread* that has started it.
+//! Starts fork servers from a dedicated thread, because Linux sends the parent-death signal when
+//! the *thread* that started a process exits.
 
 use std::io;
 use std::os::fd::OwnedFd;

@@ -1,7 +1,7 @@
 //! Keeps the latest results of a slot in files.
 //!
-//! Results gather for some milliseconds on their way to the master. If a command and its workers are killed meanwhile, a later
-//! command finds them here and does not run these tasks again.
+//! Results gather for some milliseconds on their way to the master. If a command and its workers
+//! are killed meanwhile, a later command finds them here and does not run these tasks again.
 
 use std::fs::{self, File};
 use std::io::Write;

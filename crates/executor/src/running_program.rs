@@ -1,4 +1,4 @@
-//! The running program of a task: its exit, its limits, and its forced end.
+//! Monitors a task's program: detects its exit, checks its limits, and kills it if necessary.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Short names for long paths. A socket's path has at most 107 bytes, and programs make sockets in TMPDIR.
+//! Short names for long paths. A socket's path has at most 107 bytes, and programs make sockets in
+//! TMPDIR.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,5 @@
-//! The main loop of a slot supervisor. It runs one task at a time, and reports a result when all processes of the task
-//! are dead.
+//! The main loop of a slot supervisor. It runs one task at a time, and reports a result when all
+//! processes of the task are dead.
 //!
 //! The worker sends runs over a socket. `execute` takes each through these steps:
 //!

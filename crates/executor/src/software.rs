@@ -1,7 +1,7 @@
-//! Software that tasks bring along: packed environments of conda or venv, and images of Apptainer.
+//! Software that is shipped with tasks: packed conda or venv environments, and Apptainer images.
 //!
-//! A packed environment is unpacked once for each worker, into a directory beside the slots. Tasks start in it as if it had been
-//! activated. An image is used as it is.
+//! A packed environment is unpacked once for each worker, into a directory beside the slots. Tasks
+//! start in it as if it had been activated. An image is used as it is.
 //!
 //! ```text
 //! software/DIGEST/          the environment

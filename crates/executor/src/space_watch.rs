@@ -1,7 +1,8 @@
 //! Watches the free space of a small disk while a task runs (W4).
 //!
-//! A program such as `sort` fills the disk and deletes its temporary files at once, so the probe at
-//! its end finds room. The less space is free, the more often the disk is measured.
+//! A program such as `sort` may fill the disk and delete its temporary files immediately, so a
+//! check after it exits would find free space. The less space is free, the more often the disk is
+//! measured.
 
 use muster_proto::space::DiskSpace;
 use muster_proto::{Span, Time};

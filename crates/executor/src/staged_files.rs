@@ -1,4 +1,5 @@
-//! Remembers the files of a sandbox as they were when its program started, to tell later which ones it has written.
+//! Remembers the files of a sandbox as they were when its program started, to tell later which ones
+//! it has written.
 
 use std::collections::{HashMap, HashSet};
 use std::os::fd::{BorrowedFd, OwnedFd};

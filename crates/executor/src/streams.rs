@@ -1,4 +1,5 @@
-//! Standard output and standard error of a slot: two files that are opened once and emptied between tasks.
+//! Standard output and standard error of a slot: two files that are opened once and emptied between
+//! tasks.
 
 use std::ffi::CStr;
 use std::fs::File;

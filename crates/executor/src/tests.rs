@@ -1,4 +1,5 @@
-//! Tests with real processes. The fork server is this test binary, started to run only [`fork_server_process`].
+//! Tests with real processes. The fork server is this test binary, started to run only
+//! [`fork_server_process`].
 
 use std::fs;
 use std::io::{Read, Write};

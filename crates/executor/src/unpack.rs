@@ -1,9 +1,10 @@
 //! Unpacks input archives into the sandbox.
 //!
-//! The `tar` crate iterates over the archive. What its entries mean is decided here, because that crate reads long
-//! names and extensions without a limit. Every name is resolved from the sandbox, component by component, and no link
-//! is followed, so that no entry can be written through one that came before it. A link may
-//! therefore have any target, as that of a virtual environment to the host's Python has.
+//! The `tar` crate iterates over the archive, but this module interprets the entries, because the
+//! crate reads long names and extensions without a size limit. Each name is resolved from the
+//! sandbox one component at a time, without following symbolic links. An entry can therefore never
+//! be written through an earlier link, and links may have any target. For example, a virtual
+//! environment links to the host's Python.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};

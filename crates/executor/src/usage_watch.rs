@@ -1,4 +1,4 @@
-//! Measures the memory and the number of processes of a task while it runs, and ends one that exceeds a limit.
+//! Measures a running task's memory and process count, and kills the task if it exceeds a limit.
 
 use muster_proto::limits::PROCESSES_MAX;
 use muster_proto::outcome::Resource;

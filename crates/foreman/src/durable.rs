@@ -1,4 +1,5 @@
-//! The durable state: the fold of the foreman's journal, and the formats of its records.
+//! The durable state, which is rebuilt by replaying the journal, and the formats of the journal's
+//! records.
 //!
 //! It owns the results that were acknowledged to children, and the files that masters retain here.
 //! It reads no live state. Its only effects are the records that `journal` appends.

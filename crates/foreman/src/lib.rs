@@ -1,9 +1,10 @@
 //! The state machine of a foreman: schedules one site's workers for many masters at once.
 //!
-//! To its masters a foreman is a child like any worker: it offers what its site can run, takes leases, reports how attempts
-//! ended, and keeps every result until it is acknowledged. To its workers it is a parent like any master, with the same
-//! scheduler. Between the two is the site's file cache: an input is fetched once however many tasks need it, and an output
-//! is fetched from its worker before the result is acknowledged.
+//! To its masters a foreman is a child like any worker: it offers what its site can run, takes
+//! leases, reports how attempts ended, and keeps every result until it is acknowledged. To its
+//! workers it is a parent like any master, with the same scheduler. Between the two is the site's
+//! file cache: an input is fetched once however many tasks need it, and an output is fetched from
+//! its worker before the result is acknowledged.
 //!
 //! ```text
 //!          assigned            inputs here           placed             report
@@ -14,11 +15,12 @@
 //!
 //! A lease ahead is Waiting between Staging and Ready, until its predecessors have succeeded here.
 //!
-//! Only the [`Spool`] is durable: results that were acknowledged to workers. Leases live as long as the process. After a
-//! crash the workers' inventories tell which attempts still run, and the masters lease the other tasks again. A foreman
-//! without a link to its masters goes on working.
+//! Only the [`Spool`] is durable: results that were acknowledged to workers. Leases live as long as
+//! the process. After a crash the workers' inventories tell which attempts still run, and the
+//! masters lease the other tasks again. A foreman without a link to its masters goes on working.
 //!
-//! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a master.
+//! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a
+//! master.
 //!
 //! [`Foreman`] is a set of parts that own their state. Its own methods only route an input to them
 //! (`routing`) and order their steps (`turn`). Every other function names the parts that it may

@@ -1,4 +1,4 @@
-//! The end of a turn: the order in which the parts do the work that inputs have left for them.
+//! Runs the work that inputs have deferred to the end of a turn, in a fixed order.
 
 use muster_proto::Time;
 use muster_sched::send_now;

@@ -1,12 +1,12 @@
-//! The user's side of Muster, below the commands, the libraries and the workflow engines.
+//! The client-side code that the commands, the libraries and the workflow engines share.
 //!
 //! This crate is internal, and may change in any release. Rust programs use `muster-client`.
 //!
-//! A task passes the folders in this order: [`describe`], [`submit`] over a session of [`connect`],
-//! and [`receive`]. [`records`] remembers it on this computer, and [`local`] may provide its master.
-//! [`run`] joins these steps for commands.
-//! [`queue`] does all of this in the background for programs, and [`work_queue`] adds the rules of
-//! Work Queue.
+//! [`describe`] builds tasks, [`submit`] sends them over a session from [`connect`], and
+//! [`receive`] downloads their results. [`records`] stores what was run on this computer, and
+//! [`local`] can start a local master. [`run`] combines these steps for commands. [`queue`]
+//! performs them in the background for library clients, and [`work_queue`] adds Work Queue's
+//! semantics.
 //!
 //! # Where to change what
 //!

@@ -1,9 +1,8 @@
-//! The queue below the libraries of all languages and the workflow engines. They hold a
-//! [`QueueHandle`].
+//! The task queue that all libraries and workflow engines use, through a [`QueueHandle`].
 //!
-//! `QueueConnection` runs a [`Client`] on its own thread. Callers exchange requests and ended tasks
-//! with it through [`QueueState`]. An outcome is acknowledged to the master when the program has accepted it, and not
-//! before: a program that is killed receives it again.
+//! `QueueConnection` runs a [`Client`] on its own thread. Callers exchange requests and finished
+//! tasks with it through [`QueueState`]. An outcome is acknowledged to the master only after the
+//! application has accepted it, so an application that was killed receives the outcome again.
 
 mod awaited;
 mod batches;

@@ -1,8 +1,8 @@
 //! Brings the results of tasks to this computer.
 //!
-//! `download` fetches outputs and streams for every front end. Its caller gives the `destinations`,
-//! and `result_places` decides whether a file that is there already stays. `notes` tells the user
-//! what tasks have lacked or left behind.
+//! `download` fetches outputs and streams for every front end. The caller supplies the
+//! `destinations`, and `result_places` decides whether an existing file is overwritten. `notes`
+//! tells the user about missing inputs and discarded files.
 
 pub mod destinations;
 pub mod download;

@@ -4,9 +4,9 @@
 //! record of a run, and `stream_store` has its streams. `submitted_tasks` is the index that leads
 //! from a master's task numbers to those records.
 //!
-//! The other modules answer questions from them: `earlier_runs` whether a task is done, `deliveries`
-//! where a file has come from, `recorded_tasks` what a master's task is, and `last_submit` what
-//! `last` and `here` select. `legacy` reads the formats of earlier releases.
+//! The other modules answer questions from them: `earlier_runs` whether a task is done,
+//! `deliveries` where a file has come from, `recorded_tasks` what a master's task is, and
+//! `last_submit` what `last` and `here` select. `legacy` reads the formats of earlier releases.
 
 pub mod deliveries;
 pub mod dirs;

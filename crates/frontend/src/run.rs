@@ -1,9 +1,10 @@
 //! A run: the one path by which commands submit tasks and deliver their results.
 //!
 //! A command describes its tasks in a [`RunPlan`], lets a [`Resume`] leave out those that are done,
-//! and gives the plan to a [`Run`]. `muster submit` stops when the master has the tasks, `muster wait`
-//! only adds tasks of earlier commands, and `muster run` does both. A [`RunPolicy`] has the other
-//! differences between commands. Nothing here prints: a [`RunObserver`] gets typed events.
+//! and gives the plan to a [`Run`]. `muster submit` stops when the master has the tasks,
+//! `muster wait` only adds tasks of earlier commands, and `muster run` does both. A [`RunPolicy`]
+//! has the other differences between commands. Nothing here prints: a [`RunObserver`] gets typed
+//! events.
 
 mod adoption;
 mod changes;

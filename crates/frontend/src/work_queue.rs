@@ -1,4 +1,5 @@
-//! The rules of Work Queue, for its programs in C, Perl and Python. The bindings only convert values.
+//! The rules of Work Queue, for its programs in C, Perl and Python. The bindings only convert
+//! values.
 //!
 //! | job | start at |
 //! |---|---|

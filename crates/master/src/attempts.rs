@@ -7,12 +7,13 @@
 //! It records checkpoints, failed attempts and lessees. An outcome is returned to the router,
 //! because users, chains and files must hear of it too. It only reads the state of `chains`.
 //!
-//! `leases` numbers an attempt and assigns it to the child that the scheduler has chosen. `recall`
-//! and `stragglers` may move it. `results` takes its report, asks `verdict` whether that counts, and
-//! keeps it in `arrivals` until its files are here. A task goes back to its queue instead after one
-//! of the `losses`, after an interruption (`checkpoints`), or to get more resources (`second_tries`,
-//! `too_large`). An attempt that was leased ahead waits in `ahead_table`, and `successor_attempts`
-//! gives it a slot or withdraws it.
+//! `leases` numbers an attempt and assigns it to the child that the scheduler chose. `recall` and
+//! `stragglers` may move the attempt. `results` receives its report, asks `verdict` whether to
+//! accept the result, and keeps the result in `arrivals` until its files are downloaded.
+//!
+//! A task returns to its queue if its attempt is lost (`losses`), is interrupted (`checkpoints`),
+//! or needs more resources (`second_tries`, `too_large`). An attempt that was leased ahead waits in
+//! `ahead_table` until `successor_attempts` gives it a slot or withdraws it.
 
 pub(crate) mod ahead_table;
 pub(crate) mod allocation;

@@ -1,4 +1,5 @@
-//! The durable state: the fold of the journal, and the formats of its records.
+//! The durable state, which is rebuilt by replaying the journal, and the formats of the journal's
+//! records.
 //!
 //! It owns all that survives a restart. It reads no live state and no clock, and emits no effect,
 //! so a replay gives the same state. Other folders change it only by `MasterJournal::record`.

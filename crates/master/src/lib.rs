@@ -1,9 +1,10 @@
 //! The state machine of a master: owns one project's queue and gives each task exactly one outcome.
 //!
-//! The state has two halves. [`DurableState`] is the fold of a journal of facts (submitted, accounted, delivered), and the
-//! same after a crash as before. Everything else is live state, which a restarted master learns again: links, leases,
-//! arriving results. The inventories of foremen and workers tell which attempts still run; these are adopted. Results that
-//! they hold are sent again, and only tasks that no child holds are leased anew.
+//! The state has two parts. [`DurableState`] is rebuilt by replaying a journal of facts (submitted,
+//! accounted, delivered), so it survives a crash. Links, leases and arriving results are live
+//! state, which a restarted master learns again from its children. It adopts the attempts that
+//! their inventories list, receives their stored results again, and issues new leases only for
+//! tasks that no child holds.
 //!
 //! ```text
 //!            submit              place                report           all files here
@@ -12,15 +13,16 @@
 //!                       └──── attempt lost ────┴────────────────────┘
 //! ```
 //!
-//! A task comes in through `users`, waits for others in `chains`, runs through `attempts`, and leaves
-//! through `users` again. `durable` is what they record, `files` deletes what nobody needs, and `views`
-//! answers questions. Each folder owns its state, and its functions take what else they need as
-//! arguments. Only `router` sees all parts: it passes inputs on, and orders the steps.
+//! A task enters through `users`, waits for its predecessors in `chains`, runs through `attempts`,
+//! and leaves through `users`. `durable` holds the recorded state, `files` deletes unused files,
+//! and `views` answers queries. Each module documents the state that it owns, and takes any other
+//! state as arguments. Only `router` sees all modules: it dispatches inputs and orders the steps.
 //!
-//! Inputs only change the state. The effects that they call for are collected, and leave with the tick at the end of a
-//! driver's turn. So a burst of reports costs one frame of acknowledgements and one frame of new tasks for each child.
+//! Inputs only change the state. The effects that they call for are collected, and leave with the
+//! tick at the end of a driver's turn. So a burst of reports costs one frame of acknowledgements
+//! and one frame of new tasks for each child.
 //!
-//! The choice of a child is made in `muster-sched`. Bytes, sockets, files and clocks are the driver's.
+//! `muster-sched` chooses the child for each task. The driver handles sockets, files and clocks.
 //!
 //! # Where to change what
 //!

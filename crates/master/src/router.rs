@@ -1,7 +1,8 @@
-//! The [`Master`]: holds the parts, passes each input to those that it concerns, and orders steps.
+//! The [`Master`], which owns all parts of the state, dispatches inputs to them, and orders their
+//! steps.
 //!
-//! Its fields are private to this folder, so a part reaches only what it is given. Where one part
-//! needs something of another to happen, it returns a value, and the router acts on that.
+//! Its fields are private to this module, so a part can access only its arguments. When one part
+//! needs another part to act, it returns a value that the router handles.
 //!
 //! | file | routes |
 //! |---|---|

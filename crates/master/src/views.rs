@@ -3,10 +3,10 @@
 //! It owns the pending questions, the reports of children and pools, and the samples of the load.
 //! It gets the other parts by shared reference, so it records no event and changes no task's stage.
 //!
-//! Each step of a task adds to its `history`, which `attempts` keeps and `explain` shows. Its submit
-//! and its end go to the `event_log`. `task_list` joins that log with the open tasks. `task_states`
-//! answers from the durable state alone, because exit codes depend on it. `status` also finds the
-//! child that has a task's live output.
+//! Each step of a task adds to its `history`, which `attempts` keeps and `explain` shows. Its
+//! submit and its end go to the `event_log`. `task_list` joins that log with the open tasks.
+//! `task_states` answers from the durable state alone, because exit codes depend on it. `status`
+//! also finds the child that has a task's live output.
 
 pub(crate) mod demand;
 pub(crate) mod event_log;

@@ -1,8 +1,9 @@
 //! The catalog service and its clients.
 //!
-//! [`replica`] runs one replica: its links, clients and journal. [`CatalogClient`] sends requests to any replica and follows
-//! the leader. Built on a client, [`register`] keeps a name registered, and [`watch`] keeps a list of registered
-//! items up to date, also while the catalog is unreachable (C8). [`gateway`] serves the list over HTTP.
+//! [`replica`] runs one replica: its links, clients and journal. [`CatalogClient`] sends requests
+//! to any replica and follows the leader. Built on a client, [`register`] keeps a name registered,
+//! and [`watch`] keeps a list of registered items up to date, also while the catalog is unreachable
+//! (C8). [`gateway`] serves the list over HTTP.
 //!
 //! The directory and its replication are in `muster-catalog`.
 

@@ -1,8 +1,9 @@
-//! Runs `muster master`, `muster foreman`, `muster worker` and the catalog replica: a state machine with its state
-//! directory and its links.
+//! Runs `muster master`, `muster foreman`, `muster worker` and the catalog replica: a state machine
+//! with its state directory and its links.
 //!
-//! A daemon locks its state directory, so that no two processes share one. It finds there its identity, its journal
-//! and its store. It writes its port file when it accepts connections and removes it when it stops.
+//! A daemon locks its state directory, so that no two processes share one. It finds there its
+//! identity, its journal and its store. It writes its port file when it accepts connections and
+//! removes it when it stops.
 
 mod catalog;
 mod compacting_journal;

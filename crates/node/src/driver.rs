@@ -4,16 +4,17 @@
 //! frames, transfers, timers, journal ──inputs──> state machine ──outputs──> frames, records, fetches, local effects
 //! ```
 //!
-//! [`run`] owns the machine. A turn takes one input and then whatever else has arrived, up to a limit; starts every
-//! output without waiting for it; and ends with one batch for the journal and one wake-up for each link that got
-//! frames. Slow work (disks, transfers, handshakes, processes) happens in other tasks and threads, whose results come
-//! back as inputs. So no turn ever blocks.
+//! [`run`] owns the machine. A turn takes one input and then whatever else has arrived, up to a
+//! limit; starts every output without waiting for it; and ends with one batch for the journal and
+//! one wake-up for each link that got frames. Slow work (disks, transfers, handshakes, processes)
+//! happens in other tasks and threads, whose results come back as inputs. So no turn ever blocks.
 //!
-//! Every queue is bounded. While the machine is behind, the readers of links wait; a peer that does not read is
-//! disconnected. `link_task` runs links, `link_table` holds them, `journal_writer` owns the journal's thread, and
-//! [`muster_transfer`] moves files.
+//! Every queue is bounded. While the machine is behind, the readers of links wait; a peer that does
+//! not read is disconnected. `link_task` runs links, `link_table` holds them, `journal_writer` owns
+//! the journal's thread, and [`muster_transfer`] moves files.
 //!
-//! State machines define what messages mean. Effects that only one role has are performed by its [`LocalEffects`].
+//! State machines define what messages mean. Effects that only one role has are performed by its
+//! [`LocalEffects`].
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,5 @@
-//! The resources that this process may use: those of its batch job, if it runs in one, else of the host.
+//! The resources that this process may use: those of its batch job, if it runs in one, else of the
+//! host.
 
 mod batch_program;
 mod features;

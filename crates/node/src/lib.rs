@@ -1,8 +1,8 @@
 //! Drivers and daemons of the master, the foreman, the worker and the catalog replica.
 //!
-//! [`driver`] runs the state machine of any role with real links, disks and processes. [`daemon`] starts a role: it
-//! opens the state directory and the links, and starts the driver. [`task_runner`] performs the effects that a worker's
-//! state machine requests.
+//! [`driver`] runs the state machine of any role with real links, disks and processes. [`daemon`]
+//! starts a role: it opens the state directory and the links, and starts the driver.
+//! [`task_runner`] performs the effects that a worker's state machine requests.
 //!
 //! [`host`] detects the resources of this host. A foreman also keeps [`pools`] of workers in batch
 //! systems, and obeys its [`site_rules`].

@@ -1,8 +1,9 @@
-//! Keeps pools: runs the commands of batch systems, as `muster_pool` decides.
+//! Manages pools by running the batch system commands that `muster_pool` requests.
 //!
-//! A foreman keeps the pools whose directories are below its state directory, in threads of its own process. `muster pool` changes the
-//! definitions there; the foreman notices it within a second. What a pool knows of its jobs is stored before each is submitted, so a
-//! foreman that was killed finds them again.
+//! A foreman keeps the pools whose directories are below its state directory, in threads of its own
+//! process. `muster pool` changes the definitions there; the foreman notices it within a second.
+//! What a pool knows of its jobs is stored before each is submitted, so a foreman that was killed
+//! finds them again.
 
 mod batch_command;
 mod directory;

@@ -1,4 +1,5 @@
-//! The rules of a site: a file at its foreman, which whoever runs the cluster writes. Neither master nor catalog has a part in it.
+//! A site's rules, which the cluster's operator writes in a file on the foreman's host. Masters and
+//! the catalog cannot change them.
 
 pub mod drains;
 mod watch;

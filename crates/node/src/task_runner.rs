@@ -1,8 +1,10 @@
-//! Performs the effects of a worker's state machine: executes runs in slots, and reports their results.
+//! Performs the effects of a worker's state machine: executes runs in slots, and reports their
+//! results.
 //!
-//! One task per slot talks to the slot's supervisor. A slot is added when the state machine starts a run and no slot
-//! is idle, and is never removed. A slot whose supervisor died starts a new one for its next run. The state machine
-//! limits the number of runs, so the task runner only has to find an idle slot.
+//! One task per slot talks to the slot's supervisor. A slot is added when the state machine starts
+//! a run and no slot is idle, and is never removed. A slot whose supervisor died starts a new one
+//! for its next run. The state machine limits the number of runs, so the task runner only has to
+//! find an idle slot.
 
 mod free_numbers;
 mod gpus;

@@ -1,4 +1,5 @@
-//! Tests of the driver, of transfers and of the client with a scripted state machine, over loopback.
+//! Tests of the driver, of transfers and of the client with a scripted state machine, over
+//! loopback.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

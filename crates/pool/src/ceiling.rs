@@ -1,8 +1,8 @@
-//! The number of jobs beyond which a batch system refuses more.
+//! Tracks the batch system's limit on the number of jobs.
 //!
-//! Sites limit the jobs of a user. A refusal while other jobs of the pool are there does not show a
-//! broken pool, so it stops nothing: the pool replaces jobs that end, and tries one more whenever a
-//! job starts or ends, and from time to time.
+//! Sites limit the jobs per user. A rejection while the pool has other jobs therefore does not
+//! pause the pool. The pool keeps replacing jobs that end. It also tries one additional job
+//! periodically, and whenever a job starts or ends.
 
 use serde::{Deserialize, Serialize};
 

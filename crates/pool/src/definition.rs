@@ -1,4 +1,4 @@
-//! What a user has said about a pool.
+//! The user's configuration of a pool.
 
 use std::collections::BTreeMap;
 

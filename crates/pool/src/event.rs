@@ -1,4 +1,4 @@
-//! What happens to the jobs of a pool, for its event log. What their time was used for follows from these events.
+//! Job events for a pool's event log, from which the use of each job's time is computed.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,8 +1,9 @@
 //! Keeps jobs away from the hosts that their tasks exclude.
 //!
-//! A pool leaves out the hosts that it knows by these names, and asks its batch system to. But ssh
-//! may know a host by another name, and some systems cannot exclude any. So a pool also notes the
-//! workers that stay idle beside such tasks, and starts no more like them.
+//! A pool skips the excluded hosts that it knows by name, and asks the batch system to skip them
+//! too. This is not always enough, because ssh may use another name for a host and some systems
+//! cannot exclude hosts. The pool therefore also notices workers that stay idle while these tasks
+//! wait, and starts no more workers like them.
 
 use std::collections::BTreeSet;
 

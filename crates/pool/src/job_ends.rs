@@ -1,8 +1,9 @@
-//! Finds out why the batch system has ended a job, for the masters of the tasks that ran there (S2).
+//! Finds out why the batch system has ended a job, for the masters of the tasks that ran there
+//! (S2).
 //!
-//! A pool opens an inquiry when a job loses its workers. The answer comes from the list of jobs, from
-//! the job's output, or from the system's accounting; the keeper reads the last two. If none tells,
-//! two jobs that have ended after the same time have met a time limit.
+//! A pool opens an inquiry when a job loses its workers. The reason comes from the job list, or
+//! from the job's output or the system's accounting, both of which the keeper reads. If no reason
+//! is reported and two jobs lasted equally long, the pool assumes a time limit.
 
 use std::collections::BTreeMap;
 

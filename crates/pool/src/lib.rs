@@ -1,8 +1,9 @@
-//! Pools: how many workers to keep running in the jobs of a batch system, and how to talk to it.
+//! Decides how many workers to run in batch jobs, and builds the batch system's commands.
 //!
-//! A [`Pool`] decides. It is told the time, the waiting tasks, the connected workers and what the batch system has answered, and says
-//! which jobs to submit, to cancel and to look for. It does no IO: who keeps a pool runs the commands of [`systems`] and stores the
-//! pool after each change, before a job is submitted too. So a job is known whenever the process is killed.
+//! A [`Pool`] takes the time, the waiting tasks, the connected workers and the batch system's
+//! replies. It returns the jobs to submit, cancel and query, and does no IO. The caller runs the
+//! commands from [`systems`]. It saves the pool after each change and before each submission, so
+//! that no job is forgotten if the process is killed.
 //!
 //! ```text
 //!            submit                  started             its worker connects
@@ -11,8 +12,9 @@
 //!                          └─────────> refused                       └────────> ended
 //! ```
 //!
-//! Answers may be late, wrong or missing. A job is ended only if it is missing in several lists and its worker is not connected, and a
-//! job that is listed again is known again. A job is cancelled only after a list has shown that its number is still its own.
+//! Replies may be late, wrong or missing. A job is considered ended only if several job lists omit
+//! it and its worker is not connected. If the job reappears, the pool tracks it again. A job is
+//! cancelled only after a list has confirmed that its id was not reused.
 //!
 //! # Where to change what
 //!

@@ -1,4 +1,4 @@
-//! What a pool learns from the list of its batch system's jobs.
+//! Updates a pool from the batch system's job list.
 
 use std::collections::BTreeSet;
 

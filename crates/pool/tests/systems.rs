@@ -1,4 +1,4 @@
-//! What commands of batch systems print, and what is made of it.
+//! Tests of parsing the output of batch system commands.
 
 use std::collections::BTreeMap;
 

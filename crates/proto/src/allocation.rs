@@ -1,4 +1,5 @@
-//! How much of a worker tasks get when they begin: what their submit says, or what others of their category have used.
+//! How a task's initial resources are chosen: as submitted, or from the usage of other tasks in its
+//! category.
 
 use serde::{Deserialize, Serialize};
 

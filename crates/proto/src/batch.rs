@@ -1,4 +1,4 @@
-//! Cutting what is to be sent into frames that are within their limits.
+//! Splits outgoing items into frames that stay within the size limits.
 
 use crate::limits::{BATCH_MAX, BODY_BYTES_MAX};
 

@@ -1,4 +1,5 @@
-//! What a release can do with tasks. A task goes only to a child that has all that it needs.
+//! The task features that a release supports. A task is sent only to a child that has every
+//! capability that the task needs.
 
 use std::fmt;
 use std::ops::BitOr;

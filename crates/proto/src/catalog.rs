@@ -1,9 +1,9 @@
-//! The data model of the catalog: registered items, commands, queries and responses, and (in [`raft`]) the messages
-//! between its replicas.
+//! The data model of the catalog: registered items, commands, queries and responses, and (in
+//! [`raft`]) the messages between its replicas.
 //!
-//! A key is a kind and a name. An item is a value with its owner and, if it is leased, the length of its lease. Each
-//! change has a [`Revision`]; watches deliver changes in that order. A command carries a [`CommandId`], so that a
-//! repeated command is applied once.
+//! A key is a kind and a name. An item is a value with its owner and, if it is leased, the length
+//! of its lease. Each change has a [`Revision`]; watches deliver changes in that order. A command
+//! carries a [`CommandId`], so that a repeated command is applied once.
 
 mod bounds;
 pub mod raft;

@@ -1,7 +1,8 @@
 //! Requests for certificates, and what a federation trusts.
 //!
-//! A process makes its own key and asks for a certificate. The request travels up to a process that can read the
-//! authority's key. Each request is signed, so the processes between need not be trusted.
+//! A process makes its own key and asks for a certificate. The request travels up to a process that
+//! can read the authority's key. Each request is signed, so the processes between need not be
+//! trusted.
 
 pub mod life_cycle;
 

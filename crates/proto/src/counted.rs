@@ -1,4 +1,4 @@
-//! Counted resources: named things of which a worker or a project has a number, such as licences.
+//! Counted resources, such as licences, of which a worker or a project has a limited number.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,6 +1,8 @@
-//! Errors as a command reports them: a message, a code with a page in `docs/errors`, and an exit code.
+//! Errors as a command reports them: a message, a code with a page in `docs/errors`, and an exit
+//! code.
 //!
-//! Each error type implements [`Diagnostic`] where it is defined; the command line prints any of them alike.
+//! Each error type implements [`Diagnostic`] where it is defined; the command line prints any of
+//! them alike.
 
 use std::error::Error;
 

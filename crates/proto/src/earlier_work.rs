@@ -1,4 +1,5 @@
-//! Compares earlier work with wanted work (U2, U3). Commands decide resumes by it, and masters keys.
+//! Compares earlier work with wanted work (U2, U3). Commands decide resumes by it, and masters
+//! keys.
 //!
 //! The caller finds the last task with the same identity, and describes it as an [`EarlierTask`]: a
 //! command from its record and the master's answer, a master from its table of keys. [`runs_again`]

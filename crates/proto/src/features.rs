@@ -1,4 +1,4 @@
-//! Features: what a task needs of a worker besides room, such as a licence, a program or a kind of processor.
+//! Features that a task can require of a worker, for example a licence, a program or a CPU type.
 
 use std::collections::BTreeSet;
 

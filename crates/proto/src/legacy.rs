@@ -1,9 +1,13 @@
 //! The formats of earlier releases, and their conversions to and from the model.
 //!
-//! Wire versions 1 and 8 were released, and the journals of these releases have schemas up to 7.
-//! Each schema only added variants behind those of the one before, so one set of types reads all.
-//! These types are frozen. They share with the model only parts that have kept their bytes, such
-//! as paths, resources and failures; golden files guard those.
+//! Earlier releases speak wire version 1 or a version from 8 on. Versions 2 to 7 were never
+//! released. Version 9 introduced tagged fields, so it needs only the conversions in `v9` and
+//! `sentences`.
+//!
+//! Versions 1 and 8 have their own types here, which also read journal schemas up to 7. One set of
+//! types is enough, because each schema only appended variants. These types are frozen. They share
+//! with the current model only parts whose encoding is unchanged, such as paths, resources and
+//! failures. Golden files check those parts.
 
 pub mod frames;
 pub mod outcome;

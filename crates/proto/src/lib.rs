@@ -1,11 +1,12 @@
 //! The data types that masters, foremen, workers, catalog replicas and users share.
 //!
-//! Everything here is plain data with its rules: identifiers, time, resources, tasks, outcomes, the limits of
-//! everything, the frames of the wire, and the trait that every state machine implements. There is no clock, socket or file here, so
-//! every other crate may depend on this one.
+//! Everything here is plain data with its rules: identifiers, time, resources, tasks, outcomes, the
+//! limits of everything, the frames of the wire, and the trait that every state machine implements.
+//! There is no clock, socket or file here, so every other crate may depend on this one.
 //!
-//! Start with [`task`] and [`outcome`], then [`wire`] (messages), then [`machine`] (state machines).
-//! [`tagged`] is how types gain fields, and [`legacy`] has the formats of earlier releases.
+//! Start with [`task`] and [`outcome`], then [`wire`] (messages), then [`machine`] (state
+//! machines). [`tagged`] is how types gain fields, and [`legacy`] has the formats of earlier
+//! releases.
 //!
 //! # Where to change what
 //!

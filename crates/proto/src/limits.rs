@@ -1,6 +1,7 @@
 //! The limits of the system, with their units.
 //!
-//! What a peer sends beyond a limit closes its link; what a user asks beyond one is refused with the limit's name.
+//! A peer that exceeds a limit is disconnected. A user's request that exceeds a limit is refused
+//! with an error that names the limit.
 
 use crate::time::Span;
 

@@ -1,4 +1,5 @@
-//! The interface of every state machine: one value with one method that takes an input and returns outputs.
+//! The interface of every state machine: one value with one method that takes an input and returns
+//! outputs.
 
 use crate::digest::Digest;
 use crate::ids::{LinkId, Lsn};

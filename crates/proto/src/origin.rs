@@ -1,4 +1,4 @@
-//! Where contents were found, for those who would rather look there than have them sent.
+//! The original location of a file, for receivers that can read it there instead of downloading it.
 
 use std::fmt;
 

@@ -1,8 +1,9 @@
 //! File names, arguments and environment values as text.
 //!
-//! Linux passes them as bytes of any value but 0. Wires, journals and JSON hold text. A byte `b` that text cannot hold as
-//! it is becomes the character U+EF00 + `b`, of a private use area. These characters in a real name are themselves
-//! written byte by byte, as is [`SLOT_MARK`], so every name has one text and comes back unchanged.
+//! Linux allows any byte except NUL in them, but frames, journals and JSON need valid text. A byte
+//! `b` that cannot be stored directly is encoded as the private-use character U+EF00 + `b`. If a
+//! real name contains one of these characters or [`SLOT_MARK`], that character is encoded byte by
+//! byte too. Every name therefore has one encoding and decodes unchanged.
 
 use std::borrow::Cow;
 

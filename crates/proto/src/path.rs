@@ -1,4 +1,5 @@
-//! The only form in which a file's name crosses a wire or enters a sandbox.
+//! Validated relative paths: the only form of file name that is sent to a peer or used in a
+//! sandbox.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! The phases of tasks: the words with which all views count them.
+//! The phases by which all views group and count tasks.
 
 use serde::{Deserialize, Serialize};
 

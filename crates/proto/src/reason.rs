@@ -1,12 +1,13 @@
 //! The reasons that `status`, `explain` and `workers` give, as types.
 //!
-//! A daemon makes a [`Note`] or an [`Explanation`] and sends it as a [`Sentence`]. The user's side
-//! reads the type, and words it with `Display`, which is in [`crate::text`]. No program matches
-//! those words; [`crate::legacy::sentences`] does it for the peers that send nothing else.
+//! A daemon creates a [`Note`] or an [`Explanation`] and sends it as a [`Sentence`]. The client
+//! formats the value with the `Display` implementations in [`crate::text`]. Code must not match on
+//! that text. The one exception is [`crate::legacy::sentences`], for older peers that send only
+//! text.
 //!
-//! To add a reason, append a variant to its enum and word it. The variants are numbered on the
-//! wire, so a released one keeps its place and its fields. An earlier reader shows the text that
-//! travels with a variant that it does not know.
+//! To add a reason, append a variant to its enum and write its message. Variants are numbered on
+//! the wire, so a released variant must keep its position and fields. An older client that does not
+//! know a variant shows the text that is sent with it.
 
 mod explanation;
 mod note;

@@ -1,4 +1,5 @@
-//! The form of a journal's records: `kind u8 | schema u8 | payload in postcard`, the same for every state machine.
+//! The form of a journal's records: `kind u8 | schema u8 | payload in postcard`, the same for every
+//! state machine.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -1,4 +1,4 @@
-//! What tasks ask for and workers have.
+//! The resources that tasks request and workers offer.
 
 use std::fmt;
 

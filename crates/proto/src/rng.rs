@@ -1,4 +1,5 @@
-//! A random number generator that gives the same numbers for a seed on every machine and in every release.
+//! A random number generator that gives the same numbers for a seed on every machine and in every
+//! release.
 
 /// SplitMix64: a counter and a mixing function. Passes the usual test batteries, takes a nanosecond, and can be
 /// split.

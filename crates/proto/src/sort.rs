@@ -1,8 +1,9 @@
 //! Stable sorts that share one copy of the sorting algorithm.
 //!
 //! The standard library compiles its stable sort, about 6 kB of machine code, again for every
-//! element type and every closure. These methods sort indices through one function instead, and then
-//! move the elements. They give the same order, more slowly: use the standard methods on hot paths.
+//! element type and every closure. These methods sort indices through one function instead, and
+//! then move the elements. They give the same order, more slowly: use the standard methods on hot
+//! paths.
 
 use std::cmp::Ordering;
 

@@ -1,12 +1,14 @@
 //! The frames of a control connection.
 //!
-//! A frame is `length u32 | kind u16 | schema u16 | payload`, little-endian, the payload in postcard; `length`
-//! counts the payload only. Kinds and schemas are numbers written by hand. A released payload is frozen: its
-//! successor gets the next schema number. `Hello` is the first frame each way and settles the version of a link.
+//! A frame is `length u32 | kind u16 | schema u16 | payload`, little-endian, the payload in
+//! postcard; `length` counts the payload only. Kinds and schemas are numbers written by hand. A
+//! released payload is frozen: its successor gets the next schema number. `Hello` is the first
+//! frame each way and settles the version of a link.
 //!
-//! Decoding trusts nothing: a payload longer than `limits::FRAME_BYTES_MAX`, an unknown kind or schema, bytes that
-//! are left over, a sequence beyond `limits::BATCH_MAX` or a text beyond its limit are all a [`WireError`], and no
-//! input makes it panic or allocate more than a small multiple of the payload.
+//! Decoding trusts nothing: a payload longer than `limits::FRAME_BYTES_MAX`, an unknown kind or
+//! schema, bytes that are left over, a sequence beyond `limits::BATCH_MAX` or a text beyond its
+//! limit are all a [`WireError`], and no input makes it panic or allocate more than a small
+//! multiple of the payload.
 
 mod activity;
 mod addresses;

@@ -1,7 +1,8 @@
 //! Reports of projects and runs, as text, tables, CSV, charts and HTML pages.
 //!
-//! Everything here is a pure function from plain data to text; the caller reads the data and writes the files. A page
-//! loads nothing and runs nothing, so it can be mailed and archived; it follows the reader's light or dark setting.
+//! Everything here is a pure function from plain data to text; the caller reads the data and writes
+//! the files. A page loads nothing and runs nothing, so it can be mailed and archived; it follows
+//! the reader's light or dark setting.
 //!
 //! - [`markup`], [`page`], [`table`], [`charts`] and [`csv`] are the building blocks.
 //! - [`history`] reports a project from the events of its master.

@@ -1,9 +1,11 @@
 //! Aligns two reads.
 //!
-//! Equal bases score 2; unequal ones and gaps cost 1. Of equally good steps the diagonal one counts, then that to the left.
+//! A match scores 2, and a mismatch or gap costs 1. Ties prefer the diagonal step, and then the
+//! step to the left.
 //!
-//! The original finds the same, but for [`Method::Parts`] it continues the end of one row of scores at the start of the next, and so
-//! joins parts that are not neighbours. That is not done here.
+//! The results equal SAND's, except for [`Method::Parts`]. There, SAND wraps from the end of one
+//! row of scores to the start of the next, and so joins parts that are not adjacent. Muster does
+//! not.
 
 mod scalar;
 mod vector;

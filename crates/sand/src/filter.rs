@@ -1,7 +1,7 @@
 //! Finds pairs of reads that may overlap.
 //!
-//! From each window of neighbouring pieces of a read, the one with the least value is kept: its minimizer. Reads that overlap have
-//! minimizers in common. A piece and its reverse complement count as one.
+//! A minimizer is the smallest k-mer in a window of consecutive k-mers. Reads that overlap share
+//! minimizers. A k-mer and its reverse complement are treated as equal.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;

@@ -1,7 +1,8 @@
 //! Aligns the pairs of a list.
 //!
-//! The list has packed reads: one, then those to align it with, then a line `>>`; and so on. The metadata of each of the others end with
-//! the direction and the places of a common piece, as [`crate::filter`] writes them.
+//! The list contains groups of packed reads. A group is one read, the reads to align it with, and a
+//! line `>>`. The metadata of each read after the first ends with the direction and positions of a
+//! shared k-mer, as written by [`crate::filter`].
 
 use std::io::{BufRead, Write};
 

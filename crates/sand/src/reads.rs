@@ -1,9 +1,11 @@
-//! Reads, as text in FASTA and packed.
+//! Genome reads in FASTA and in SAND's packed format.
 //!
-//! A packed read is a line `>NAME BASES BYTES METADATA`, its bases with two bits each, and a line end. Eight bases make a word of 16
-//! bits, the first in its highest bits; words are written with the low byte first. The last byte is cut off if it has no bases by count,
-//! which cuts the wrong one: if one to four bases are in the last word, they are lost and read as C. Files of the original are so, and
-//! both programs read each other's.
+//! A packed read is a line `>NAME BASES BYTES METADATA`, the bases at two bits each, and a newline.
+//! Eight bases form a little-endian 16-bit word, with the first base in the highest bits.
+//!
+//! If the last word holds only one to four bases, SAND drops its second byte, although that byte
+//! contains the bases. They are lost and read back as C. Muster keeps this behaviour so that both
+//! tools can read each other's files.
 
 use std::io::{self, BufRead, Read as _, Write};
 

@@ -1,7 +1,7 @@
-//! What the children of a master or foreman do, by their own reports.
+//! Tracks the activity that the children of a master or foreman report.
 //!
-//! Leases do not say it: a child holds more tasks than it runs. Only for children of an earlier
-//! release, which report nothing, the running tasks are estimated from their leases.
+//! Leases do not show how many tasks are running, because a child holds more tasks than it runs.
+//! They are used as an estimate only for children of an earlier release, which send no reports.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! Decides which tasks fetch their inputs when the disk is full.
 //!
-//! With enough space every task fetches its inputs. On a full disk that would be a deadlock: each task holds some of its
-//! inputs, none has all, and none ends. So one task goes on, the others release their inputs and are parked, and parked
-//! tasks are admitted again in order, as far as there is space.
+//! With enough space every task fetches its inputs. On a full disk that would be a deadlock: each
+//! task holds some of its inputs, none has all, and none ends. So one task goes on, the others
+//! release their inputs and are parked, and parked tasks are admitted again in order, as far as
+//! there is space.
 //!
 //! Workers and foremen use it alike. The size of the disk does not say what fits, because others
 //! write to it too. So the limit is learned: it falls to what is needed when the disk is full

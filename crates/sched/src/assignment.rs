@@ -1,4 +1,5 @@
-//! Gives tasks to a child: first the templates that its link has not carried, then the tasks, cut into frames.
+//! Gives tasks to a child: first the templates that its link has not carried, then the tasks, cut
+//! into frames.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

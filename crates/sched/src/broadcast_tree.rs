@@ -1,7 +1,9 @@
-//! Decides from which worker each worker of a site takes a large file: a broadcast tree, so that the source sends few copies.
+//! Decides from which worker each worker of a site takes a large file: a broadcast tree, so that
+//! the source sends few copies.
 //!
-//! Workers are numbered in the order in which they ask. The first [`ROOTS`] take the file from the source, each later one
-//! from a worker with a lower number, which serves [`BRANCHES`] others at most, if need be while it still receives:
+//! Workers are numbered in the order in which they ask. The first [`ROOTS`] take the file from the
+//! source, each later one from a worker with a lower number, which serves [`BRANCHES`] others at
+//! most, if need be while it still receives:
 //!
 //! ```text
 //! source ─┬─> 0 ─┬─> 2 ─┬─> 6 ...
@@ -10,9 +12,10 @@
 //!                └─> 5
 //! ```
 //!
-//! So there are no cycles, and the last of a thousand workers is nine hops from the source. A worker that has left or
-//! cannot be reached is skipped: those it would serve ask the next worker above. A newcomer takes the number of a worker
-//! above it that has left; otherwise all would come to the source in the end.
+//! So there are no cycles, and the last of a thousand workers is nine hops from the source. A
+//! worker that has left or cannot be reached is skipped: those it would serve ask the next worker
+//! above. A newcomer takes the number of a worker above it that has left; otherwise all would come
+//! to the source in the end.
 //!
 //! The transfers themselves are the business of a driver, or of the simulated world.
 

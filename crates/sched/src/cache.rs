@@ -1,8 +1,9 @@
-//! The index of a content store: which files are stored, which are being fetched, and which tasks wait for them.
+//! The index of a content store: which files are stored, which are being fetched, and which tasks
+//! wait for them.
 //!
-//! Foremen and workers have one each. A file is fetched once, however many tasks need it. It is pinned while a task or an
-//! unacknowledged result needs it; beyond the byte limit the least recently used unpinned files are evicted. The driver
-//! moves the bytes.
+//! Foremen and workers have one each. A file is fetched once, however many tasks need it. It is
+//! pinned while a task or an unacknowledged result needs it; beyond the byte limit the least
+//! recently used unpinned files are evicted. The driver moves the bytes.
 
 mod limit;
 

@@ -10,9 +10,9 @@
 //!    └──────────────────── disconnected <─────────────────────────────┘
 //! ```
 //!
-//! The leases of a disconnected child stay for a grace period. When it is back it sends an inventory, and leases that
-//! the inventory does not list are lost. Until then nothing is placed on it. The [`Scheduler`] knows the leases, this
-//! registry the links.
+//! The leases of a disconnected child stay for a grace period. When it is back it sends an
+//! inventory, and leases that the inventory does not list are lost. Until then nothing is placed on
+//! it. The [`Scheduler`] knows the leases, this registry the links.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

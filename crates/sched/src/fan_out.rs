@@ -1,4 +1,5 @@
-//! Requests that are sent to many children at once, and answered when their replies have come or a timeout has passed.
+//! Requests that are sent to many children at once, and answered when their replies have come or a
+//! timeout has passed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

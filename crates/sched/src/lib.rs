@@ -1,8 +1,10 @@
-//! The scheduler, and the other parts that masters, foremen and workers share. No IO, no clock, no random source.
+//! The scheduler, and the other parts that masters, foremen and workers share. No IO, no clock, no
+//! random source.
 //!
-//! A master and a foreman are both parents: they know their children, choose which task goes to which, hand it over,
-//! and collect the result. A foreman and a worker are both children: they fetch inputs, keep results until the parent
-//! has them, and list what they hold after a reconnect. Each of these jobs is implemented here once.
+//! A master and a foreman are both parents: they know their children, choose which task goes to
+//! which, hand it over, and collect the result. A foreman and a worker are both children: they
+//! fetch inputs, keep results until the parent has them, and list what they hold after a reconnect.
+//! Each of these jobs is implemented here once.
 //!
 //! | job | module | types |
 //! |---|---|---|

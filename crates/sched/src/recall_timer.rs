@@ -1,5 +1,5 @@
-//! When a parent asks children to return tasks that they have not begun, because others have room for them: a site may be busy
-//! with another master, or tasks take longer than those before them.
+//! Decides when a parent recalls unstarted tasks because other children have free slots. For
+//! example, a site may be busy with another master, or tasks may take longer than expected.
 
 use std::collections::BTreeSet;
 

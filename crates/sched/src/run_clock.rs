@@ -1,4 +1,4 @@
-//! Measures how far an attempt has come, so that of two attempts the one that is ahead goes on.
+//! Measures an attempt's progress, so that the more advanced of two attempts can be kept.
 
 use muster_proto::{Span, Time};
 

@@ -1,8 +1,8 @@
 //! The scheduler: decides which ready task goes to which child.
 //!
-//! Tasks with equal requirements form a **class** and wait in one queue. The scheduler knows a task from
-//! [`Scheduler::enqueue`] (or [`Scheduler::adopt`]) until its lease ends ([`Scheduler::complete`],
-//! [`Scheduler::remove`]) or it is forgotten.
+//! Tasks with equal requirements form a **class** and wait in one queue. The scheduler knows a task
+//! from [`Scheduler::enqueue`] (or [`Scheduler::adopt`]) until its lease ends
+//! ([`Scheduler::complete`], [`Scheduler::remove`]) or it is forgotten.
 //!
 //! ```text
 //! enqueue ──> ready ──place──> leased ──mark_started──> running ──complete──> unknown
@@ -11,20 +11,24 @@
 //! ```
 //!
 //! [`Scheduler::place`] serves the classes in the order of `service_order`, at the children that
-//! `eligibility` allows. A class whose first task fits nowhere lets others pass, except at the workers
-//! that are kept for it (see `reservation`).
+//! `eligibility` allows. A class whose first task fits nowhere lets others pass, except at the
+//! workers that are kept for it (see `reservation`).
 //!
-//! A task fits a child only if one shape of the child's offer holds its request. Slots in which a task can start at
-//! once are filled first, at all children. Then children get prefetched tasks, so that they are not idle for a round
-//! trip: at most `limits::PREFETCH_MAX` of work as measured, none while run times are unknown, and never more than an
-//! even share of the queue. A site gets more for the time that its tasks take beside their runs, staging included. While a class waits for a slot, classes behind it prefetch nothing where it could run.
+//! A task fits a child only if one shape of the child's offer holds its request. Slots in which a
+//! task can start at once are filled first, at all children. Then children get prefetched tasks, so
+//! that they are not idle for a round trip: at most `limits::PREFETCH_MAX` of work as measured,
+//! none while run times are unknown, and never more than an even share of the queue. A site gets
+//! more for the time that its tasks take beside their runs, staging included. While a class waits
+//! for a slot, classes behind it prefetch nothing where it could run.
 //!
-//! A child that fails whatever it is given gets work at growing intervals; see `quarantine`. One that fails one kind of tasks
-//! gets no more of them; see `host_faults`. Tasks that wait at a child beside a free slot are taken back; see `recall`.
-//! So are tasks whose inputs are still being fetched over a slow link; see `transfers`.
+//! A child that fails whatever it is given gets work at growing intervals; see `quarantine`. One
+//! that fails one kind of tasks gets no more of them; see `host_faults`. Tasks that wait at a child
+//! beside a free slot are taken back; see `recall`. So are tasks whose inputs are still being
+//! fetched over a slow link; see `transfers`.
 //!
-//! The scheduler is deterministic: integers, ordered sets, ties broken by the order of joining, one seeded generator.
-//! Callers pass the time. Attempts, retries, links and journals are not its business.
+//! The scheduler is deterministic: integers, ordered sets, ties broken by the order of joining, one
+//! seeded generator. Callers pass the time. Attempts, retries, links and journals are not its
+//! business.
 
 mod avoidance;
 mod capabilities;

@@ -1,8 +1,9 @@
 //! An ordered map for keys that are numbers given out in order: tasks of a master, children, links.
 //!
-//! Such keys are close together while they live. The map is a vector of pages with 64 slots each, so a look-up takes two
-//! steps where a tree of a million keys needs five. An empty page is freed: after ten million tasks the map takes the
-//! memory of the tasks that are left, and eight bytes for each page between the first and the last.
+//! Such keys are close together while they live. The map is a vector of pages with 64 slots each,
+//! so a look-up takes two steps where a tree of a million keys needs five. An empty page is freed:
+//! after ten million tasks the map takes the memory of the tasks that are left, and eight bytes for
+//! each page between the first and the last.
 
 use std::fmt;
 use std::marker::PhantomData;

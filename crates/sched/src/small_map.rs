@@ -1,7 +1,7 @@
 //! A sorted map for few keys, mostly one: the first entry is stored inline, without an allocation.
 //!
-//! Each child of a foreman has several such maps, and so has each worker and host of a simulated world. With a million of
-//! them, every separate allocation is another cache miss for each event.
+//! Each child of a foreman has several such maps, and so has each worker and host of a simulated
+//! world. With a million of them, every separate allocation is another cache miss for each event.
 
 use smallvec::SmallVec;
 

@@ -1,4 +1,5 @@
-//! Requests and releases all inputs of a task, as foremen and workers do before it is placed or run.
+//! Requests and releases all inputs of a task, as foremen and workers do before it is placed or
+//! run.
 
 use muster_proto::machine::{Output, Urgency};
 use muster_proto::outcome::RunResult;

@@ -1,7 +1,8 @@
-//! Users' questions that a master or foreman passes to the foremen below it: status, workers, files, and live output of tasks.
+//! Users' questions that a master or foreman passes to the foremen below it: status, workers,
+//! files, and live output of tasks.
 //!
-//! A user asks a master, the master its foremen, and these theirs. Foremen that do not reply in time are left out of the
-//! answer and named in it: a view of most sites now is worth more than a view of all sites later.
+//! A query travels from the master down the tree of foremen. Foremen that do not reply in time are
+//! listed as missing, because a prompt partial answer is more useful than a late complete one.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,8 @@
-//! Reports of simulated runs: of one run, of a sweep over settings, and of several runs side by side.
+//! Reports of simulated runs: of one run, of a sweep over settings, and of several runs side by
+//! side.
 //!
-//! All of them are read from a [`RunReport`](muster_sim::run::RunReport) alone, so text, page and files agree.
+//! All of them are read from a [`RunReport`](muster_sim::run::RunReport) alone, so text, page and
+//! files agree.
 
 mod comparison;
 mod csv;

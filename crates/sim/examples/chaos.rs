@@ -1,4 +1,5 @@
-//! Runs chaos tests: `chaos [FIRST_SEED [END_SEED [PROFILE [--all-pairs]]]]`. The end is not included.
+//! Runs chaos tests: `chaos [FIRST_SEED [END_SEED [PROFILE [--all-pairs]]]]`. The end is not
+//! included.
 //!
 //! With `--all-pairs`, it also fails if an allowed pair of features has met on no task.
 

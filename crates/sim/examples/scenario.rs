@@ -1,4 +1,5 @@
-//! Runs a shipped scenario, or one from a file, and prints its report: `scenario NAME [SEED [KEY=VALUE]...]`.
+//! Runs a shipped scenario, or one from a file, and prints its report:
+//! `scenario NAME [SEED [KEY=VALUE]...]`.
 //!
 //! For profiling; users run `muster sim run`.
 

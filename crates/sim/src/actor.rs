@@ -1,5 +1,5 @@
-//! An actor: a simulated host with one process. The interface of its state machine, and the events that observers
-//! see.
+//! An actor: a simulated host with one process. The interface of its state machine, and the events
+//! that observers see.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,9 @@
-//! Checkers: observers that test the guarantees with records of their own, not with the state of the processes.
+//! Checkers: observers that test the guarantees with records of their own, not with the state of
+//! the processes.
 //!
-//! A checker sees frames when they are sent and received, records when they are durable, and runs when they start and
-//! end. It reports what must never happen. What must happen eventually is checked by `chaos`.
+//! A checker sees frames when they are sent and received, records when they are durable, and runs
+//! when they start and end. It reports what must never happen. What must happen eventually is
+//! checked by `chaos`.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

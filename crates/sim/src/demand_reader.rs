@@ -1,4 +1,4 @@
-//! The process that asks a foreman or master for waiting tasks, as the keeper of real pools does.
+//! Polls a foreman or master for waiting tasks, as the real pool keeper does.
 
 use std::collections::BTreeMap;
 

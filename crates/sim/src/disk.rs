@@ -1,7 +1,7 @@
 //! A simulated journal: the appended records, and how many of them an fsync has made durable.
 //!
-//! A crash keeps all durable records and any prefix of the others, because the kernel may have written more than an
-//! fsync demanded. A reader cuts off a torn record.
+//! A crash keeps all durable records and any prefix of the others, because the kernel may have
+//! written more than an fsync demanded. A reader cuts off a torn record.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! Simulated connections: packets in flight, silence and cut directions.
 //!
-//! A connection behaves like QUIC over an unreliable network. Frames of one direction arrive in order. A lost packet
-//! shows as delay. A cut holds frames back until it heals or the connection ends. Each end closes the connection when
-//! it has received nothing for [`IDLE_TIMEOUT`], so the two ends learn of a failure at different times.
+//! A connection behaves like QUIC over an unreliable network. Frames of one direction arrive in
+//! order. A lost packet shows as delay. A cut holds frames back until it heals or the connection
+//! ends. Each end closes the connection when it has received nothing for [`IDLE_TIMEOUT`], so the
+//! two ends learn of a failure at different times.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,7 +1,7 @@
 //! Makes the scenario of a real run, so that it can be simulated under other conditions.
 //!
-//! A [`LoggedRun`] is folded from a master's event log, and takes what that lacks from the journal's
-//! [`JournaledRun`]. Reading the files is the caller's part.
+//! A [`LoggedRun`] is built from a master's event log, and completed from the journal's
+//! [`JournaledRun`]. The caller reads the files.
 
 mod logged_run;
 mod platform;

@@ -1,7 +1,7 @@
 //! Runs a scenario: builds its world, applies its pools and events, and measures the result.
 //!
-//! The state machines are those of the daemons, in the same simulated world as in chaos tests. [`RunReport`] contains
-//! all measurements.
+//! The state machines are those of the daemons, in the same simulated world as in chaos tests.
+//! [`RunReport`] contains all measurements.
 
 mod build;
 mod kept_pool;

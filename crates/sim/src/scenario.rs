@@ -1,9 +1,10 @@
 //! Scenarios: masters and their work, sites and their links, pools of workers, and events.
 //!
-//! A scenario is one TOML file. [`Scenario::load`] reads it with overrides (`--set`) applied, and reports an error in
-//! one sentence with its line. Quantities have units (`"188min"`, `"64MiB"`, `"1Gbit/s"`), random times are a
-//! [`Dist`], every number has bounds, unknown keys are refused, and every name must refer to something.
-//! `scenarios/README.md` documents each key; [`SHIPPED`] contains the built-in scenarios.
+//! A scenario is one TOML file. [`Scenario::load`] reads it with overrides (`--set`) applied, and
+//! reports an error in one sentence with its line. Quantities have units (`"188min"`, `"64MiB"`,
+//! `"1Gbit/s"`), random times are a [`Dist`], every number has bounds, unknown keys are refused,
+//! and every name must refer to something. `scenarios/README.md` documents each key; [`SHIPPED`]
+//! contains the built-in scenarios.
 //!
 //! Scenarios are simulated by `run`. This module reads no files: its caller passes the texts.
 

@@ -1,8 +1,9 @@
 //! Chaos tests of a primary, its standbys and the catalog (M15).
 //!
-//! Three hosts run the state machines and the backlog of `muster-standby`, and the catalog is a real
-//! directory. The master is a model: it appends records that name and release files, and acknowledges
-//! them behind the primary's limit. `host` and `mirror` do what the daemon's drivers do.
+//! Three hosts run the state machines and the backlog of `muster-standby`, and the catalog is a
+//! real directory. The master is a model: it appends records that name and release files, and
+//! acknowledges them behind the primary's limit. `host` and `mirror` do what the daemon's drivers
+//! do.
 
 mod disk;
 mod faults;

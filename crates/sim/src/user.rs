@@ -1,7 +1,7 @@
 //! Simulated users: each submits, watches, cancels and queries as its script says.
 //!
-//! A user's process is never killed, but its link can be lost. After each loss it submits again what was not
-//! acknowledged and watches again the tasks without outcomes, as the protocol demands.
+//! A user's process is never killed, but its link can be lost. After each loss it submits again
+//! what was not acknowledged and watches again the tasks without outcomes, as the protocol demands.
 
 mod requests;
 

@@ -1,10 +1,11 @@
 //! The simulated world: hosts, processes, disks, network, and the event loop.
 //!
-//! A discrete-event simulation with a virtual clock in microseconds. Each actor is a host with a disk and, while it
-//! is up, a process with one state machine. The disk (journal and contents) outlives the process, except for a
-//! worker's. The world does what the daemons' drivers do: it dials and redials, reports links, delivers frames in
-//! order, holds gated effects until the journal is durable, transfers contents, and starts and ends runs. An
-//! [`Observer`] sees every event.
+//! A discrete-event simulation with a virtual clock in microseconds. Each actor is a host with a
+//! disk and, while it is up, a process with one state machine. The disk (journal and contents)
+//! outlives the process, except for a worker's. The world does what the daemons' drivers do: it
+//! dials and redials, reports links, delivers frames in order, holds gated effects until the
+//! journal is durable, transfers contents, and starts and ends runs. An [`Observer`] sees every
+//! event.
 //!
 //! The actors and faults of a world are chosen by its users; see `chaos` and `run`.
 

@@ -1,6 +1,7 @@
 //! The task of a job: starts its script at a worker, and carries out what commands ask of it.
 //!
-//! The worker enforces the limits, tells all processes of a cancelled job to exit, and ends those that the script leaves behind.
+//! The worker enforces the limits, tells all processes of a cancelled job to exit, and ends those
+//! that the script leaves behind.
 
 use std::env;
 use std::fs::File;

@@ -1,4 +1,4 @@
-//! What the commands need of this host: its name, its user, its local time, and names that are no UTF-8.
+//! Host name, user, local time and non-UTF-8 names for the Slurm commands.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;

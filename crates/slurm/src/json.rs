@@ -1,4 +1,4 @@
-//! Jobs as `--json` prints them. The fields are a part of those of Slurm.
+//! Formats jobs for `--json`, with a subset of Slurm's fields.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Finds the master that stands for the cluster.
+//! Finds the master that acts as the Slurm cluster.
 
 use std::env;
 use std::time::Duration;

@@ -1,7 +1,9 @@
-//! The files that a job shares with the commands: its script, its state, its steps, and requests to it.
+//! The files that a job shares with the commands: its script, its state, its steps, and requests to
+//! it.
 //!
-//! Each `sbatch` has a directory within the marker of the working directory. Only the user can read that, and each worker that can run
-//! the job sees it. So neither scripts nor environments reach the master.
+//! Each `sbatch` has a directory within the marker of the working directory. Only the user can read
+//! that, and each worker that can run the job sees it. So neither scripts nor environments reach
+//! the master.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,5 @@
-//! The records and deletions that a standby has not confirmed, and the order in which they are sent.
+//! The records and deletions that a standby has not confirmed, and the order in which they are
+//! sent.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -17,8 +17,8 @@
 //!   └──────────────────────── recorded without it ───────────────────────── blocking
 //! ```
 //!
-//! Time-outs only decide when a process tries. The [`Backlog`] orders records, files and deletions.
-//! Sockets, disks and clocks are the driver's.
+//! Timeouts only decide when a process attempts a change. The [`Backlog`] orders records, files and
+//! deletions. The driver handles sockets, disks and clocks.
 
 mod backlog;
 mod catalog_calls;

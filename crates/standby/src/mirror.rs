@@ -1,4 +1,4 @@
-//! What a primary knows of its standby: how far it is, and whether it answers.
+//! A primary's view of its standby: how much it has mirrored, and whether it responds.
 
 use muster_proto::wire::copies::{MirrorPosition, Progress};
 use muster_proto::{LinkId, Lsn, MirrorId, Span, Time};

@@ -1,4 +1,5 @@
-//! The state machine of a primary: keeps its record in the catalog, and limits its acknowledgements.
+//! The state machine of a primary: keeps its record in the catalog, and limits its
+//! acknowledgements.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::{Deadline, Machine};

@@ -1,14 +1,17 @@
 //! The content store: files named by the digest of their contents.
 //!
-//! `objects/a/<digest>` holds the contents of that digest, read-only; `objects-x/a/<digest>` the same
-//! as a program; `tmp/` what is being written; `partial/` what arrives in parts; `proofs/a/<digest>` the hashes that
-//! prove parts of large contents. A name appears only when its bytes are complete and verified, so several processes
-//! (a worker and its slot supervisors) share a store without any lock.
+//! `objects/a/<digest>` holds the contents of that digest, read-only; `objects-x/a/<digest>` the
+//! same as a program; `tmp/` what is being written; `partial/` what arrives in parts;
+//! `proofs/a/<digest>` the hashes that prove parts of large contents. A name appears only when its
+//! bytes are complete and verified, so several processes (a worker and its slot supervisors) share
+//! a store without any lock.
 //!
 //! A copy of a file is not synced, so a power cut may leave it truncated. [`ContentStore::verify`]
-//! finds that. The only copy is made durable before a journal names it; see `durable` and `redo_log`.
+//! finds that. The only copy is made durable before a journal names it; see `durable` and
+//! `redo_log`.
 //!
-//! Which contents are worth keeping, what uses them, and how they are transferred is decided elsewhere.
+//! Which contents are worth keeping, what uses them, and how they are transferred is decided
+//! elsewhere.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

@@ -1,4 +1,5 @@
-//! Opens files relative to a directory's descriptor, without following links and without blocking on pipes.
+//! Opens files relative to a directory's descriptor, without following links and without blocking
+//! on pipes.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,6 +1,7 @@
 //! The system calls that change a journal, one function each.
 //!
-//! Tests can make any one of them fail, or all from some point on, which is what a crash looks like to the disk.
+//! Tests can make any one of them fail, or all from some point on, which is what a crash looks like
+//! to the disk.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};

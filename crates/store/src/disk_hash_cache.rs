@@ -1,13 +1,14 @@
 //! A cache of file digests on disk, shared by all commands of a user.
 //!
-//! Users run many commands on the same database, and reading it takes seconds for each 10 GB. After hashing a large
-//! file, a command appends a record to the cache: the file's identity, length and times, and the digest. Any write
-//! changes the file's change time, which no process can set. A file that cannot be looked up here is hashed again, and
-//! copying or sending a file verifies it in any case.
+//! Users run many commands on the same database, and reading it takes seconds for each 10 GB. After
+//! hashing a large file, a command appends a record to the cache: the file's identity, length and
+//! times, and the digest. Any write changes the file's change time, which no process can set. A
+//! file that cannot be looked up here is hashed again, and copying or sending a file verifies it in
+//! any case.
 //!
-//! A write through a memory map updates the change time at the first write to a page, and again when the kernel has
-//! written that page out, which takes half a minute. So files that changed recently are not cached, nor those that are
-//! never written out.
+//! A write through a memory map updates the change time at the first write to a page, and again
+//! when the kernel has written that page out, which takes half a minute. So files that changed
+//! recently are not cached, nor those that are never written out.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata, OpenOptions};

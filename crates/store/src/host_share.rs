@@ -1,15 +1,17 @@
 //! Files that the stores of one host share, so that each is fetched only once.
 //!
-//! Batch systems start many workers on one host, each with its own store. Each store is registered in a directory of
-//! the host. A worker that wants large contents looks into the other stores first. If none has them, it claims them
-//! and the others wait. A worker also claims what only a foreman or master has: one worker copies it for all. A claim
-//! is a lock on a file, so it ends when its process dies.
+//! Batch systems start many workers on one host, each with its own store. Each store is registered
+//! in a directory of the host. A worker that wants large contents looks into the other stores
+//! first. If none has them, it claims them and the others wait. A worker also claims what only a
+//! foreman or master has: one worker copies it for all. A claim is a lock on a file, so it ends
+//! when its process dies.
 //!
-//! Workers share files with each other and with their foreman through hard links, so that a host has one copy of a
-//! large file however many workers it runs. Tasks can reach large files but may not write to them. Root's tasks could,
-//! so workers of root share only small files. If a task gives itself write permission and uses it, the next reader of
-//! the file notices, in whichever store. A foreman copies what it takes from a worker, because a result on its way up
-//! may exist nowhere else.
+//! Workers share files with each other and with their foreman through hard links, so that a host
+//! has one copy of a large file however many workers it runs. Tasks can reach large files but may
+//! not write to them. Root's tasks could, so workers of root share only small files. If a task
+//! gives itself write permission and uses it, the next reader of the file notices, in whichever
+//! store. A foreman copies what it takes from a worker, because a result on its way up may exist
+//! nowhere else.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -131,7 +133,7 @@ impl HostShare {
     /// Creates a directory for stores that end with one command of the user. They have one file for the same contents.
     ///
     /// # Errors
-    /// Fails if the file cannot be created.
+    /// Fails if the directory cannot be created.
     pub fn create_temporary(dir: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         File::create(dir.join(TEMPORARY_MARK)).map(drop)

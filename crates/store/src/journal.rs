@@ -1,13 +1,16 @@
-//! A journal: records appended in order, durable when [`Journal::commit`] returns, and read back after any crash.
+//! A journal: records appended in order, durable when [`Journal::commit`] returns, and read back
+//! after any crash.
 //!
-//! It is a directory of segments, each a file of framed records. A manifest names the valid segments. Masters, foremen
-//! and the catalog use this format; `crates/store/README.md` specifies it byte by byte.
+//! It is a directory of segments, each a file of framed records. A manifest names the valid
+//! segments. Masters, foremen and the catalog use this format; `crates/store/README.md` specifies
+//! it byte by byte.
 //!
-//! Nothing is acknowledged before its record is durable. After a failed write or fsync the descriptor is never used
-//! again; the batch stays in memory and goes to a new segment. A torn tail is truncated and reported. Damage before it
-//! prevents the start and nothing is changed.
+//! Nothing is acknowledged before its record is durable. After a failed write or fsync the
+//! descriptor is never used again; the batch stays in memory and goes to a new segment. A torn tail
+//! is truncated and reported. Damage before it prevents the start and nothing is changed.
 //!
-//! The owner of a journal defines the payloads and their versions. Its driver decides when to commit and compact.
+//! The owner of a journal defines the payloads and their versions. Its driver decides when to
+//! commit and compact.
 
 use std::io;
 use std::path::{Path, PathBuf};

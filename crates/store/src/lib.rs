@@ -1,11 +1,12 @@
 //! Stores bytes on disk: journals of records, and file contents named by their digest.
 //!
-//! Everything that Muster writes for a later process to read is written here. A [`journal`] is durable, ordered, and
-//! refused if it is damaged. The [`content`] store holds verified files. [`publish`] makes
-//! the only copy of a file durable.
+//! Everything that Muster writes for a later process to read is written here. A [`journal`] is
+//! durable, ordered, and refused if it is damaged. The [`content`] store holds verified files.
+//! [`publish`] makes the only copy of a file durable.
 //!
-//! The state machines define what a record means. The drivers decide when to commit and what to evict. This crate uses
-//! no network and no clock, and leaves no thread behind. Every call blocks until the disk has answered.
+//! The state machines define what a record means. The drivers decide when to commit and what to
+//! evict. This crate uses no network and no clock, and leaves no thread behind. Every call blocks
+//! until the disk has answered.
 //!
 //! # Where to change what
 //!

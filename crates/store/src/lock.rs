@@ -1,11 +1,13 @@
 //! Locks a directory for one process.
 //!
-//! The lock is `flock` on a file named `lock`. The kernel releases it when its process dies in any way, so no stale
-//! lock is left. The file itself stays: if it were removed, two processes could lock two files of the same name.
+//! The lock is `flock` on a file named `lock`. The kernel releases it when its process dies in any
+//! way, so no stale lock is left. The file itself stays: if it were removed, two processes could
+//! lock two files of the same name.
 //!
-//! On a network file system `flock` may hold on one host only, or fail. So the file also names its holder: process, host and
-//! boot. Its time is renewed while the lock is held. A process on another host refuses the directory while that time is recent,
-//! and takes it over when it is not. The first holder learns that from its [`LockWatch`].
+//! On a network file system `flock` may hold on one host only, or fail. So the file also names its
+//! holder: process, host and boot. Its time is renewed while the lock is held. A process on another
+//! host refuses the directory while that time is recent, and takes it over when it is not. The
+//! first holder learns that from its [`LockWatch`].
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};

@@ -1,4 +1,4 @@
-//! Publishes files of which no other copy stays (X10).
+//! Writes files atomically and durably, for cases where no other copy is kept (X10).
 //!
 //! A successful `write` stores nothing yet. A power cut drops the page cache, and NFS reports an
 //! exceeded quota only to `fsync` and `close`. So a file is written under a temporary name, synced,
@@ -35,7 +35,7 @@ pub trait Draft {
     /// The directory in which it gets its name.
     fn directory(&self) -> &File;
 
-    /// Gives it its name.
+    /// Renames the file to its final name.
     ///
     /// # Errors
     /// Fails if the file cannot be renamed.

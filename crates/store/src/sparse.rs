@@ -1,4 +1,4 @@
-//! Writes files in which long runs of zeros take no space.
+//! Writes sparse files, in which long runs of zeros take no disk space.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -26,7 +26,7 @@ impl SparseWriter {
     /// Gives the file its whole length, and returns it.
     ///
     /// # Errors
-    /// Fails if a file operation returns an IO error.
+    /// Fails if the file cannot be written.
     pub fn finish(self) -> io::Result<File> {
         if self.ends_in_hole {
             self.file.set_len(self.bytes)?;

@@ -1,6 +1,7 @@
 //! Golden files: bytes and texts of released versions, which must stay as they are.
 //!
-//! With `MUSTER_GOLDEN=write` in the environment a missing file is written. An existing one is never changed.
+//! With `MUSTER_GOLDEN=write` in the environment a missing file is written. An existing one is
+//! never changed.
 
 use std::fmt::Debug;
 use std::fs;

@@ -1,9 +1,10 @@
 //! Helpers for tests: skips, golden files, sample values, small disks, reserved ports, and a
 //! directory tree that must not change.
 //!
-//! The tree is outside of all directories that a test uses. It has secrets, programs, links, pipes, files with several names, and
-//! directories with names that Muster removes elsewhere. `crates/testkit/hostile-cases.md` lists the cases, and [`assert_listed`] compares the
-//! tables of the tests with that page.
+//! The tree is outside of all directories that a test uses. It has secrets, programs, links, pipes,
+//! files with several names, and directories with names that Muster removes elsewhere.
+//! `crates/testkit/hostile-cases.md` lists the cases, and [`assert_listed`] compares the tables of
+//! the tests with that page.
 
 mod disk;
 pub mod golden;

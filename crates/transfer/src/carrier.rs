@@ -1,8 +1,8 @@
 //! The two kinds of stream that carry the contents of a transfer: QUIC, and TLS over TCP.
 //!
-//! Every transfer has a QUIC stream for its request and for the reason of an abort. A TCP stream only
-//! replaces the direction in which the contents flow, and fails when the QUIC connection is closed.
-//! So permissions, revocation and verification are the same for both kinds.
+//! Every transfer has a QUIC stream for its request and for the reason of an abort. A TCP stream
+//! only replaces the direction in which the contents flow, and fails when the QUIC connection is
+//! closed. So permissions, revocation and verification are the same for both kinds.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Downloads URLs with `curl`.
 //!
-//! All users of a host can see the arguments of processes, and a URL may contain a key. So `curl` reads the URL from
-//! standard input.
+//! All users of a host can see the arguments of processes, and a URL may contain a key. So `curl`
+//! reads the URL from standard input.
 
 use std::io::{self, Read, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};

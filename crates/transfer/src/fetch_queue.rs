@@ -1,9 +1,9 @@
-//! The queue of fetches: which contents are requested next, from which peer, and which are removed after their
-//! arrival.
+//! The queue of fetches: which contents are requested next, from which peer, and which are removed
+//! after their arrival.
 //!
-//! Small contents do not wait behind large ones: a task that reads a few kilobytes should not wait for another's
-//! database. Neither kind may use all streams of a link. Within a kind the more urgent contents go first, and large
-//! ones in the background only while no others are in progress.
+//! Small contents do not wait behind large ones: a task that reads a few kilobytes should not wait
+//! for another's database. Neither kind may use all streams of a link. Within a kind the more
+//! urgent contents go first, and large ones in the background only while no others are in progress.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,5 @@
-//! Finds the stores of other processes on the same host and site, whose files need no network transfer.
+//! Finds the stores of other processes on the same host and site, whose files need no network
+//! transfer.
 
 use std::env;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! Measures transfers between two processes over a simulated network, for development.
 //!
-//! The ends use the same endpoints, streams and stores as daemons. As baselines there are a bare QUIC connection, and
-//! TCP with TLS, which separate our own costs from others.
+//! The ends use the same endpoints, streams and stores as daemons. As baselines there are a bare
+//! QUIC connection, and TCP with TLS, which separate our own costs from others.
 
 mod baseline;
 mod udp_proxy;

@@ -2,8 +2,8 @@
 //!
 //! One connection uses one core, and a pair's first one shares its thread with the event loop. So
 //! the side that has dialled measures the rate while files move, and dials more connections. These
-//! carry the segments of large files in both directions, and are closed when they are idle. A narrow
-//! link keeps one connection, and so takes one share of a bottleneck.
+//! carry the segments of large files in both directions, and are closed when they are idle. A
+//! narrow link keeps one connection, and so takes one share of a bottleneck.
 
 use std::sync::Arc;
 use std::time::Duration;

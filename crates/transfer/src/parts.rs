@@ -1,7 +1,8 @@
 //! Transfers large contents in parts, over several streams.
 //!
-//! Every part is verified on arrival and then belongs to the store's partial contents. So an interrupted transfer
-//! continues with the missing parts, and parts can be served to others before the rest has arrived.
+//! Every part is verified on arrival and then belongs to the store's partial contents. So an
+//! interrupted transfer continues with the missing parts, and parts can be served to others before
+//! the rest has arrived.
 
 mod segments;
 

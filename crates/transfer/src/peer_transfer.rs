@@ -1,11 +1,14 @@
-//! Transfers between workers of one site, so that many workers cost their parent's link no more than a few.
+//! Transfers files between the workers of a site, so that the load on their parent's link does not
+//! grow with their number.
 //!
-//! Before a worker requests large contents from its parent, it asks which workers of its site have them or are
-//! receiving them (see [`muster_sched::BroadcastTrees`]). Parts that these cannot provide come from the parent. No part is
-//! transferred twice, and every part is verified, whichever worker sent it.
+//! Before a worker requests large contents from its parent, it asks which workers of its site have
+//! them or are receiving them (see [`muster_sched::BroadcastTrees`]). Parts that these cannot
+//! provide come from the parent. No part is transferred twice, and every part is verified,
+//! whichever worker sent it.
 //!
-//! A worker finds out by trying whether it can reach others. After three failures in a row it pauses for a while. It
-//! starts to listen when it first wants large contents, and accepts only workers of its federation and site.
+//! A worker finds out by trying whether it can reach others. After three failures in a row it
+//! pauses for a while. It starts to listen when it first wants large contents, and accepts only
+//! workers of its federation and site.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,8 +1,10 @@
-//! The interface of transfers to the content store, with one thread that looks up and removes contents.
+//! The interface of transfers to the content store, with one thread that looks up and removes
+//! contents.
 //!
-//! Looking up, storing and removing happen in the order of the requests. So contents that were removed and are wanted
-//! again are never found just before they vanish. Large contents are received and sent on threads of their own: they
-//! are looked up here first and removed only when complete, so they need no other order.
+//! Looking up, storing and removing happen in the order of the requests. So contents that were
+//! removed and are wanted again are never found just before they vanish. Large contents are
+//! received and sent on threads of their own: they are looked up here first and removed only when
+//! complete, so they need no other order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -567,7 +569,7 @@ impl FileReader {
     /// Limits a new reader to the part of a range that the file has.
     ///
     /// # Errors
-    /// Fails if the authority's directory cannot be updated.
+    /// Fails if the file cannot be accessed.
     pub fn limit_to(&mut self, offset: u64, bytes: u64) -> io::Result<()> {
         let offset = offset.min(self.remaining);
         self.remaining = bytes.min(self.remaining - offset);

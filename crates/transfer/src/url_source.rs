@@ -1,8 +1,9 @@
 //! Downloads large contents from URLs, so that a site's link to the master stays free.
 //!
-//! The user who submits contents gives their URL. A foreman asks its master for the URL and for the hashes that prove
-//! the contents, and `curl` downloads them. So every part is verified on arrival and can be served before the rest has
-//! arrived. If the download is wrong or slow, the rest comes from the master.
+//! The user who submits contents gives their URL. A foreman asks its master for the URL and for the
+//! hashes that prove the contents, and `curl` downloads them. So every part is verified on arrival
+//! and can be served before the rest has arrived. If the download is wrong or slow, the rest comes
+//! from the master.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

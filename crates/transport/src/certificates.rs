@@ -1,4 +1,5 @@
-//! Gets certificates of the authority: by an invitation, by the credentials of this host, or in place of an expiring one.
+//! Requests certificates from the authority: with an invitation, with this host's credentials, or
+//! as a renewal.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The only place that reads a clock.
 //!
-//! State machines are told the time, and drivers read it here, so that nothing else does. Monotonic time orders events
-//! and measures durations; wall time is only for people and for certificates.
+//! State machines are told the time, and drivers read it here, so that nothing else does. Monotonic
+//! time orders events and measures durations; wall time is only for people and for certificates.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 

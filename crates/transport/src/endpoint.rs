@@ -1,11 +1,12 @@
 //! Connections between processes: QUIC with mutual TLS 1.3, which cannot be turned off.
 //!
-//! A child dials with [`dial()`], and its parent listens with [`listen()`]. Each accepts only certificates of its own
-//! federation. After the handshake each side checks the other's role. A peer with the wrong role is disconnected with a
-//! [`CloseCode`] and costs one line of log. A pair has two kinds of connection, distinguished by their ALPN names:
-//! *control*, one stream of frames opened by the dialer, and *bulk*, one stream per transfer, opened by either side.
-//! They share nothing, so a broken transfer does not affect frames. Where UDP is blocked, packets go through TCP.
-//! Large files may use a [`TcpTransfer`] beside the bulk connection.
+//! A child dials with [`dial()`], and its parent listens with [`listen()`]. Each accepts only
+//! certificates of its own federation. After the handshake each side checks the other's role. A
+//! peer with the wrong role is disconnected with a [`CloseCode`] and costs one line of log. A pair
+//! has two kinds of connection, distinguished by their ALPN names: *control*, one stream of frames
+//! opened by the dialer, and *bulk*, one stream per transfer, opened by either side. They share
+//! nothing, so a broken transfer does not affect frames. Where UDP is blocked, packets go through
+//! TCP. Large files may use a [`TcpTransfer`] beside the bulk connection.
 //!
 //! Frames, versions and permissions of roles are checked by the user of a [`Link`].
 

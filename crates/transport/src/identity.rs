@@ -1,12 +1,13 @@
 //! Identities: who a process is, and the authority that certifies it.
 //!
-//! A federation is all processes certified by one authority, which is a private key in a directory of its owner. The
-//! identity of a process is a certificate signed with that key. It carries exactly one URI,
-//! `muster://<federation>/<site>/<role>/<name>`. The TLS library verifies signatures, dates and one DNS name that all
-//! servers share; [`peer_of`] checks the URI after the handshake.
+//! A federation is all processes certified by one authority, which is a private key in a directory
+//! of its owner. The identity of a process is a certificate signed with that key. It carries
+//! exactly one URI, `muster://<federation>/<site>/<role>/<name>`. The TLS library verifies
+//! signatures, dates and one DNS name that all servers share; [`peer_of`] checks the URI after the
+//! handshake.
 //!
-//! Other hosts join by an invitation ([`Token`]). They make their own keys, and the authority certifies these. It can revoke them
-//! ([`TrustedKeys`]), and can be followed by another authority.
+//! Other hosts join by an invitation ([`Token`]). They make their own keys, and the authority
+//! certifies these. It can revoke them ([`TrustedKeys`]), and can be followed by another authority.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,5 @@
-//! The directory of a user's keys: an authority that issues certificates, or what this host got when it joined another's federation.
+//! A user's key directory. It holds either an authority that issues certificates, or the
+//! credentials from joining another user's federation.
 
 mod joined_host;
 mod renewal;

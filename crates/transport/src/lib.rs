@@ -1,8 +1,9 @@
-//! Connections between processes: QUIC endpoints with mutual TLS, identities, and frames on control streams.
+//! Connections between processes: QUIC endpoints with mutual TLS, identities, and frames on control
+//! streams.
 //!
-//! [`identity`] creates and reads the certificates that identify processes. [`endpoint`] listens and dials. [`frames`]
-//! reads the frames of a control connection, and [`outbox`] writes them. Only [`clock`] reads clocks, and only
-//! [`tasks`] spawns asynchronous tasks.
+//! [`identity`] creates and reads the certificates that identify processes. [`endpoint`] listens
+//! and dials. [`frames`] reads the frames of a control connection, and [`outbox`] writes them. Only
+//! [`clock`] reads clocks, and only [`tasks`] spawns asynchronous tasks.
 //!
 //! # Where to change what
 //!

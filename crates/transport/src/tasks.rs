@@ -1,10 +1,10 @@
 //! The only place that spawns asynchronous tasks.
 //!
-//! A task belongs to a [`Tasks`] value, which aborts it when dropped, so no task outlives its owner. A task that
-//! panics is logged as an ERROR with its name.
+//! A task belongs to a [`Tasks`] value, which aborts it when dropped, so no task outlives its
+//! owner. A task that panics is logged as an ERROR with its name.
 //!
-//! Futures and closures are boxed before they reach tokio. Otherwise tokio's task machinery would be
-//! compiled again for each place that spawns a task.
+//! Futures and closures are boxed before they reach tokio. Otherwise tokio's task machinery would
+//! be compiled again for each place that spawns a task.
 
 use std::any::Any;
 use std::future::Future;

@@ -1,7 +1,8 @@
 //! Runs that find the disk full (W4).
 //!
-//! Such a run is repeated here with more room: without the idle files of the cache, then beside
-//! fewer other runs, and at last alone. Only then does its attempt go back to the parent.
+//! The worker retries locally with more free space: first after evicting unused cache files, then
+//! with fewer concurrent tasks, and finally alone. Only then does it return the attempt to the
+//! parent.
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::{AttemptEnd, Loss};

@@ -1,5 +1,5 @@
-//! The state machine of a worker: takes attempts, stages their inputs, runs as many as fit, and keeps each result until its
-//! parent has it.
+//! The state machine of a worker: takes attempts, stages their inputs, runs as many as fit, and
+//! keeps each result until its parent has it.
 //!
 //! ```text
 //!          assigned            inputs here             resources free          ended
@@ -8,12 +8,13 @@
 //!                        └───────> Parked ──────┘
 //! ```
 //!
-//! The parent is a foreman or a master; the worker does not distinguish them. Attempts that cannot run yet are staged, so
-//! that their inputs arrive while others run. A worker keeps no journal: if it dies, its attempts are lost and leased again.
-//! While it lives, a lost link costs nothing, because it goes on and reports later.
+//! The parent is a foreman or a master; the worker does not distinguish them. Attempts that cannot
+//! run yet are staged, so that their inputs arrive while others run. A worker keeps no journal: if
+//! it dies, its attempts are lost and leased again. While it lives, a lost link costs nothing,
+//! because it goes on and reports later.
 //!
-//! Processes, sandboxes and files are the business of the driver's task runner. It carries out [`RunnerCommand`]s and answers
-//! with [`RunnerEvent`]s.
+//! Processes, sandboxes and files are the business of the driver's task runner. It carries out
+//! [`RunnerCommand`]s and answers with [`RunnerEvent`]s.
 //!
 //! # Where to change what
 //!

@@ -1,4 +1,5 @@
-//! The link to the parent: what it assigns, acknowledges and cancels, and what it is sent after a reconnect.
+//! The link to the parent: what it assigns, acknowledges and cancels, and what it is sent after a
+//! reconnect.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};

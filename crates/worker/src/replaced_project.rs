@@ -1,5 +1,5 @@
-//! Gives up the tasks of a project that was created again, when the new one needs their resources.
-//! Below a foreman, the foreman does that.
+//! Drops an old project's tasks when the project was recreated and needs their resources. If the
+//! worker's parent is a foreman, the foreman does this instead.
 
 use muster_proto::{MasterId, Peer, Role, TaskKey};
 

@@ -1,5 +1,5 @@
-//! What a worker's state machine and its task runner tell each other. The runner is a part of the driver: it has the
-//! processes, sandboxes and files.
+//! What a worker's state machine and its task runner tell each other. The runner is a part of the
+//! driver: it has the processes, sandboxes and files.
 
 use muster_proto::outcome::AttemptEnd;
 use std::sync::Arc;

@@ -1,9 +1,10 @@
 //! The runs that the task runner knows: running in a slot, or queued behind a running one.
 //!
-//! A slot is the share of the worker's resources that a run occupies. Between the end of a run and the start of the next in
-//! its slot lies a round trip to the task runner. If runs last about as long as that, a slot is idle for much of the time.
-//! So short runs are *queued*: handed over early, to start one after the other in the same slot without another command. A
-//! queued run that does not start soon is recalled, so that a long run blocks nothing behind it.
+//! A slot is the share of the worker's resources that a run occupies. Between the end of a run and
+//! the start of the next in its slot lies a round trip to the task runner. If runs last about as
+//! long as that, a slot is idle for much of the time. So short runs are *queued*: handed over
+//! early, to start one after the other in the same slot without another command. A queued run that
+//! does not start soon is recalled, so that a long run blocks nothing behind it.
 //! `docs/decisions/0004-queued-runs.md` has the measurements.
 
 use std::collections::{BTreeSet, VecDeque};

@@ -1,7 +1,7 @@
 //! Task generators: they name the next tasks of a workflow, given the results so far.
 //!
-//! A generator does no IO, has no clock, and draws its random numbers from a seed. The caller submits the tasks and hands
-//! back their results; `examples/replica-exchange` shows how.
+//! A generator does no IO, has no clock, and draws its random numbers from a seed. The caller
+//! submits the tasks and hands back their results; `examples/replica-exchange` shows how.
 
 pub mod makeflow;
 pub mod pairs;

@@ -1,7 +1,9 @@
-//! Makeflow: workflows of rules, each of which makes files of others by one command.
+//! Makeflow workflows, in which each rule runs one command to produce output files from input
+//! files.
 //!
-//! [`parse`] reads Make syntax, [`from_json`] what JSON holds, and [`jx`] evaluates the language JX to JSON. [`Graph`] says which rule
-//! makes which file, [`Schedule`] which rule runs next, and [`log`] what a killed run had done.
+//! [`parse`] reads Make syntax, [`from_json`] reads JSON, and [`jx`] evaluates the JX language to
+//! JSON. [`Graph`] maps files to the rules that produce them, [`Schedule`] chooses the next rule,
+//! and [`log`] records progress so that a killed run can resume.
 
 pub mod directories;
 mod error;

@@ -1,13 +1,15 @@
-//! Replica exchange: copies of one system at a ladder of temperatures, which trade places by Metropolis' rule.
+//! Replica exchange: copies of one system at a ladder of temperatures, which trade places by
+//! Metropolis' rule.
 //!
-//! Each round runs every replica once at its temperature, then tries to swap neighbours on the ladder: the even pairs
-//! (0-1, 2-3, ...) in even rounds, the odd pairs in odd rounds. A hot replica crosses barriers that hold a cold one,
-//! and swaps carry what it found down the ladder, while every rung keeps sampling its own canonical ensemble
-//! (Sugita and Okamoto, Chem. Phys. Lett. 314:141, 1999).
+//! Each round runs every replica once at its temperature, then tries to swap neighbours on the
+//! ladder: the even pairs (0-1, 2-3, ...) in even rounds, the odd pairs in odd rounds. A hot
+//! replica crosses barriers that hold a cold one, and swaps carry what it found down the ladder,
+//! while every rung keeps sampling its own canonical ensemble (Sugita and Okamoto, Chem. Phys.
+//! Lett. 314:141, 1999).
 //!
-//! An [`Exchange`] says which tasks a round needs and takes their energies. All randomness is drawn from the seed, the
-//! round and the place, not from a running generator, so an exchange that is fed the same energies again stands where
-//! it stood. What the tasks run is up to the caller.
+//! An [`Exchange`] lists the tasks of a round and takes their energies. Random numbers depend only
+//! on the seed, the round and the position, so replaying the same energies restores the same state.
+//! The caller decides what the tasks run.
 
 mod draw;
 mod ladder;

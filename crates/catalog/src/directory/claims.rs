@@ -1,5 +1,5 @@
-//! Binds the name of a project to its state. All masters of one name have the same certificate name,
-//! so the owner of an item does not tell projects apart.
+//! Binds a project's name to its state. An item's owner cannot distinguish two projects, because
+//! all masters with the same name have the same certificate name.
 
 use muster_proto::catalog::{Key, KeyKind, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, MasterId, Peer, Role, Span};

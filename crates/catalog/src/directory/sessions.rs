@@ -1,7 +1,9 @@
-//! Sessions: the last command of each client with its reply, so that a repeated command is applied once (C10).
+//! Sessions: the last command of each client with its reply, so that a repeated command is applied
+//! once (C10).
 //!
-//! A session is opened through the log, so its number is unique. A session that was dropped for lack of space is
-//! refused from then on, because whether its last command was applied cannot be told.
+//! A session is opened through the log, so its number is unique. Once a session has been evicted,
+//! its commands are refused, because the catalog no longer knows whether the last command was
+//! applied.
 
 use std::cmp::Ordering;
 

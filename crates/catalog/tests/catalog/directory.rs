@@ -1,4 +1,5 @@
-//! Stories of the directory, and that it is total: any commands in any order, by anyone.
+//! Scripted tests of the directory, and checks that it handles any sequence of commands from any
+//! sender.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The bytes of journal records, of the log's commands, of snapshots and of messages between replicas.
+//! The bytes of journal records, of the log's commands, of snapshots and of messages between
+//! replicas.
 
 use muster_catalog::{CatalogRecord, Directory, LogUpdate, Proposal};
 use muster_proto::catalog::raft::{

@@ -1,5 +1,5 @@
-//! C9: whatever a replica says, true to form or not, no other one panics. Messages are drawn near to what makes sense,
-//! for what is far from it is easily refused.
+//! C9: no message from a replica makes another replica panic. The generated messages are almost
+//! valid, because obviously invalid messages are easy to reject.
 
 use muster_catalog::{
     CatalogRecord, CatalogReplica, Config, Directory, InitialRole, NewStorage, ReplicaInput,

@@ -1,5 +1,5 @@
-//! Tests of the catalog: scripted and random scenarios, hostile messages, and golden files. They use the simulated
-//! world of `muster_sim::catalog`.
+//! Tests of the catalog: scripted and random scenarios, hostile messages, and golden files. They
+//! use the simulated world of `muster_sim::catalog`.
 
 mod directory;
 mod golden;

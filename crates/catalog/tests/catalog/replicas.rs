@@ -1,4 +1,4 @@
-//! Stories of replicas: elections, reads, deadlines, leases, membership, starts.
+//! Scripted tests of replicas: elections, reads, deadlines, leases, membership and restarts.
 
 use muster_catalog::COMMAND_VERSION;
 use muster_proto::catalog::{

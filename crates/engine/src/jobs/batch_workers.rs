@@ -1,4 +1,4 @@
-//! Keeps workers in jobs of a batch system, by a factory for each set of options.
+//! Keeps workers running in batch jobs, with one factory for each set of batch options.
 
 use std::collections::BTreeMap;
 use std::io;

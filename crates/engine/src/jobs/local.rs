@@ -1,4 +1,4 @@
-//! Runs jobs by processes of this host, in the user's directory.
+//! Runs jobs as local processes in the user's directory.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};

@@ -1,4 +1,4 @@
-//! Runs jobs at workers: a master in this process to which they connect, or one that runs elsewhere.
+//! Runs jobs on workers, through an embedded or a remote master.
 
 use std::collections::BTreeSet;
 use std::fs;

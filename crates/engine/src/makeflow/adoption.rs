@@ -1,8 +1,8 @@
-//! Decides which tasks of an earlier run still count at a running master.
+//! Decides which tasks of an earlier run can be reused at a running master.
 //!
-//! A task is adopted only if a new one would be made from the same command, variables and files.
-//! The others are struck from the log before any rule starts. So a logged task never rests on a
-//! run of another rule that has been replaced since.
+//! A task is adopted only if its command, variables and files are unchanged. All other tasks are
+//! removed from the log before any rule starts, so a logged task never depends on a result that has
+//! since been replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,4 +1,4 @@
-//! Handles the ends of rules.
+//! Handles rules that have finished or failed.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The log beside a workflow. One run at a time has it.
+//! The log file next to a workflow. Only one run at a time can lock it.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};

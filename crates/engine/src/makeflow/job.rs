@@ -1,4 +1,4 @@
-//! Makes jobs of rules.
+//! Converts rules into jobs.
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;

@@ -1,8 +1,8 @@
 //! Finds workflows that are nested too deeply before any rule runs.
 //!
-//! Running them is no way to find out: a workflow that includes itself twice would start 2^64
-//! processes. This search is depth-first. It skips what cannot be read yet, because each nested
-//! workflow searches again when it starts.
+//! A check at run time would come too late, because a workflow that includes itself twice would
+//! start 2^64 processes. The search is depth-first. It skips files that cannot be read yet, because
+//! each nested workflow repeats the check when it starts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! Keeps track of what each rule has made, and removes that before the rule runs again.
+//! Tracks the files that each rule created, and deletes them before the rule runs again.
 //!
-//! A directory that a rule has made may have got other files since. These are set aside while the
-//! rule runs, so that its `mkdir` succeeds, and come back afterwards.
+//! A directory that a rule created may now contain unrelated files. These files are moved aside
+//! while the rule runs, so that its `mkdir` succeeds, and are restored afterwards.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};

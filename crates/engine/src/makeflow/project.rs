@@ -1,7 +1,8 @@
-//! Rules at the running master of a project.
+//! Submits rules to a project's running master.
 //!
-//! A rule is submitted as soon as those whose files it needs are. The master has the whole graph then, and it goes on when this command is
-//! gone. The log says which task a rule is, so that a later run takes it over.
+//! A rule is submitted as soon as the rules that produce its inputs have been submitted. The master
+//! then has the whole graph and continues even if this command exits. The log maps rules to tasks,
+//! so that a later run can adopt them.
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;

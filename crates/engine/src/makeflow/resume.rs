@@ -1,4 +1,4 @@
-//! Takes up what earlier runs have done.
+//! Restores the progress of earlier runs.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Rules at workers that run in the user's directory, as long as the workers see it.
+//! Runs rules on workers directly in the user's directory, provided that the workers can access it.
 
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::CommandError;

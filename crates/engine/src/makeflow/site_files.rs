@@ -1,8 +1,8 @@
 //! Intermediate files that stay at the sites of a project, because `--gc` would remove them.
 //!
-//! The log has such a file as removed. The master keeps its rule's result until all readers have
-//! succeeded, so that a later run can take it over. If the file is made again with other bytes,
-//! its rule and all that follow run again in another pass.
+//! The log records these files as removed. The master keeps the producing rule's result until all
+//! readers have succeeded, so that a later run can adopt it. If a file is recomputed with different
+//! contents, its rule and all dependent rules run again in another pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Opens FASTA as people have it: gzipped, with a byte order mark, in UTF-16, or with any line ends.
+//! Opens FASTA files. Accepts gzip, byte order marks, UTF-16 and any line endings.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 

@@ -1,6 +1,7 @@
 //! Computes blocks, and writes their results in the order of the blocks.
 //!
-//! Beside the output is a file with the length that the output has after each block, so a later run goes on there.
+//! A file next to the output records the output's length after each block, so that a later run can
+//! resume.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,5 +1,5 @@
-//! The part of a snapshot that the contents of its files do not tell: deletions, directories, links,
-//! permissions and holes.
+//! The metadata of a snapshot: deletions, directories, links, permissions and the holes of sparse
+//! files.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;

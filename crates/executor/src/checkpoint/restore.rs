@@ -1,4 +1,5 @@
-//! Puts a snapshot into a sandbox that has its inputs. What it restores counts as written by the run.
+//! Puts a snapshot into a sandbox that has its inputs. What it restores counts as written by the
+//! run.
 
 use std::ffi::CString;
 use std::io::{self, Read};

@@ -1,5 +1,5 @@
-//! Returns a copy of a directory in the place of a link to it, if the user would not have the
-//! link's target. No link is followed out of the sandbox.
+//! Replaces a symbolic link to a directory with a copy of that directory, if the user would not
+//! receive the link's target. No link is followed out of the sandbox.
 
 use std::fs::File;
 use std::io;

@@ -1,5 +1,6 @@
-//! Limits a task by Landlock. Its rules can only allow, so a hidden directory is left out by allowing
-//! everything beside it and beside the directories above it. Nothing can be created in these.
+//! Confines a task with Landlock. Landlock rules can only grant access, so a directory is hidden by
+//! granting access to its siblings and to the siblings of its ancestors. As a result, the task
+//! cannot create files directly in those ancestors.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,5 @@
-//! Hides directories below empty file systems, and makes the kernel's settings read-only, in a mount
-//! namespace of the task's own.
+//! Hides directories below empty file systems, and makes the kernel's settings read-only, in a
+//! mount namespace of the task's own.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! Waits for the end of a task, enforces its limits, and ends all its processes.
+//! Waits for a task to exit, enforces its limits, and kills its remaining processes.
 
 use std::io;
 use std::os::fd::AsFd;

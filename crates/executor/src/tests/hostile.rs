@@ -1,4 +1,5 @@
-//! Hostile tasks: what they leave, do and are called, case by case next to a protected tree. `crates/testkit/hostile-cases.md` lists the cases.
+//! Checks that malicious tasks cannot change a protected directory tree.
+//! `crates/testkit/hostile-cases.md` lists the cases.
 
 use muster_testkit::{ProtectedTree, assert_listed, require_unprivileged, skip};
 use rustix::mount::UnmountFlags;

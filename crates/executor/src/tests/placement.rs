@@ -1,4 +1,5 @@
-//! Tests that a sandbox mirrors the user's directory, that only what a task wrote is returned, and how a task ends.
+//! Tests that a sandbox mirrors the user's directory, that only what a task wrote is returned, and
+//! how a task ends.
 
 use muster_proto::os_text;
 

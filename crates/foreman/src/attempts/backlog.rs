@@ -1,4 +1,5 @@
-//! Tells parents which of their tasks wait for a slot here or below, so that they can recall them (S1).
+//! Tells parents which of their tasks wait for a slot here or below, so that they can recall them
+//! (S1).
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Moves a task that has failed at once to another host of the site (S2). The scheduler decides.
+//! Moves a task that failed immediately to another host of the site, if the scheduler suspects the
+//! host (S2).
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Tells masters which of their attempts the end of a worker's job has cut short, and why (S2).
+//! Tells masters which attempts were interrupted because a worker's batch job ended, and why the
+//! job ended (S2).
 
 use muster_proto::wire::{CutAttempt, JobEnded};
 use muster_proto::{LinkId, Span, Time};

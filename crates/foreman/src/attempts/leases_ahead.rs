@@ -1,8 +1,9 @@
 //! Leases ahead: tasks that wait here for the results of other leases (F8).
 //!
-//! Such a lease starts when its predecessors have succeeded at this site and their results are
-//! durable. It is returned when one of them ends in another way. So a waiting lease always has a
-//! lease of each missing predecessor beside it. Whether its result counts is for its master to say.
+//! A lease ahead starts when its predecessors have succeeded at this site and their results are
+//! durable. If a predecessor ends in any other way, the lease is returned. The site therefore
+//! always holds a lease for each unfinished predecessor. The master decides whether the result is
+//! accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

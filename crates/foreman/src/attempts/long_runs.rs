@@ -1,5 +1,5 @@
-//! Keeps the work of long attempts: lets them save before they leave, and takes them back from a
-//! child that was given up.
+//! Preserves the progress of long attempts. Lets them save a checkpoint before they move, and
+//! adopts them again when a lost child reconnects.
 
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};

@@ -1,5 +1,5 @@
-//! Asks workers to return tasks that they have not begun, when others have room for them, and takes them back.
-//! Returns such tasks to parents that ask for them.
+//! Recalls unstarted tasks from workers when other workers have free slots. Also returns unstarted
+//! tasks that a parent recalls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,4 +1,5 @@
-//! Reports from children: fetches the files of results, spools the results, acknowledges them, and passes them on.
+//! Reports from children: fetches the files of results, spools the results, acknowledges them, and
+//! passes them on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Attempts that take much longer than others: they are aborted, or run speculatively at another child.
+//! Attempts that take much longer than others: they are aborted, or run speculatively at another
+//! child.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;

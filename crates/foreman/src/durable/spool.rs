@@ -1,4 +1,5 @@
-//! The durable state of a foreman: results that it has acknowledged, and the masters they belong to.
+//! The durable state of a foreman: results that it has acknowledged, and the masters they belong
+//! to.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;

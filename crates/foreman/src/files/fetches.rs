@@ -1,4 +1,4 @@
-//! The end of a fetch: the steps for an input from a parent, and for an output from a child.
+//! Handles finished downloads: inputs from parents, and outputs from children.
 
 use muster_proto::machine::{FetchResult, Gate, Output};
 use muster_proto::wire::DataUnavailable;

@@ -1,4 +1,4 @@
-//! Inputs that arrive from parents, or cannot be had.
+//! Handles inputs that have arrived from a parent or are unavailable.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Site outputs that the foreman retains for masters, and the end of those that no master knows.
+//! Retains site outputs for masters, and releases the outputs that no master knows.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Files that lie at the site, in directories that the foreman offers.
+//! Reads files from the site directories that the foreman offers.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Links to children: offers, inventories, lost children, and the wait for inventories after a restart.
+//! Links to children: offers, inventories, lost children, and the wait for inventories after a
+//! restart.
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::Loss;

@@ -1,5 +1,5 @@
-//! The projects whose tasks come here, directly or by a foreman. When its owner has created a project
-//! again, the tasks of the earlier one run only while no others wait.
+//! Tracks the projects whose tasks reach this site, directly or through another foreman. If a
+//! project was recreated, the old project's tasks run only while no other tasks wait.
 
 use muster_proto::wire::ProjectInfo;
 use muster_proto::{LinkId, MasterId, Peer, Role, TaskKey, Time};

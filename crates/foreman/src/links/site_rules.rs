@@ -1,4 +1,4 @@
-//! What the site allows, whatever masters want.
+//! Enforces the site's rules, which override the requests of masters.
 
 use std::collections::BTreeMap;
 use std::fmt;

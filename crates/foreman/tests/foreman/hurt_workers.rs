@@ -1,4 +1,5 @@
-//! Workers whose hosts cannot run tasks: others of the site run what they lose, and no task is charged.
+//! If a worker's host cannot run tasks, other workers of the site run them, and no task uses up a
+//! retry.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::Relation;

@@ -1,11 +1,13 @@
-//! The connection of a user's program to a master: submits tasks, receives outcomes, transfers files.
+//! A client's connection to a master: submits tasks, receives outcomes and transfers files.
 //!
-//! A [`Client`] has one control connection, and a bulk connection once files move. After an interruption or a restart
-//! or move of the master it reconnects and repeats the requests that were not answered. A submit is counted once, and an
-//! outcome is returned once. When the master cannot be reached for [`ClientOptions::reconnect_timeout`], all methods
-//! return a [`ClientError`]. So they do when a restored master lacks a task that the client has used.
+//! A [`Client`] has one control connection, and opens a bulk connection for its first file
+//! transfer. If the connection breaks or the master restarts or moves, the client reconnects and
+//! repeats its unanswered requests. Each submit still takes effect once, and each outcome is
+//! returned once. All methods return a [`ClientError`] if the master is unreachable for
+//! [`ClientOptions::reconnect_timeout`], or if a restored master lacks a task that the client has
+//! used.
 //!
-//! What to submit is in `ensemble` and `queue`, how a master is found in `find_master`.
+//! `ensemble` and `queue` build the tasks, and `find_master` locates the master.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;

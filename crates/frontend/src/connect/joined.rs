@@ -1,4 +1,5 @@
-//! What a host knows by the token with which it has joined: the catalog, and the masters of the inviter.
+//! The addresses that a host learned from its invitation token: the catalog and the inviter's
+//! masters.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Adds to the master's records of open tasks what only their sites know: phase, worker and run time.
+//! Adds to the master's records of open tasks what only their sites know: phase, worker and run
+//! time.
 
 use std::collections::HashMap;
 

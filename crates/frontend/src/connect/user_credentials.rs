@@ -1,4 +1,4 @@
-//! Certificates of a user's programs.
+//! Certificates for a user's commands and library clients.
 
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,6 @@
 //! Expands one command line to many: sources of arguments, and placeholders that they fill.
 //!
-//! The notation is that of GNU parallel. What Muster does not obey, it refuses or warns of (U1).
+//! The notation is GNU parallel's. Unsupported notation causes an error or a warning (U1).
 //!
 //! 1. `sources` splits the line at `:::`, and numbers the combinations of arguments. `table` and
 //!    `text_file` read the files among the sources. Only the sources are stored, so a million tasks

@@ -1,8 +1,9 @@
-//! Finds the files of this host that a command names, so that they go along to its sandbox.
+//! Finds the local files that a command names, so that they can be uploaded to its sandbox.
 //!
-//! A word names a file by its whole text, by what follows an `=`, by the items of a list with
-//! commas, or in a script by wildcards. The commands and Python's `map` share these rules. What is
-//! named and stays behind gets a warning here; `notes` reports what tasks turn out to lack.
+//! A file name can be a whole argument, the text after an `=`, an item of a comma-separated list,
+//! or a wildcard in a script. The commands and Python's `map` share these rules. This module warns
+//! about files that are named but not uploaded. `notes` reports files that turn out to be missing
+//! when tasks run.
 
 mod declared_outputs;
 mod listings;

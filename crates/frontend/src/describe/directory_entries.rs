@@ -1,4 +1,4 @@
-//! Lists all that is below a directory of this host.
+//! Lists a local directory recursively.
 
 use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt as _;

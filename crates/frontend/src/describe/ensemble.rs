@@ -1,8 +1,10 @@
-//! An ensemble: many tasks from one command line, as the options of `run` and `submit` describe them.
+//! An ensemble: many tasks from one command line, as the options of `run` and `submit` describe
+//! them.
 //!
-//! Tasks are computed in parts, so that an ensemble of any size needs little memory. Their input files are hashed on the
-//! way. An argument or word of the command that names an existing file makes it an input, so that the command finds the
-//! file in its sandbox; `command_files` and `sandbox_name` have the rules.
+//! Tasks are computed in parts, so that an ensemble of any size needs little memory. Their input
+//! files are hashed on the way. An argument or word of the command that names an existing file
+//! makes it an input, so that the command finds the file in its sandbox; `command_files` and
+//! `sandbox_name` have the rules.
 
 mod argument_names;
 mod argument_sources;

@@ -1,7 +1,8 @@
-//! The user's own directory as the place of tasks, and the marker by which workers recognise it.
+//! Prepares the user's directory for in-place tasks, with a marker by which workers recognise it.
 //!
-//! A worker may run on another host, or see another directory under the same path. The marker is a directory on the same file
-//! system that only the user can read and that tasks do not see. Workers keep there which tasks run.
+//! A worker may run on another host, or see another directory under the same path. The marker is a
+//! directory on the same file system that only the user can read and that tasks do not see. Workers
+//! keep there which tasks run.
 
 use std::env;
 use std::fs::{self, DirBuilder};

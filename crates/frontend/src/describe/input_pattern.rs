@@ -1,4 +1,4 @@
-//! Finds the files that a pattern in `--input` names. Texts are as [`os_text`] says.
+//! Finds the files that match a pattern in `--input`. Names use the encoding of [`os_text`].
 
 use std::io;
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! Names of files in a task's sandbox, as users write them. Texts are as [`os_text`] says.
+//! Parses the names that users give to files in a sandbox. Names use the encoding of [`os_text`].
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

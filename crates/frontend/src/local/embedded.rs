@@ -1,8 +1,9 @@
 //! A federation of child processes: a master, foremen and workers that run as long as one command.
 //!
-//! `muster run`, `muster demo` and the Python module use it, so that no daemon is needed to begin. The children run
-//! this executable on loopback, with keys of their own and all files in one directory. A child that ends is restarted
-//! with its state. All children exit with the parent process, even if it is killed.
+//! `muster run`, `muster demo` and the Python module use it, so that no daemon is needed to begin.
+//! The children run this executable on loopback, with keys of their own and all files in one
+//! directory. A child that ends is restarted with its state. All children exit with the parent
+//! process, even if it is killed.
 //!
 //! The caller decides what happens to the directory.
 

@@ -1,5 +1,5 @@
-//! Foremen and workers on this host for a master in this process. One child process, `muster __local-cluster`,
-//! supervises them.
+//! Foremen and workers on this host for a master in this process. One child process,
+//! `muster __local-cluster`, supervises them.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};

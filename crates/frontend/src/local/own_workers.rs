@@ -1,4 +1,4 @@
-//! Tells whether `exclude` leaves a task one of the workers that a command starts for itself.
+//! Checks that `exclude` does not rule out all the local workers that a command starts.
 
 use muster_node::daemon::host_name;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};

@@ -1,4 +1,5 @@
-//! Directories that are removed when their process ends. Those of killed processes are removed by a later one.
+//! Directories that are removed when their process ends. Those of killed processes are removed by a
+//! later one.
 
 use std::fs::{self, DirBuilder};
 use std::io;

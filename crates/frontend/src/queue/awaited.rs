@@ -1,7 +1,8 @@
 //! The master's ids of a queue's tasks, for tasks that wait for others.
 //!
-//! A program names tasks by their numbers at its queue. These stand in a [`Dependency`] in place of
-//! the ids until its task is submitted. A dependency whose `first` is 0 has an id in `last` already.
+//! An application refers to tasks by their numbers in its queue. A [`Dependency`] holds these
+//! numbers instead of the master's ids until its task is submitted. If `first` is 0, `last` is
+//! already an id.
 
 use std::collections::BTreeMap;
 

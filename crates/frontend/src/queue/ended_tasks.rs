@@ -1,4 +1,4 @@
-//! Turns outcomes into the ended tasks that a program takes.
+//! Converts outcomes into the finished tasks that an application receives.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;

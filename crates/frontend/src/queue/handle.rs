@@ -1,4 +1,5 @@
-//! The queue that a program holds, in any language: its connection, its inputs, and the master and workers that it has started.
+//! An application's handle to a queue: its connection, its inputs, and any master and workers that
+//! it started.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! Inputs of a queue's tasks. They are hashed when a task is submitted, so that it gets the contents of that moment.
+//! Inputs of a queue's tasks. They are hashed when a task is submitted, so that it gets the
+//! contents of that moment.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

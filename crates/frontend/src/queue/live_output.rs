@@ -1,4 +1,4 @@
-//! Follows what running tasks write: into files of the user, or for the program itself.
+//! Streams the output of running tasks to local files or to the application.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};

@@ -1,4 +1,4 @@
-//! A task as a program describes it, and the checks of its parts.
+//! A task as an application describes it, and its validation.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Tells the user of a library what the commands tell, on standard error and each thing once:
-//! discarded files, a missing environment, and a summary of failures.
+//! Prints the command line's warnings for library users too: discarded files, a missing
+//! environment, and a summary of failures. Each warning goes to standard error once.
 //!
 //! Work Queue programs and workflows report their own results, so only tasks with options count.
 //! The C library promises to print nothing, so it gets no notes.

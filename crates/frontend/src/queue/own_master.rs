@@ -1,4 +1,4 @@
-//! Starts the master of a queue in the program's own process.
+//! Starts a queue's master inside the application's process.
 
 use std::env;
 use std::net::{IpAddr, SocketAddr};

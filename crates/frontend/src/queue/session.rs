@@ -1,4 +1,5 @@
-//! Serves a queue at its master, with concurrent loops over one client.
+//! Exchanges a queue's tasks and outcomes with the master, in concurrent loops that share one
+//! client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! The inputs and outputs of a queue's tasks that lie in sites' storage.
+//! Inputs and outputs of a queue's tasks that are in site storage.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! The state that the program's threads share with the thread of the connection.
+//! The state that the application's threads share with the connection thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write as _};

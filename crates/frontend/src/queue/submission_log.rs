@@ -1,7 +1,9 @@
-//! Records the submitted tasks of a project for a later process: where their outputs go, and the program's note.
+//! Records the submitted tasks of a project for a later process: where their outputs go, and the
+//! program's note.
 //!
-//! A line is written before its task is submitted, with the id that the task will get. The id is known because no other
-//! program submits to this master. The file is not synced: it survives the process, not a crash of the machine.
+//! A line is written before its task is submitted, with the id that the task will get. The id is
+//! known because no other program submits to this master. The file is not synced: it survives the
+//! process, not a crash of the machine.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};

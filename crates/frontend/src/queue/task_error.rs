@@ -1,4 +1,5 @@
-//! Why a task of a queue has not succeeded. Only Python and C get it as a word, a code and a detail.
+//! Why a task of a queue has not succeeded. Only Python and C get it as a word, a code and a
+//! detail.
 
 use std::fmt;
 

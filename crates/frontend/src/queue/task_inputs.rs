@@ -1,4 +1,4 @@
-//! Turns the inputs that a program names into the input files of a task.
+//! Converts the inputs that an application names into a task's input files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

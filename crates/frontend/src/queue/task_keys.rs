@@ -1,8 +1,8 @@
-//! Tasks with keys: a program that is started again gets the tasks that it has submitted before (U3).
+//! Task keys, which let a restarted application find the tasks that it submitted earlier (U3).
 //!
-//! The master looks a key up when its task is submitted. It holds the key until the program has
-//! taken the result and closed its queue. So nothing is stored on the program's host, and a program
-//! may be killed at any moment.
+//! The master looks up a key when its task is submitted, and keeps the key until the application
+//! has taken the result and closed its queue. Nothing is stored on the application's host, so the
+//! application may be killed at any time.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tells the user where tasks have met something else than the typed command would have (U1).
+//! Warns when a task's conditions differed from running the same command in the user's shell (U1).
 //!
 //! A front end creates one [`RunNotes`], adds each result with the [`TaskFacts`] that it knows, and
 //! shows the notes at the end. The commands and Python's `map` differ only in their [`Syntax`].

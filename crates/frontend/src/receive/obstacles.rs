@@ -1,4 +1,5 @@
-//! Tells a waiting user why tasks cannot start: no worker fits, a pool starts none, or a disk is full.
+//! Tells a waiting user why tasks cannot start: no worker fits, a pool starts none, or a disk is
+//! full.
 //!
 //! Errors are ignored here, because the waiting command or library learns of a lost master itself.
 

@@ -1,8 +1,9 @@
 //! Chooses the names under which the results of one command are placed.
 //!
-//! The downloader asks `ResultPlaces::choose` for each file. That finds out what has the name now,
-//! from this command's own results and from the records, and lets `replacement` decide. The loser of
-//! a conflict gets its task as a suffix, as in `result.txt.t2`, and a note for the user.
+//! The downloader calls `ResultPlaces::choose` for each file. It looks up the origin of any
+//! existing file in this command's results and in the records, and `replacement` decides which file
+//! keeps the name. The other file gets its task number as a suffix, for example `result.txt.t2`,
+//! and the user gets a note.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;

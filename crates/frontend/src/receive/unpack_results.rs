@@ -1,4 +1,5 @@
-//! Unpacks archives in which tasks return links, directories, and small files where there are many.
+//! Unpacks the archives in which tasks return symbolic links, directories and large numbers of
+//! small files.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};

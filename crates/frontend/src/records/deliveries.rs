@@ -1,4 +1,5 @@
-//! The files that recorded runs have delivered: which task each came from, and whether that succeeded.
+//! The files that recorded runs have delivered: which task each came from, and whether that
+//! succeeded.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! The files that failed tasks have returned. They may be incomplete, so a later step is warned of them.
+//! The files that failed tasks have returned. They may be incomplete, so a later step is warned of
+//! them.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;

@@ -1,8 +1,8 @@
 //! The one rule that tells whether a file has changed, for inputs and outputs in every mode.
 //!
-//! A file of up to 1 MiB counts by its contents. A larger one counts by its length and modification
-//! time, so that no command has to read terabytes. Symbolic links are followed, and permissions do
-//! not count. A directory counts by the fingerprints of the files below it.
+//! A file of up to 1 MiB is compared by its contents. A larger file is compared by its size and
+//! modification time, so that no command has to read terabytes. Symbolic links are followed, and
+//! permissions are ignored. A directory is compared by the fingerprints of the files in it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, Metadata};

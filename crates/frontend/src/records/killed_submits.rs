@@ -1,7 +1,8 @@
 //! Completes the index for commands that were killed while they were submitting.
 //!
 //! The master may have accepted tasks whose numbers the command never recorded. Without those
-//! numbers, a resume would start the tasks a second time, and a wait would not record their results.
+//! numbers, a resume would start the tasks a second time, and a wait would not record their
+//! results.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
-//! Finds results that a killed `muster run` had not delivered, so that `--resume` does not run their tasks again.
+//! Finds results that a killed `muster run` had not delivered, so that `--resume` does not run
+//! their tasks again.
 //!
 //! They are in the files of its workers, which stay until a later command removes them.
 

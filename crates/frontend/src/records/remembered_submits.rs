@@ -1,7 +1,8 @@
-//! The arguments of each `muster submit`, so that `muster retry` can read the files of its tasks again.
+//! The arguments of each `muster submit`, so that `muster retry` can read the files of its tasks
+//! again.
 //!
-//! The master keeps them, signed, as the note of the submit. The record of the run has them too, for
-//! a master whose release keeps no submits, and for arguments that are too long for a note.
+//! The master keeps them, signed, as the note of the submit. The record of the run has them too,
+//! for a master whose release keeps no submits, and for arguments that are too long for a note.
 
 use super::recorded_tasks::RecordedTasks;
 use crate::FileError;

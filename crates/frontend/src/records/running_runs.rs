@@ -1,4 +1,5 @@
-//! Finds the `muster run` commands of the user that run on this host, so that others can ask their masters.
+//! Finds the `muster run` commands of the user that run on this host, so that others can ask their
+//! masters.
 
 use std::fs;
 use std::net::SocketAddr;

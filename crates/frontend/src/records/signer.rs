@@ -1,4 +1,5 @@
-//! Signs what this computer leaves at a master, and checks it when it comes back.
+//! Signs the data that this computer stores at a master, and verifies the data when it is read
+//! back.
 //!
 //! A master is not trusted with the user's files. So a path or a command line that it returns is
 //! used only if this computer has written it.

@@ -1,9 +1,9 @@
 //! Compares the files of earlier tasks with those that are here now (U2).
 //!
-//! Everything that a command declares or names counts as an input, except what tasks of the same
-//! command have written. In place, a file that existed before and changed while its task ran may be
-//! an edited input or an overwritten result. If nothing tells which, the task is kept, and the file
-//! is named.
+//! Every file that a command declares or names is treated as an input, unless a task of the same
+//! command wrote it. For an in-place task, an existing file that changed while the task ran may be
+//! an edited input or an overwritten result. If Muster cannot tell which, it does not rerun the
+//! task, and reports the file.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs::File;

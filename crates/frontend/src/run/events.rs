@@ -1,4 +1,4 @@
-//! What a run tells its command.
+//! The events that a run reports to its command.
 
 use std::path::Path;
 

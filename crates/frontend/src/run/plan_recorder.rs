@@ -1,7 +1,7 @@
 //! Records tasks with the fingerprints of their inputs, just before they are submitted.
 //!
-//! A fingerprint is taken before its file is sent. If the file changes in between, the next resume
-//! repeats the task, which is the safe mistake.
+//! A fingerprint is taken before its file is uploaded. If the file changes in between, the next
+//! resume repeats the task, which is unnecessary but safe.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;

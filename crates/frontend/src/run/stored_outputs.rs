@@ -1,4 +1,5 @@
-//! Asks sites whether the outputs that earlier tasks have written to their storage still exist (U2).
+//! Asks sites whether the outputs that earlier tasks have written to their storage still exist
+//! (U2).
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! Finds the files that an ended task has written.
 //!
-//! A task in a sandbox returns them. In place, they are those of its named files and directories
-//! that were modified between its submit and its end. So an edit after the end is not taken for the
-//! task's work, however late the result is received.
+//! A sandboxed task returns the files that it wrote. For an in-place task, they are the named files
+//! and directories that were modified between its submission and its end. A later edit is therefore
+//! never attributed to the task, however late the result is received.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;

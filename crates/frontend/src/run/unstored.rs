@@ -1,7 +1,7 @@
-//! Writes outputs to a site's storage after that has failed, without computing them again.
+//! Retries a failed write to site storage without recomputing the outputs.
 //!
-//! The outputs of such a task stay at their site for a day. A new task takes them as its inputs, runs
-//! `true`, and has the same destinations. It counts as a repeat of the failed task.
+//! The outputs of such a task stay at their site for a day. A new task takes them as its inputs,
+//! runs `true`, and has the same destinations. It counts as a repeat of the failed task.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,8 @@
-//! Submits the tasks of a run in groups, after its master has refused an input for lack of space (X11).
+//! Submits the tasks of a run in groups, after its master has refused an input for lack of space
+//! (X11).
 //!
-//! A group follows when the results of the one before are delivered, so that its inputs are deleted.
+//! A group follows when the results of the one before are delivered, so that its inputs are
+//! deleted.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Submits an ensemble in parts, so that its first tasks run while its last files are still being read.
+//! Submits an ensemble in parts, so that its first tasks run while its last files are still being
+//! read.
 
 use std::ops::Range;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! The calls and parameters of Work Queue that have no effect here, or are refused, each with the reason.
+//! The calls and parameters of Work Queue that have no effect here, or are refused, each with the
+//! reason.
 
 /// Returns why a call or a parameter of `tune` does not do what it does in Work Queue. Calls have the names of Python's methods.
 pub fn limitation(name: &str) -> Option<&'static str> {

@@ -1,4 +1,5 @@
-//! The master of a queue, with the port, name and password by which workers reach it, and the hosts that it avoids.
+//! The master of a queue, with the port, name and password by which workers reach it, and the hosts
+//! that it avoids.
 
 use std::collections::BTreeMap;
 use std::env;

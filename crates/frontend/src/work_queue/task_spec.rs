@@ -1,4 +1,5 @@
-//! A task as programs of Work Queue specify it, and its translation into a command with inputs and outputs.
+//! A task as programs of Work Queue specify it, and its translation into a command with inputs and
+//! outputs.
 
 use std::collections::BTreeMap;
 use std::fs::File;

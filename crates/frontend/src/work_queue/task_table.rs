@@ -1,4 +1,4 @@
-//! The tasks of a queue that the program has not taken back, with an index for each way in which it asks for them.
+//! The tasks that the application has not collected yet, with an index for each kind of lookup.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! What the tasks of a category have used, and what the next ones get by that.
+//! Tracks the resource use of each category, and derives the allocation for its next tasks.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! Continues interrupted tasks from their checkpoints (M13).
 //!
-//! A program ends with [`EXIT_CODE_RESTART`] to be started again, or is stopped: by its worker, its
-//! site, a fast abort or its interval. Its worker reports a snapshot, which replaces the task's
-//! previous one. The task keeps its slot while the files arrive, and runs again without being
-//! charged.
+//! A program either exits with [`EXIT_CODE_RESTART`] to request a restart, or is stopped by its
+//! worker, its site, a fast abort or its checkpoint interval. The worker reports a snapshot, which
+//! replaces the previous snapshot. The task keeps its slot while the files arrive, and runs again
+//! without using up a retry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Links to children: reconciles their inventories, and gives up the leases of those that do not come back.
+//! Links to children: reconciles their inventories, and gives up the leases of those that do not
+//! come back.
 
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, LinkId, Peer, Span, TaskKey, Time};

@@ -1,4 +1,4 @@
-//! Has the outputs of an arriving result written to sites' storage before it becomes the outcome.
+//! Ensures that a result's outputs are written to site storage before the outcome is recorded.
 //!
 //! The result is not acknowledged meanwhile, so its child keeps the files. After a lost link or a
 //! restart the child reports it again, and the writes are repeated: each is idempotent.

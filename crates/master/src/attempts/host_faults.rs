@@ -1,4 +1,5 @@
-//! Moves a task that has failed at once to another worker or site (S2). The scheduler decides.
+//! Moves a task that failed immediately to another worker or site, if the scheduler suspects the
+//! host (S2).
 
 use muster_proto::Time;
 use muster_proto::outcome::MOVED;

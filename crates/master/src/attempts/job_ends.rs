@@ -1,4 +1,5 @@
-//! Tasks that the ends of batch jobs cut short: gets them a larger job, or gives them up (S2).
+//! Handles tasks that were interrupted by the end of a batch job: requests a larger job, or fails
+//! the task (S2).
 //!
 //! ```text
 //!         uses up a job                            uses up a job                no worker has more
@@ -6,10 +7,10 @@
 //!                           pool may ask for one
 //! ```
 //!
-//! A job is used up by a task that has had most of its time, or its memory alone, and has saved no
-//! new checkpoint. A task that had less first gets a worker with more left. A task in place may keep
-//! checkpoints that Muster does not see, so it is only warned of. The counts are not recorded: a
-//! restart of the master costs such a task two more jobs.
+//! A task "uses up" a job if it had most of the job's time, or had the job's memory to itself, and
+//! saved no new checkpoint. A task that had less is first retried on a worker with more left. An
+//! in-place task only causes a warning, because it may keep checkpoints that Muster cannot see. The
+//! counts are not in the journal, so a restart of the master costs the task two more jobs.
 
 use std::collections::BTreeMap;
 

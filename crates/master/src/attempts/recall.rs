@@ -1,4 +1,4 @@
-//! Asks children to return tasks that they have not begun, when others have room for them.
+//! Recalls unstarted tasks from children when other children have free slots.
 
 use std::collections::BTreeMap;
 

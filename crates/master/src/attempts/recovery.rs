@@ -1,4 +1,5 @@
-//! Recovery after a restart: tasks of an earlier epoch wait until no child can still hold an attempt at them.
+//! Recovery after a restart: tasks of an earlier epoch wait until no child can still hold an
+//! attempt at them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,4 +1,5 @@
-//! Results from children: finds out whether they count, fetches their files, and makes outcomes.
+//! Handles results from children: decides whether to accept them, downloads their files, and
+//! creates outcomes.
 //!
 //! ```text
 //!              counts             files written, predecessors ended           last attempt

@@ -1,5 +1,5 @@
-//! Decides between two attempts at a task when a child that was given up returns: the one that has
-//! run longer goes on.
+//! Chooses between two attempts at a task when a lost child reconnects. The attempt that has run
+//! longer continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 

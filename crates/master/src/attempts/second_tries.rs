@@ -1,8 +1,8 @@
-//! Second tries: a task that has exceeded its memory or disk, or met an instruction that its
-//! processor lacks, runs again with more, without being charged.
+//! Second tries: reruns a task with more memory or disk if it exceeded its limit, or on a newer CPU
+//! if it hit an unsupported instruction. A second try does not use up a retry.
 //!
-//! The amount is fitted to the workers that have the task's features, and again whenever these
-//! change. So a second try never waits for a worker that is not there.
+//! The new request is fitted to the workers that have the task's features, and is adjusted when
+//! those workers change. A second try therefore never waits for a worker that does not exist.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Speculative execution: an attempt that takes much longer than others runs at a second child too.
 //!
-//! Both runs have one attempt number, and the first result counts. `losses` aborts the stragglers
-//! of tasks that ask for that instead.
+//! Both copies have the same attempt number, and the first result is accepted. If a task asks for
+//! fast abort instead, `losses` aborts the slow attempt.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;

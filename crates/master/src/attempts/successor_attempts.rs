@@ -1,7 +1,8 @@
-//! Follows the attempts that were leased ahead: gives them slots when their site may start them,
-//! and withdraws those that follow a run which does not count.
+//! Tracks attempts that were leased ahead. Gives an attempt a slot when its site may start it, and
+//! withdraws the attempt if a predecessor's result was not accepted.
 //!
-//! Nothing here decides whether a result counts. It only saves the time of runs that cannot.
+//! This module does not decide whether a result is accepted. It only avoids spending time on
+//! attempts whose results would be rejected.
 
 use std::collections::BTreeMap;
 

@@ -1,10 +1,12 @@
-//! Suspects: tasks whose workers have ended abruptly, several times.
+//! Isolates suspects: tasks whose workers have died several times.
 //!
-//! Such a task may take the memory of its worker, for example, and would end one worker after the other, with all that runs there.
-//! So suspects run one at a time. One that ends workers even then is given up; the others were only its neighbours, and succeed.
+//! For example, a task that exhausts its host's memory would kill one worker after another, along
+//! with their other tasks. Suspects therefore run one at a time. A suspect that still kills workers
+//! fails, and the tasks that merely shared its workers succeed.
 //!
-//! Where workers end all the time, no task is to blame: a suspect was there when most of the latest ones ended. A worker that comes
-//! back with the task had not ended, and one that was told to exit has given its tasks back: neither counts.
+//! Workers may also die for unrelated reasons, so a task is a suspect only if it was present at
+//! most of the recent deaths. A worker has not died if it reconnects with the task, or if it was
+//! told to exit and returned its tasks.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! Tasks whose files are too large for the disks of children (W4). Such a task tries other
-//! children without charge, and fails when none is left.
+//! Handles tasks whose files do not fit on a child's disk (W4). The task tries other children
+//! without using up retries, and fails when no child is left.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,7 @@
-//! Variants of templates: the same tasks with other resources or time, or for processors of a higher level.
+//! Variants of a template, which differ in resources, time limit or required CPU level.
 //!
-//! A second try has a variant with more (see `second_tries`). Tasks whose allocation follows their category begin with one that fits what others have used.
+//! A second try uses a variant with more resources (see `second_tries`). A task with automatic
+//! allocation starts with a variant based on what other tasks of its category have used.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

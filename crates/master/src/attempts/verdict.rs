@@ -1,7 +1,7 @@
-//! Decides whether a reported run counts for its task (M2, M10).
+//! Decides whether a reported result is accepted for its task (M2, M10).
 //!
-//! Reports come late, twice, and from children that were given up. `results` collects the facts,
-//! and performs the verdict. The decision itself reads no state.
+//! Reports can arrive late, twice, or from children that were considered lost. `results` collects
+//! the facts and acts on the verdict. The decision itself is a pure function.
 
 use muster_proto::task::FileRef;
 

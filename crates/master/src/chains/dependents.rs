@@ -1,9 +1,10 @@
 //! Tasks that wait for others.
 //!
-//! When all dependencies of a task are met, the outputs that it waited for become inputs, and it goes into its queue. If
-//! it cannot happen any more, the task fails, and what waits for it fails as well.
+//! When all dependencies of a task are met, the outputs that it waited for become its inputs, and
+//! the task is queued. If a dependency can no longer be met, the task fails, and so do its
+//! dependents.
 //!
-//! Tasks that were submitted again count in the place of those that failed.
+//! A retried task replaces the failed task in the dependencies of other tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -7,8 +7,8 @@
 //!     └───────────────────────┴───────── withdrawn ──────────┴─────────────────┘
 //! ```
 //!
-//! This file decides which tasks are leased ahead. `attempts::successor_attempts` follows their
-//! attempts, and `durable::predecessor_runs` decides whether their results count.
+//! This module decides which tasks are leased ahead. `attempts::successor_attempts` tracks their
+//! attempts, and `durable::predecessor_runs` decides whether their results are accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Finds the files that a task gets for an output of another: a file, a directory, or a part of an
-//! archive of many outputs.
+//! Resolves a predecessor's output to input files. The output may be a file, a directory, or part
+//! of an archive.
 
 use muster_proto::outcome::{Failure, ReturnedFile};
 use muster_proto::task::{InputFile, MadeInput};

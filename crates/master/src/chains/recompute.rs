@@ -1,7 +1,9 @@
-//! Recomputes lost site outputs: runs the task that made an output again, without a user, for the tasks that need it.
+//! Recomputes a lost site output that other tasks need, by automatically rerunning the task that
+//! produced it.
 //!
-//! A disconnected site may come back with its outputs. The master waits for it as long as the recomputation would take, and
-//! at least as long as for a foreman's leases. So whatever the site does, waiting at most doubles the time.
+//! A disconnected site may come back with its outputs. The master waits for it as long as the
+//! recomputation would take, and at least as long as for a foreman's leases. So whatever the site
+//! does, waiting at most doubles the time.
 
 use std::sync::Arc;
 

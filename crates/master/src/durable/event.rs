@@ -1,7 +1,8 @@
 //! The events of a master's journal.
 //!
-//! A record is `kind u8 | schema u8 | payload in postcard`. Kinds and schemas are numbers written by hand. Records with
-//! tasks or results gain tagged fields, and `legacy` reads their earlier forms. Golden bytes of each are in the tests.
+//! A record is `kind u8 | schema u8 | payload in postcard`. Kinds and schemas are numbers written
+//! by hand. Records with tasks or results gain tagged fields, and `legacy` reads their earlier
+//! forms. Golden bytes of each are in the tests.
 
 use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::outcome::{Outcome, OutcomeKind};

@@ -1,5 +1,5 @@
-//! Failed tasks, kept with their files so that they can run again. So is a cancelled task that has
-//! a checkpoint.
+//! Keeps failed tasks, and cancelled tasks that have a checkpoint, with their files so that they
+//! can be retried.
 //!
 //! They are a part of the durable state: the same events give the same tasks.
 

@@ -1,4 +1,5 @@
-//! The records of a master's journal that earlier releases wrote in another form. They are only read.
+//! The records of a master's journal that earlier releases wrote in another form. They are only
+//! read.
 
 use muster_proto::legacy::frames::convert;
 use muster_proto::legacy::outcome::{Outcome, RESULT_SCHEMA, read_measurements};

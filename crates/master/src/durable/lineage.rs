@@ -1,11 +1,12 @@
-//! The lineage of site outputs: the tasks that made them, so that lost outputs can be computed again.
+//! The lineage of site outputs: the tasks that made them, so that lost outputs can be computed
+//! again.
 //!
 //! It is a part of the durable state: the same events give the same lineage.
 //!
-//! Several tasks may have the same contents as an output, because a step may pass its input on
-//! unchanged. Each task keeps its own entry. Only the source of the contents can make them without
-//! having them, so it is the one that runs again. A step that has passed them on runs again when
-//! its own input has come back with other bytes.
+//! Several tasks can have identical outputs, because a step may pass its input on unchanged. Each
+//! task has its own entry. If the file is lost, the task that first produced it runs again, because
+//! the other tasks need the file as an input. Those tasks run again if the recomputed file has
+//! different contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The places to which open tasks will write. It is derived from these tasks.
+//! An index of the destinations that open tasks will write to, derived from the tasks.
 
 use std::collections::BTreeMap;
 

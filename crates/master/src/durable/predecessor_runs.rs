@@ -1,5 +1,5 @@
-//! Records which runs of its predecessors a task that was leased ahead must have followed (M10).
-//! A part of the durable state's fold.
+//! Records which results of its predecessors a task that was leased ahead must have used (M10).
+//! This is part of the durable state.
 
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Basis, LeaseAhead};

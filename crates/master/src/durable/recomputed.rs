@@ -1,5 +1,5 @@
-//! Lost outputs that were computed again with other bytes. Their readers get the new ones, and a
-//! mixture of both is reported (M10). A part of the durable state.
+//! Tracks lost outputs that were recomputed with different contents. Readers get the new version,
+//! and a mix of both versions is reported (M10). This is part of the durable state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The durable state as few records, by which a compaction replaces the journal.
+//! Encodes the durable state as a few records, which replace the journal during compaction.
 //!
 //! What can be computed from the rest, such as references to files, is not written.
 

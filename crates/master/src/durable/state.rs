@@ -1,7 +1,7 @@
 //! The durable state of a master: the fold of its journal.
 //!
-//! [`DurableState::apply`] is the only way to change it. It depends on nothing but the state and the event, so the state
-//! after a crash equals the state before it.
+//! [`DurableState::apply`] is the only way to change it. It depends on nothing but the state and
+//! the event, so the state after a crash equals the state before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Takes site outputs home from sites whose disks are full, and frees those that this master does
-//! not know (X11).
+//! Moves site outputs to the master when a site's disk is full, and frees outputs that this master
+//! does not know (X11).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Site outputs that were made for other tasks. When these tasks have ended, sites keep the newest
-//! of them for later readers, within the limit of the output cache and while they have room.
+//! Site outputs that were produced for other tasks. After those tasks end, sites keep the newest
+//! outputs for later readers, as far as the output cache's limit and free space allow.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Passes requests for files that lie at sites on to their foremen. What a foreman has found counts as an output that stays there.
+//! Forwards requests for files in site storage to the site's foreman. A file that the foreman finds
+//! is treated as a site output.
 
 use std::collections::BTreeMap;
 

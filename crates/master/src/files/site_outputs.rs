@@ -1,7 +1,9 @@
-//! Outputs that stay at their site: which foreman has them, who needs them elsewhere, and when they are deleted.
+//! Outputs that stay at their site: which foreman has them, who needs them elsewhere, and when they
+//! are deleted.
 //!
-//! A master does not fetch such outputs with the result. Tasks that need one are placed at its site if possible. If they run
-//! elsewhere, or a user wants the file, the request for it reaches the master, which fetches it from the site then.
+//! A master does not fetch such outputs with the result. Tasks that need one are placed at its site
+//! if possible. If they run elsewhere, or a user wants the file, the request for it reaches the
+//! master, which fetches it from the site then.
 
 use muster_proto::machine::Urgency;
 use muster_proto::task::FileRef;

@@ -1,4 +1,4 @@
-//! Links that come and go, and what children say of themselves: offers and inventories.
+//! Handles opened and closed links, and the offers and inventories of children.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Inventory, Offer};

@@ -1,4 +1,4 @@
-//! Questions of users and of the driver: gives each view what it reads.
+//! Routes queries from users and the driver to the views.
 
 use muster_proto::machine::Output;
 use muster_proto::reason::CurrentState;

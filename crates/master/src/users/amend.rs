@@ -1,4 +1,5 @@
-//! Gives failed tasks corrected files or options for their retry. All else stays as it was recorded.
+//! Gives failed tasks corrected files or options for their retry. All else stays as it was
+//! recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Cancels users' tasks, a bounded number in each turn. Running ones may be told to exit first, so that they can save.
+//! Cancels users' tasks, a bounded number in each turn. Running ones may be told to exit first, so
+//! that they can save.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Who has submitted which tasks, where that was a person who was invited. All others are the owner's.
+//! Tracks which invited person submitted each task. All other tasks belong to the project's owner.
 
 use std::collections::BTreeMap;
 

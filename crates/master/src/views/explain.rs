@@ -1,4 +1,5 @@
-//! Finds the state and history of a task or file, for `muster explain`. The user's side words them.
+//! Collects the state and history of a task or file for `muster explain`. The client formats the
+//! text.
 
 use muster_proto::limits::EXPLAINED_MAX;
 use muster_proto::reason::{CurrentState, Explanation, FileKeeper, TaskEnd, Wait, WaitCause};

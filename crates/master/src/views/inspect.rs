@@ -1,4 +1,4 @@
-//! Answers the questions of views from the state, as far as the event log does not.
+//! Answers the read-only queries that the event log cannot answer.
 
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;

@@ -1,7 +1,8 @@
 //! Lists tasks for users, and tells the event log what happens to them.
 //!
-//! The state holds tasks without an outcome. The others are in the event log, which the driver keeps.
-//! Of unsuccessful and undelivered tasks that the log has dropped, the state gives what it knows.
+//! Open tasks come from the master's state, and finished tasks come from the driver's event log. If
+//! the log has dropped an unsuccessful or undelivered task, the state supplies the details that it
+//! still has.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! A test harness: gives a master inputs, collects its effects, and checks its invariants after every step.
+//! A test harness: gives a master inputs, collects its effects, and checks its invariants after
+//! every step.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Tests of the master's state machine: scripts of inputs, and the effects and states that they have to give.
+//! Tests of the master's state machine: scripts of inputs, and the effects and states that they
+//! have to give.
 
 #![allow(
     clippy::wildcard_enum_match_arm,

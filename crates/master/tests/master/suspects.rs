@@ -1,4 +1,4 @@
-//! Tests of tasks whose workers end without a word.
+//! Tests of tasks whose workers die unexpectedly.
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::outcome::{Failure, OutcomeKind};

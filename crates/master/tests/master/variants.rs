@@ -1,4 +1,4 @@
-//! Tasks that run by other resources or on other processors than their submit says.
+//! Tasks that run with other resources or CPU levels than were submitted.
 
 use std::sync::Arc;
 

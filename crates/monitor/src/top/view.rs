@@ -1,4 +1,4 @@
-//! The state of `muster top`, and what keys do.
+//! The state and key bindings of `muster top`.
 
 use std::cmp::Reverse;
 

@@ -1,4 +1,5 @@
-//! Who may read the pages: requests with the token, to this server by its own name, and from no other site.
+//! Access control. A request must carry the token, use this server's own host name, and not be a
+//! cross-site request.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

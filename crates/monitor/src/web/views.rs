@@ -1,4 +1,4 @@
-//! Says which page an address has, and asks for what it shows.
+//! Maps URLs to pages, and requests the data for each page.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;

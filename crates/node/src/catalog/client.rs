@@ -1,7 +1,8 @@
 //! A client of the catalog: sends requests to any replica, and retries until a deadline.
 //!
-//! Commands are numbered within a session, so that one whose response was lost is repeated and applied once (C10).
-//! After the deadline, [`CatalogError`] tells whether a change may still have happened.
+//! Commands are numbered within a session, so that one whose response was lost is repeated and
+//! applied once (C10). After the deadline, [`CatalogError`] tells whether a change may still have
+//! happened.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,8 +1,8 @@
-//! The single connection of a client to the catalog: to any replica, or to a leader of an earlier release
-//! when a replica refers to it.
+//! The single connection of a client to the catalog: to any replica, or to a leader of an earlier
+//! release when a replica refers to it.
 //!
-//! A replica that does not answer in time is replaced by the next. Its pending requests are returned to their
-//! callers, which know whether they may be repeated.
+//! A replica that does not answer in time is replaced by the next. Its pending requests are
+//! returned to their callers, which know whether they may be repeated.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,5 @@
-//! Reads what the catalog has about a project: its addresses, its id, and the record of its primary.
+//! Reads what the catalog has about a project: its addresses, its id, and the record of its
+//! primary.
 
 use std::net::SocketAddr;
 use std::time::Duration;

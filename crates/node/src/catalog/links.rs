@@ -1,7 +1,8 @@
 //! A replica's links: to other replicas, in both directions, and from clients.
 //!
-//! If two replicas have dialled each other, one link stays: the one dialled by the replica with the lower number. If
-//! the other link is much younger, it replaces the older one, which its dialer must have lost.
+//! If two replicas have dialled each other, one link stays: the one dialled by the replica with the
+//! lower number. If the other link is much younger, it replaces the older one, which its dialer
+//! must have lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,8 +1,9 @@
 //! The driver of one replica.
 //!
-//! Each turn takes the inputs that have arrived, up to a limit, passes them to the state machine with a final tick,
-//! and performs its outputs. It ends with one batch for the journal and one wake-up for each link with new frames. A
-//! turn never waits, except while the journal is rewritten.
+//! Each turn takes the inputs that have arrived, up to a limit, passes them to the state machine
+//! with a final tick, and performs its outputs. It ends with one batch for the journal and one
+//! wake-up for each link with new frames. A turn never waits, except while the journal is
+//! rewritten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

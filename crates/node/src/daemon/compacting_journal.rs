@@ -1,4 +1,5 @@
-//! A journal that is compacted while it is in use, so that its size follows the state that its records add up to.
+//! A journal that is compacted while in use, so that its size stays proportional to the current
+//! state.
 
 use std::fs::File;
 use std::marker::PhantomData;

@@ -1,9 +1,10 @@
-//! The event log of a master: one file of JSON lines beside the journal, with the submits, the ends and the retries of tasks,
-//! and their times.
+//! The event log of a master: one file of JSON lines beside the journal, with the submits, the ends
+//! and the retries of tasks, and their times.
 //!
-//! A line has the number of the journal's record that it belongs to. After a crash, what follows the last line is logged
-//! again from the journal. So the file is synchronised only before a compaction of the journal drops records. Beyond a size or an
-//! age, lines are dropped. The samples of the load stay, downsampled, until they reach that age.
+//! Each line carries the number of its journal record. After a crash, missing lines are regenerated
+//! from the journal, so the file needs a sync only before compaction drops records. Lines are
+//! dropped when the log exceeds its size or age limit. Load samples are downsampled and kept until
+//! they reach the age limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};

@@ -1,7 +1,7 @@
-//! How a daemon that is a service says that it is ready.
+//! Signals that a daemon running as a service is ready.
 //!
-//! A service has the lock of its directory as its standard input. The file `ready` there has the
-//! number of the process and its address, a line each.
+//! The service's standard input is the lock file of its directory. The file `ready` in that
+//! directory contains the process id and the address, each on its own line.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,6 @@
-//! The place of a daemon's content store: in its state directory, or behind a link from there to a
-//! scratch directory. The link decides, so a later start finds the files with any environment.
+//! Locates a daemon's content store, which is in the state directory or in a scratch directory. A
+//! symbolic link in the state directory records the scratch location, so a restart finds the store
+//! regardless of its environment.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -1,4 +1,5 @@
-//! The log of a foreman: who ran what at the site, and when. Files of JSON lines; a full one is renamed and kept for 90 days.
+//! The log of a foreman: who ran what at the site, and when. Files of JSON lines; a full one is
+//! renamed and kept for 90 days.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -1,4 +1,4 @@
-//! What a daemon has learned about addresses, and tells those who connect to it.
+//! The addresses that a daemon has learned and passes on to connecting peers.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,5 @@
-//! The control connections of children, by name: tells a child that returns from a second process of its name.
+//! Tracks children's control connections by name, to distinguish a reconnecting child from a second
+//! process with the same name.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,8 +1,10 @@
-//! Writes the journal in its own thread. The event loop hands records over and is notified when they are durable.
+//! Writes the journal in its own thread. The event loop hands records over and is notified when
+//! they are durable.
 //!
-//! Everything that waits is committed at once (group commit): while one commit is at the disk, the next batch gathers.
-//! A failed commit is retried every second. Until it succeeds no later record is durable, so nothing is acknowledged
-//! (M6). The files that the records name are synced first (X10).
+//! Everything that waits is committed at once (group commit): while one commit is at the disk, the
+//! next batch gathers. A failed commit is retried every second. Until it succeeds no later record
+//! is durable, so nothing is acknowledged (M6). The files that the records name are synced first
+//! (X10).
 
 use std::collections::BTreeSet;
 use std::io;

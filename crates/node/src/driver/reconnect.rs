@@ -1,4 +1,5 @@
-//! Maintains the links to parents: dials, redials with exponential back-off, and follows the list of parents.
+//! Maintains the links to parents: dials, redials with exponential back-off, and follows the list
+//! of parents.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Finds the programs of the batch system that this host really has.
+//! Finds the real batch system's executables, skipping Muster's replacements.
 
 use std::env;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! The features of this host that a worker knows by itself: the level of its processor, and its C library.
+//! Detects this host's features: its CPU level and its C library.
 
 use std::process::Command;
 

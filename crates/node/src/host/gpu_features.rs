@@ -1,4 +1,4 @@
-//! The generation of this host's graphics processors, as a feature that tasks may need.
+//! Detects the generation of this host's GPUs, as a feature that tasks can require.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Runs commands of batch systems, which may never answer.
+//! Runs batch system commands, which may hang.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,7 +1,7 @@
 //! The variables that describe the batch job of this process, and apply to no other job or node.
 //!
-//! `sbatch` passes its whole environment on. A job that inherits `SLURM_MEM_PER_CPU` or `TMPDIR` from
-//! the job of its foreman cannot start a step, or writes to a directory that its node lacks.
+//! `sbatch` passes its whole environment on. A job that inherits `SLURM_MEM_PER_CPU` or `TMPDIR`
+//! from the job of its foreman cannot start a step, or writes to a directory that its node lacks.
 
 use std::collections::BTreeMap;
 use std::env;

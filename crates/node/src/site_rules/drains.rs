@@ -20,7 +20,7 @@ pub fn read(state_dir: &Path) -> io::Result<Vec<DrainWindow>> {
 /// Changes the drains, and returns all of them. Commands that run at once take turns.
 ///
 /// # Errors
-/// Fails if a file operation returns an IO error.
+/// Fails if the file of drains cannot be locked, read or written.
 pub fn update(
     state_dir: &Path,
     change: impl FnOnce(&mut Vec<DrainWindow>),

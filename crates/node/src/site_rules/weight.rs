@@ -1,4 +1,4 @@
-//! The weight of a project: the larger, the more workers choose it, and the more of a shared site it gets.
+//! A project's weight. A higher weight attracts more workers and gets a larger share of a site.
 
 use std::str::FromStr;
 

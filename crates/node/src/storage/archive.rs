@@ -1,4 +1,5 @@
-//! Packs a directory of a site's storage as an input. The same files give the same archive at each site.
+//! Packs a directory of a site's storage as an input. The same files give the same archive at each
+//! site.
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _};

@@ -1,4 +1,5 @@
-//! The marks of files whose storage cannot keep them: a small file for each, in the foreman's state.
+//! The marks of files whose storage cannot keep them: a small file for each, in the foreman's
+//! state.
 
 use std::fs;
 use std::io::{self, Write as _};

@@ -1,4 +1,4 @@
-//! Devices that no run has, by number.
+//! Tracks the numbers of unused devices.
 
 use std::collections::BTreeSet;
 

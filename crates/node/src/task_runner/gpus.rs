@@ -1,4 +1,4 @@
-//! The GPUs of a worker, and the variables that name some of them to a program.
+//! A worker's GPUs, and the environment variables that assign them to a task.
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;

@@ -1,4 +1,5 @@
-//! The variables that keep threads, `mpirun` and `srun` within the cores and the node of their task.
+//! The variables that keep threads, `mpirun` and `srun` within the cores and the node of their
+//! task.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

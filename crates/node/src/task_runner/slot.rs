@@ -1,4 +1,5 @@
-//! Serves one slot: starts its supervisor when it is first needed, and passes on requests and results.
+//! Serves one slot: starts its supervisor when it is first needed, and passes on requests and
+//! results.
 
 use std::collections::VecDeque;
 use std::io;

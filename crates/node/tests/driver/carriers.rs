@@ -1,5 +1,6 @@
 //! Large files cross a firewall that blocks, cuts or corrupts one kind of stream. Whatever it does,
-//! the received bytes must equal the sent ones, and the firewall's own count tells what has carried them.
+//! the received bytes must equal the sent ones, and the firewall's own count tells what has carried
+//! them.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! A scripted state machine: it reports its inputs to the test and returns the outputs that the test gives it.
+//! A scripted state machine: it reports its inputs to the test and returns the outputs that the
+//! test gives it.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;

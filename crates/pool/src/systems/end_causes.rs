@@ -1,4 +1,4 @@
-//! The words in which batch systems say why they have ended a job.
+//! Recognises the messages in which batch systems report why a job ended.
 
 use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
 

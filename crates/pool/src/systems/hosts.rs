@@ -1,6 +1,7 @@
 //! Workers that are started without a batch system: on this host, or on others by ssh.
 //!
-//! A worker is a session of its own, which outlives the connection. It is found by its name among the host's processes.
+//! A worker is a session of its own, which outlives the connection. It is found by its name among
+//! the host's processes.
 
 use std::collections::BTreeMap;
 

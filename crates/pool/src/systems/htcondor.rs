@@ -1,4 +1,5 @@
-//! HTCondor. Jobs may belong to another user and see no shared directory, so their files are transferred.
+//! HTCondor. Jobs may belong to another user and see no shared directory, so their files are
+//! transferred.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

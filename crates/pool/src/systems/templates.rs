@@ -1,4 +1,4 @@
-//! Other batch systems, by commands that their users write.
+//! Supports other batch systems through command templates that users write.
 
 use std::collections::BTreeMap;
 

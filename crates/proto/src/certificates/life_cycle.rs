@@ -1,5 +1,6 @@
 //! Decides when a certificate is renewed or replaced (P7). The same rules hold for hosts, daemons,
-//! people, replicas and pools. Times are milliseconds since 1970, by a clock that may jump either way.
+//! people, replicas and pools. Times are milliseconds since 1970, by a clock that may jump either
+//! way.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Frames of children, and outcomes, as wire version 9 has them.
+//! Converts children's frames and outcomes for peers that speak wire version 9.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The files of a result: those that are returned, and those that are gone with the sandbox.
+//! The files of a result: returned outputs, and files that were discarded with the sandbox.
 
 use crate::path::{HERE, RelPath};
 use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation};

@@ -1,4 +1,4 @@
-//! A line for people that programs can read as a type, and its form on the wire.
+//! A message with both readable text and a typed value, and its wire format.
 
 use std::fmt::{self, Display};
 

@@ -1,7 +1,7 @@
 //! Files that pass between a command and the workers of its own host without a store.
 //!
-//! The command copies an input into the template's `direct_dir`, and the worker moves that copy into
-//! the sandbox. An output goes the other way. No parent fetches, hashes or keeps such a file.
+//! The command copies an input into the template's `direct_dir`, and the worker moves that copy
+//! into the sandbox. An output goes the other way. No parent fetches, hashes or keeps such a file.
 
 use std::path::{Path, PathBuf};
 

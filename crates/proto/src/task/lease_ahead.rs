@@ -1,8 +1,8 @@
 //! Leases of tasks whose predecessors are open (F8).
 //!
-//! A foreman starts such a task with the results that its site has. The master may record other
-//! results of the predecessors. Both sum up the results that they have followed, and the task's own
-//! result counts only if the sums are equal (M10).
+//! A foreman starts the task with the predecessors' results from its own site, but the master may
+//! have accepted different results. Both compute a checksum of the results that they used, and the
+//! task's result is accepted only if the checksums match (M10).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
 //! Finds the lines of a failed program's standard error that say what went wrong.
 //!
-//! The last line is often of no use: R ends with "Execution halted", and Fortran and Java end with a
-//! backtrace. Every view of failures therefore uses [`ErrorExcerpt`].
+//! The last line is often of no use: R ends with "Execution halted", and Fortran and Java end with
+//! a backtrace. Every view of failures therefore uses [`ErrorExcerpt`].
 
 /// The part of an error output that people need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Describes failures of tasks in words, for the command line and for all libraries.
 //!
-//! A cause is the predicate of a sentence about the task. The advice names options of the command
-//! line, so libraries leave it out.
+//! A cause is worded to follow the task's name in a sentence. The advice mentions command-line
+//! options, so libraries omit it.
 
 use std::io;
 

@@ -1,8 +1,9 @@
 //! The grammar of sizes, durations and rates as people write them: `64MiB`, `1h30m`, `100Mbit/s`.
 //!
-//! [`parse_bytes`], [`parse_memory`], [`parse_span`] and [`parse_cores`] read the values of options,
-//! on the command line and in every library. [`parse_size`], [`parse_duration`] and [`parse_rate`]
-//! are the grammar below them; they require a unit, as scenarios of the simulator do.
+//! [`parse_bytes`], [`parse_memory`], [`parse_span`] and [`parse_cores`] read the values of
+//! options, on the command line and in every library. [`parse_size`], [`parse_duration`] and
+//! [`parse_rate`] are the grammar below them; they require a unit, as scenarios of the simulator
+//! do.
 
 use crate::time::Span;
 

@@ -1,4 +1,4 @@
-//! Decoding that believes no length before the bytes are there.
+//! A decoder that does not trust a declared length beyond the bytes that were received.
 
 use postcard::de_flavors::{Flavor, Slice};
 use postcard::{Deserializer, Result};

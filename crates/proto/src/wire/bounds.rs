@@ -1,6 +1,7 @@
-//! Which decoded frames are within their limits.
+//! Checks decoded frames against their limits.
 //!
-//! The length of a frame already bounds what decoding allocates; these bounds keep what state machines do per frame small.
+//! The length of a frame already bounds what decoding allocates; these bounds keep what state
+//! machines do per frame small.
 
 use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, EXCLUDED_BYTES_MAX, EXCLUDED_MAX,

@@ -1,6 +1,7 @@
 //! The protocol on a stream of a bulk connection: one request and its answer.
 //!
-//! A stream opens with `length u32` and a [`BulkRequest`] in postcard. The answer depends on the request:
+//! A stream opens with `length u32` and a [`BulkRequest`] in postcard. The answer depends on the
+//! request:
 //!
 //! * `Get`: for each digest in order, `bytes u64` ([`ABSENT`] if the answerer does not have the contents) and that
 //!   many bytes. For contents that were pushed it is [`PUSHED`] and the number of that push as `u64`.

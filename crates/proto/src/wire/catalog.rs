@@ -1,5 +1,5 @@
-//! Frames between a replica of the catalog and its clients, and between replicas. Their contents are defined in
-//! [`catalog`](crate::catalog).
+//! Frames between a replica of the catalog and its clients, and between replicas. Their contents
+//! are defined in [`catalog`](crate::catalog).
 
 use serde::{Deserialize, Serialize};
 

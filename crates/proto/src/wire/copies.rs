@@ -1,7 +1,7 @@
 //! The protocol of connections about copies of a master's state: standbys, backups and fencing.
 //!
-//! A message is `length u32` and a value in postcard. The dialer opens a stream with a [`CopyRequest`]
-//! and gets a [`Reply`]. What follows depends on the request:
+//! A message is `length u32` and a value in postcard. The dialer opens a stream with a
+//! [`CopyRequest`] and gets a [`Reply`]. What follows depends on the request:
 //!
 //! * `Mirror`: [`Signal`]s from the primary and [`Progress`] from the standby. On a second stream
 //!   the standby lists the digests that it has, and the primary sends [`CopyItem`]s.

@@ -1,4 +1,4 @@
-//! The questions that views ask a master, and its answers. None changes anything.
+//! Read-only queries to a master, and their replies.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The keys by which a program that is started again finds its tasks at a master (U3).
+//! The keys by which a restarted application finds its tasks at a master (U3).
 
 use serde::{Deserialize, Serialize};
 

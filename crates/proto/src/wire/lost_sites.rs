@@ -1,4 +1,4 @@
-//! A user's word that a lost site will not return.
+//! A user's declaration that a lost site will not return.
 
 use serde::{Deserialize, Serialize};
 

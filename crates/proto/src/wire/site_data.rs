@@ -1,4 +1,4 @@
-//! Files that lie at a site, in directories that its foreman offers.
+//! Requests for files in the directories that a site's foreman offers.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! The frames by which a user asks for an own submit.
+//! The frames with which users look up their own submits.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Frames that order masters with copies of one state by their starts, whatever their clocks say.
+//! Frames that determine which of several masters with copies of one state started last, without
+//! relying on clocks.
 
 use std::cmp::Ordering;
 

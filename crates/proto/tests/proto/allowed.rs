@@ -1,4 +1,4 @@
-//! Who may say what: the whole table, cell by cell.
+//! Checks for every role and frame whether the role may send the frame.
 
 use muster_proto::Role;
 use muster_proto::wire::{FrameKind, allowed};

@@ -1,4 +1,4 @@
-//! Cutting: order is kept, limits are respected, nothing is lost.
+//! Splitting items into frames keeps their order, respects the limits and loses nothing.
 
 use muster_proto::batch::cut;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};

@@ -1,4 +1,4 @@
-//! One of everything that is said to and by the catalog.
+//! A sample of every catalog request and response.
 
 use muster_proto::catalog::raft::{Message, MessageBody};
 use muster_proto::catalog::{

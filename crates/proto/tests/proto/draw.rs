@@ -1,4 +1,5 @@
-//! Values of every type of the wire, drawn from a seed, with lengths and numbers that favour the extremes.
+//! Values of every type of the wire, drawn from a seed, with lengths and numbers that favour the
+//! extremes.
 
 mod frames;
 

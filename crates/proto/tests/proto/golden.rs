@@ -1,5 +1,6 @@
-//! The bytes of everything that crosses a wire are frozen in `tests/golden/`, a line of hexadecimal digits for each
-//! sample. A file that is missing is written when `MUSTER_GOLDEN=write` is set; one that is there is never changed.
+//! The bytes of everything that crosses a wire are frozen in `tests/golden/`, a line of hexadecimal
+//! digits for each sample. A file that is missing is written when `MUSTER_GOLDEN=write` is set; one
+//! that is there is never changed.
 
 use std::fs;
 use std::path::PathBuf;

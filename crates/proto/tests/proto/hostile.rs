@@ -1,4 +1,4 @@
-//! Whatever a peer sends: nothing panics, nothing allocates much more than what came, nothing beyond a limit passes.
+//! No input from a peer causes a panic, allocates much more than its own size, or bypasses a limit.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Data of the wire appears as JSON in exports of journals and snapshots of the catalog. Its names are frozen in
-//! `tests/json/`, a line for each sample.
+//! Data of the wire appears as JSON in exports of journals and snapshots of the catalog. Its names
+//! are frozen in `tests/json/`, a line for each sample.
 
 use std::fs;
 use std::path::PathBuf;

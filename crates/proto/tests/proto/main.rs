@@ -1,4 +1,4 @@
-//! The wire, tried: its bytes are frozen, its limits hold, and nothing a peer sends can hurt.
+//! Tests of the wire protocol: frozen encodings, limits and malformed input.
 
 mod allowed;
 mod batch;

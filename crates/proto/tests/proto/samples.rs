@@ -1,4 +1,4 @@
-//! One of everything: the frames whose bytes are frozen.
+//! A sample of every frame, for the golden files.
 
 use std::sync::Arc;
 

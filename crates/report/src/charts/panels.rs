@@ -1,4 +1,5 @@
-//! A chart of panels that share their bottom axis: series over time or over a parameter, with lettered events.
+//! A chart of panels that share their bottom axis: series over time or over a parameter, with
+//! lettered events.
 
 use std::ops::Range;
 

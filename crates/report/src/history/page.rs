@@ -1,4 +1,4 @@
-//! The report of a project or run: one page that needs nothing else.
+//! The report of a project or run, as one self-contained page.
 
 use super::prediction::Prediction;
 use super::{History, figures, tables};

@@ -1,4 +1,5 @@
-//! Computes one score after the other, and keeps them all: for long reads, and for those who want to see the scores.
+//! Computes scores one at a time and keeps the whole matrix. Used for long reads and for printing
+//! the scores.
 
 use super::{Alignment, AlignmentStep, Method, OUTSIDE, best_end, end_ranges, trace};
 

@@ -1,7 +1,7 @@
 //! Computes sixteen scores at a time.
 //!
-//! The scores on a diagonal from the lower left to the upper right depend on the two diagonals before it, and not on each other. Cell
-//! (i, j) is on diagonal i + j; a diagonal is stored by i.
+//! The scores on a diagonal from the lower left to the upper right depend on the two diagonals
+//! before it, and not on each other. Cell (i, j) is on diagonal i + j; a diagonal is stored by i.
 
 use wide::{i8x16, i16x16};
 

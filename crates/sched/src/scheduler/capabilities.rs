@@ -1,4 +1,5 @@
-//! Keeps tasks away from children whose release cannot run them correctly, or that they exclude by name.
+//! Keeps tasks away from children whose release cannot run them correctly, or that they exclude by
+//! name.
 
 use muster_proto::Capabilities;
 

@@ -1,9 +1,10 @@
 //! A child as the scheduler sees it: its slots, and which of its leases run.
 //!
-//! Every lease counts as **running** or as **prefetched**. Running leases are those that the child can run at the same
-//! time: of each class at most as many as its shapes hold, together at most the sum of the shapes. Prefetched leases are
-//! the others; they save the child a round trip whenever a task ends. When a slot becomes free, a prefetched lease takes
-//! it, one of the same class first: the child does the same before any message about it arrives.
+//! Every lease counts as **running** or as **prefetched**. Running leases are those that the child
+//! can run at the same time: of each class at most as many as its shapes hold, together at most the
+//! sum of the shapes. Prefetched leases are the others; they save the child a round trip whenever a
+//! task ends. When a slot becomes free, a prefetched lease takes it, one of the same class first:
+//! the child does the same before any message about it arrives.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher as _;

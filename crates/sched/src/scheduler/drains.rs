@@ -1,8 +1,8 @@
-//! Drains: times in which the tasks of one master or of all are kept away from hosts and sites. And workers that end by themselves, with their batch
-//! job for example.
+//! Drains: times in which the tasks of one master or of all are kept away from hosts and sites. And
+//! workers that end by themselves, with their batch job for example.
 //!
-//! Before a drain begins, only tasks start that will have ended by then: by their time limit or, without one, by twice the
-//! recent run time of their category.
+//! Before a drain begins, only tasks start that will have ended by then: by their time limit or,
+//! without one, by twice the recent run time of their category.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,7 +1,7 @@
 //! Decides whether a task may run on a child, and if not, why.
 //!
-//! Placement, reservation, recall, parking and `explain` all ask here. The answer does not depend on
-//! the child's load: an eligible child may still have to finish other tasks first.
+//! Placement, reservation, recall, parking and `explain` all ask here. The answer does not depend
+//! on the child's load: an eligible child may still have to finish other tasks first.
 
 use std::num::NonZeroU32;
 

@@ -1,4 +1,5 @@
-//! Groups of waiting tasks whose largest input is the same, so that a child that has the file gets the tasks that read it.
+//! Groups of waiting tasks whose largest input is the same, so that a child that has the file gets
+//! the tasks that read it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Host faults: tells a host that cannot run a kind of tasks from tasks that fail everywhere (S2).
+//! Distinguishes a host that cannot run a class of tasks from tasks that fail everywhere (S2).
 //!
 //! The evidence is kept for each child and class. To a master, a whole site is one host.
 //!
@@ -10,9 +10,10 @@
 //!     the class works there; a moved task fails at a good host, too; no host is left
 //! ```
 //!
-//! A task that fails at once is moved if another host may do better. The exclusion of its host is
-//! short until a moved task succeeds, which proves the fault. Where all hosts fail, none is
-//! excluded and the failures count, so a wrong submit ends as fast as on a single host.
+//! A task that fails immediately is moved if another host may do better. The first host is excluded
+//! only briefly until a moved task succeeds, which proves that the host is faulty. If the tasks
+//! fail on all hosts, no host is excluded and the failures are accepted. A broken command therefore
+//! fails as quickly as on a single host.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

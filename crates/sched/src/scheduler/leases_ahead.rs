@@ -1,4 +1,5 @@
-//! Answers a master's questions about leases ahead. These hold no slot, so the scheduler has none.
+//! Answers a master's queries about leases ahead. The scheduler does not track these leases,
+//! because they occupy no slot.
 
 use muster_proto::task::Algorithm;
 use muster_proto::{Capabilities, TaskKey};

@@ -1,4 +1,4 @@
-//! Placement policies that a program brings, for experiments. They need no change to the wire.
+//! Custom placement policies for experiments. They need no change to the wire protocol.
 
 use std::fmt::Debug;
 use std::sync::Arc;

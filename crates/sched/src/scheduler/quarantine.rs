@@ -7,8 +7,9 @@
 //!                                               └──────────────────────┘
 //! ```
 //!
-//! A fault of the host, such as a full disk, is proof enough against a worker. Failures of tasks are not, because the tasks may
-//! be wrong: a child is suspected only if its row of failures is very unlikely at the rate at which others fail.
+//! A host fault, such as a full disk, is enough to quarantine a worker. Task failures are not,
+//! because the tasks themselves may be broken. A child is suspected only if its streak of failures
+//! is very unlikely given the failure rate of other children.
 
 use muster_proto::outcome::{Failure, Loss, RunResult};
 use muster_proto::reason::QuarantineCause;

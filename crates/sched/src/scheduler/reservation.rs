@@ -1,8 +1,8 @@
 //! Reservations and backfill, for wide tasks that can start only after several tasks have ended.
 //!
 //! Without them, narrow tasks would take each core that becomes free, and a wide task would never
-//! start. So a blocked class reserves one worker for each of its tasks that is ahead in the order of
-//! service, and prefers the workers that will have room first. A later task may still start on a
+//! start. So a blocked class reserves one worker for each of its tasks that is ahead in the order
+//! of service, and prefers the workers that will have room first. A later task may still start on a
 //! reserved worker if it will end in time, or if the wide task leaves room for it (backfill).
 //!
 //! A worker is only considered when a later task is about to start on it, so busy workers cost

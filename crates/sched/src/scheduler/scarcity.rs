@@ -2,7 +2,8 @@
 //!
 //! Such tasks are served before all others. They can only use a part of the workers, and ordinary
 //! tasks would otherwise take the cores of exactly that part while its GPUs or memory stay idle.
-//! While such tasks wait, a wide task that fits no other worker competes with them in the usual order.
+//! While such tasks wait, a wide task that fits no other worker competes with them in the usual
+//! order.
 
 use std::collections::{BTreeMap, BTreeSet};
 

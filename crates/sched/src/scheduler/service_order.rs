@@ -6,10 +6,11 @@
 //! 4. The tasks of one person go by task number.
 //!
 //! Steps 2 and 4 are fixed, so classes are kept sorted by them. Steps 1 and 3 change with every
-//! placement (see `shares`). A pass therefore keeps the **heads**: the next class of each person, at
-//! the highest remaining priority of each project. It serves the head whose [`Turn`] is least.
+//! placement (see `shares`). A pass therefore keeps the **heads**: the next class of each person,
+//! at the highest remaining priority of each project. It serves the head whose [`Turn`] is least.
 //!
-//! Classes that need scarce workers go through this order before all other classes (see `scarcity`).
+//! Classes that need scarce workers go through this order before all other classes (see
+//! `scarcity`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

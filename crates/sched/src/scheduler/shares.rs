@@ -1,10 +1,10 @@
 //! Fair shares. The same accounting divides the workers between projects, by their weights, and
 //! each project's part between its people, equally. Here, a project or a person is a **holder**.
 //!
-//! A holder has received the time for which its tasks ran, times their dominant part of all cores,
-//! GPUs, memory or disk. The next free slot goes to the holder that has received the least, by
-//! weight. Running tasks count in advance, as if each took the longest usual run time. Otherwise a
-//! holder with long tasks would take every slot before it has received anything.
+//! A holder's usage is the run time of its tasks multiplied by their dominant share of all cores,
+//! GPUs, memory or disk. The next free slot goes to the holder with the lowest usage relative to
+//! its weight. Running tasks are charged in advance, at the longest usual run time. Otherwise a
+//! holder with long tasks would take every slot before it had any usage.
 
 use std::collections::BTreeMap;
 

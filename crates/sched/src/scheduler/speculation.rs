@@ -1,6 +1,8 @@
-//! Speculative runs of slow tasks: they start at other children while the first go on, and the first result counts.
+//! Speculative execution: starts a copy of a slow task on another child, and accepts the first
+//! result.
 //!
-//! A speculative run is a lease of its own, under the key of its task with [`SECOND`] added. Callers use the key of the task alone.
+//! A speculative run is a lease of its own, under the key of its task with [`SECOND`] added.
+//! Callers use the key of the task alone.
 
 use muster_proto::{TaskId, TaskKey};
 

@@ -1,4 +1,5 @@
-//! Fast abort: finds attempts that run much longer than others of their category, so that they are tried elsewhere.
+//! Fast abort: finds attempts that run much longer than others of their category, so that they are
+//! tried elsewhere.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;

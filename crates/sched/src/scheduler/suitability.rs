@@ -1,7 +1,8 @@
-//! Which task a child gets that is free while many wait: one that suits it, before the first in the queue.
+//! Chooses among waiting tasks for a free child, preferring a well-suited task to the head of the
+//! queue.
 //!
-//! The algorithm of the first task says what suits: files that the child has, hosts that tasks prefer, or a category that is
-//! fast there. A task is passed over a bounded number of times.
+//! The first task's placement algorithm sets the criterion: cached files, preferred hosts, or a
+//! category that runs fast on the child. A task can be skipped only a limited number of times.
 
 use muster_proto::task::Algorithm;
 

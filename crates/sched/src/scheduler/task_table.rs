@@ -1,8 +1,9 @@
-//! The tasks that the scheduler knows, each on exactly one list: its class's queue or its child's leases.
+//! The tasks that the scheduler knows, each on exactly one list: its class's queue or its child's
+//! leases.
 //!
-//! A million tasks are ordinary, so they are stored densely: 48 bytes each in one vector. The lists are linked through the
-//! tasks, so that any task can be unlinked in O(1). A hash table of task numbers (four bytes each, at most three quarters
-//! full) finds a task by its key.
+//! A million tasks are ordinary, so they are stored densely: 48 bytes each in one vector. The lists
+//! are linked through the tasks, so that any task can be unlinked in O(1). A hash table of task
+//! numbers (four bytes each, at most three quarters full) finds a task by its key.
 
 use std::hash::{Hash, Hasher};
 use std::num::NonZeroU32;

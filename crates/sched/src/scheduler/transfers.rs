@@ -1,5 +1,5 @@
-//! Estimates how long the inputs of a task take to reach each child, and finds leases that are stuck
-//! behind a slow link (S4).
+//! Estimates how long the inputs of a task take to reach each child, and finds leases that are
+//! stuck behind a slow link (S4).
 //!
 //! A parent measures this itself: the time from a lease to its result, less the run time, is what
 //! the missing inputs have cost. If a lease is much older than an idle child at another site would

@@ -1,4 +1,5 @@
-//! Random operations: nothing is lost, nothing is placed twice, and no worker is asked to run more than it holds.
+//! Random operations: nothing is lost, nothing is placed twice, and no worker is asked to run more
+//! than it holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Runs every `tests/*.txt`: one command a line, `#` begins a comment, and what a command shows is written below it
-//! with `->`. Unexpected and missing output both fail the test.
+//! Runs every `tests/*.txt`: one command a line, `#` begins a comment, and what a command shows is
+//! written below it with `->`. Unexpected and missing output both fail the test.
 //!
 //! ```text
 //! child NAME [foreman] [host=H] [site=S] SHAPE ...   joins and offers; SHAPE is cores=4[,memory=8][,gpus=1][*16]

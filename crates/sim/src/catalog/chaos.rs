@@ -1,5 +1,5 @@
-//! Chaos tests of the catalog: replicas, clients, an operator and faults from a seed. After all faults have ended,
-//! the catalog must recover.
+//! Chaos tests of the catalog: replicas, clients, an operator and faults from a seed. After all
+//! faults have ended, the catalog must recover.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};

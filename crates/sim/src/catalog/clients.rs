@@ -1,5 +1,6 @@
-//! Simulated clients: they read and write settings at the replicas that they reach, follow hints to the leader, and repeat commands
-//! until they know the result. Each call is recorded for the linearizability check.
+//! Simulated clients: they read and write settings at the replicas that they reach, follow hints to
+//! the leader, and repeat commands until they know the result. Each call is recorded for the
+//! linearizability check.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! A linearizability checker: searches for an order of the calls on one key, each between its call and its return, in
-//! which a plain register gives the same results.
+//! A linearizability checker: searches for an order of the calls on one key, each between its call
+//! and its return, in which a plain register gives the same results.
 //!
-//! Implements the search of Wing and Gong with Lowe's cache of visited states. A call without a return may take
-//! effect at any time after it was made, or never.
+//! Implements the search of Wing and Gong with Lowe's cache of visited states. A call without a
+//! return may take effect at any time after it was made, or never.
 
 use std::collections::HashSet;
 

@@ -1,5 +1,5 @@
-//! A simulation of catalog replicas: hosts whose disks lose unsynced records, links that lose, repeat and delay
-//! messages, one-way cuts, and pauses. The replicas are those of the daemons.
+//! A simulation of catalog replicas: hosts whose disks lose unsynced records, links that lose,
+//! repeat and delay messages, one-way cuts, and pauses. The replicas are those of the daemons.
 //!
 //! The simulation checks that each term has one leader, and each log position one state.
 

@@ -1,7 +1,8 @@
 //! The faults of one seed: which kinds, and how strong.
 //!
-//! Each seed picks a subset of the kinds, so that faults occur alone as well as together: one fault can hide the
-//! effect of another. Wall-clock jumps are missing because no state machine reads a wall clock.
+//! Each seed picks a subset of the kinds, so that faults occur alone as well as together: one fault
+//! can hide the effect of another. Wall-clock jumps are missing because no state machine reads a
+//! wall clock.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Checks that files are kept as long as something needs them, and that unneeded ones stay within the cache limit.
+//! Checks that files are kept as long as something needs them, and that unneeded ones stay within
+//! the cache limit.
 //!
 //! The simulator itself checks that a file is fetched once, however many tasks wait for it.
 

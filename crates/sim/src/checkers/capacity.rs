@@ -1,4 +1,5 @@
-//! Checks that no worker runs more at once than its resources, its GPUs and its counted resources allow.
+//! Checks that no worker runs more at once than its resources, its GPUs and its counted resources
+//! allow.
 
 use std::collections::BTreeMap;
 

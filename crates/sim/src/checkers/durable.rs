@@ -1,5 +1,5 @@
-//! Checks that nothing is acknowledged before it is durable: submits (M1) and outcomes (M3) to users, results to
-//! workers (F1).
+//! Checks that nothing is acknowledged before it is durable: submits (M1) and outcomes (M3) to
+//! users, results to workers (F1).
 
 use std::collections::BTreeSet;
 

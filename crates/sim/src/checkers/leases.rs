@@ -1,5 +1,6 @@
-//! Checks that an attempt that a child may still hold is not leased to another child (M7, F3): not while its link is
-//! up, not within its grace, and not before a restarted master has received its inventory.
+//! Checks that an attempt that a child may still hold is not leased to another child (M7, F3): not
+//! while its link is up, not within its grace, and not before a restarted master has received its
+//! inventory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

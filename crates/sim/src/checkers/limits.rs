@@ -1,5 +1,6 @@
 //! Checks that `-j` and `--delay` govern the starts of a submit, those of second tries and
-//! speculative runs included, and that runs occupy no more than the counted resources of their project.
+//! speculative runs included, and that runs occupy no more than the counted resources of their
+//! project.
 //!
 //! A master cannot govern a run behind a lost link, or one that it has cancelled. So a run counts
 //! while each parent above it knows of it.

@@ -1,4 +1,4 @@
-//! The book of all tasks: what users have sent, and what masters have made durable of it.
+//! Records all tasks as users sent them, and what masters have made durable.
 //!
 //! Commands and inputs come from the users' frames, so the other checkers do not take a master's
 //! word for them. A restore from an older copy turns the book of that master back too.

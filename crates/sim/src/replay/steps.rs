@@ -1,4 +1,5 @@
-//! Divides a real run into steps. A step begins with a submit at which all earlier tasks have ended.
+//! Divides a real run into steps. A step begins with a submit at which all earlier tasks have
+//! ended.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Pools that start workers for waiting tasks only. The decisions are those of `muster pool`; the batch system is simulated.
+//! Pools that start workers for waiting tasks only. The decisions are those of `muster pool`; the
+//! batch system is simulated.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Measures a run: attempts from lease to outcome, core time, bytes, latencies and the timeline.
 //!
-//! All measurements come from observed events, not from the state of the processes. An attempt is followed from its
-//! lease to the outcome that reaches the user, or to the lease of the next attempt. The cause of a lost attempt is
-//! what was observed to happen to it.
+//! All measurements come from observed events, not from the state of the processes. An attempt is
+//! followed from its lease to the outcome that reaches the user, or to the lease of the next
+//! attempt. The cause of a lost attempt is what was observed to happen to it.
 
 mod attempts;
 mod file_traffic;

@@ -1,8 +1,8 @@
 //! Simulated batch systems: they start, evict, restart and end the workers of a scenario.
 //!
-//! A pool issues *pilots*: worker requests that the batch system starts, evicts and starts again on another machine
-//! until the pilot's time is over. Other processes see a pilot as one worker with one name. Each session is a new
-//! process on a new machine without state.
+//! A pool issues *pilots*: worker requests that the batch system starts, evicts and starts again on
+//! another machine until the pilot's time is over. Other processes see a pilot as one worker with
+//! one name. Each session is a new process on a new machine without state.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,4 +1,5 @@
-//! Work whose results are known in advance: from a journal, or from a workload that is also run for real.
+//! Work whose results are known in advance: from a journal, or from a workload that is also run for
+//! real.
 //!
 //! The tasks keep their templates, files and policy. Only their programs are simulated.
 

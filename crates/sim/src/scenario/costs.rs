@@ -1,4 +1,4 @@
-//! The processor time and the disk of masters and foremen.
+//! The CPU and disk costs of masters and foremen.
 
 use muster_proto::Span;
 use serde::Serialize;

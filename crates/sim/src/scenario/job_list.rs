@@ -1,5 +1,5 @@
-//! Lists of jobs, each with its own times and needs: tables, files of the Parallel Workloads Archive (SWF), transactions
-//! logs of Work Queue, and workflows in WfFormat.
+//! Lists of jobs, each with its own times and needs: tables, files of the Parallel Workloads
+//! Archive (SWF), transactions logs of Work Queue, and workflows in WfFormat.
 
 mod graph;
 mod swf;

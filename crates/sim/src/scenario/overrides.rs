@@ -1,4 +1,5 @@
-//! Overrides of a scenario: `--set key=value`, sweeps over several values, and the variants defined in a scenario.
+//! Overrides of a scenario: `--set key=value`, sweeps over several values, and the variants defined
+//! in a scenario.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,8 @@
 //! Reads a table of a scenario key by key.
 //!
-//! The reading function requests each allowed key with its type and bounds. So the known keys are those that were
-//! requested: [`TableReader::finish`] refuses all others and suggests the nearest. Overrides (`--set`) take
-//! precedence wherever their key is requested.
+//! The reading function requests each allowed key with its type and bounds. So the known keys are
+//! those that were requested: [`TableReader::finish`] refuses all others and suggests the nearest.
+//! Overrides (`--set`) take precedence wherever their key is requested.
 
 mod distributions;
 

@@ -1,4 +1,4 @@
-//! Scenarios read, changed, varied and refused; and the month of Folding@Work without state machines.
+//! Tests of parsing, overriding and validating scenarios, and a reference model of Folding@Work.
 
 mod bad;
 mod month;

@@ -1,4 +1,5 @@
-//! Validates a scenario as a whole: references, the hierarchy of foremen, and whether every task can run.
+//! Validates a scenario as a whole: references, the hierarchy of foremen, and whether every task
+//! can run.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Workloads that check the model at its limits: a full processor, a full link, and a graph.
+//! Workloads that test the model at its limits: a saturated CPU, a saturated link, and a task
+//! graph.
 //!
 //! Each is a list of tasks. The simulation reads it as any scenario does, and the real run gets
 //! commands that sleep and write files of the listed sizes.

@@ -1,11 +1,13 @@
 //! Bandwidth shared by transfers, max-min fair over all links on their way.
 //!
-//! No transfer can get more unless one with as little or less gets less: the rates grow together until a link is used
-//! up, those of the transfers across it stay as they are, and the others grow on.
+//! All rates rise together until a link is saturated. The transfers on that link then keep their
+//! rates, and the other rates continue to rise. No transfer can become faster without slowing down
+//! an equally slow or slower transfer.
 //!
-//! Transfers with the same path have the same rate. A path counts *virtual bytes*: what one of its transfers would have
-//! received since the beginning. A transfer of `n` bytes that starts at count `v` is complete at `v + n`, however many
-//! others start and end meanwhile. So a change costs time for the paths that share links with it, not for transfers.
+//! Transfers with the same path have the same rate. A path counts *virtual bytes*: what one of its
+//! transfers would have received since the beginning. A transfer of `n` bytes that starts at count
+//! `v` is complete at `v + n`, however many others start and end meanwhile. So a change costs time
+//! for the paths that share links with it, not for transfers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};

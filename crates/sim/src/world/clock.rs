@@ -1,7 +1,7 @@
 //! Hosts' monotonic clocks, each with a rate of its own.
 //!
-//! A state machine's `now` is its host's clock, and its deadlines are kept by that clock. State machines read no wall
-//! clock, so jumps of one need no simulation.
+//! A state machine's `now` is its host's clock, and its deadlines are kept by that clock. State
+//! machines read no wall clock, so jumps of one need no simulation.
 
 use muster_proto::{Span, Time};
 

@@ -1,8 +1,9 @@
-//! Mutants: deliberate defects between a state machine and the world, to test that the checkers find them.
+//! Mutants: deliberate defects between a state machine and the world, to test that the checkers
+//! find them.
 //!
-//! The state machines are those of the daemons and contain no mutants. So each mutant changes an output before it is
-//! performed, or an input before it is delivered. All hooks are in this file, and do nothing unless their mutant is
-//! active.
+//! The state machines are those of the daemons and contain no mutants. So each mutant changes an
+//! output before it is performed, or an input before it is delivered. All hooks are in this file,
+//! and do nothing unless their mutant is active.
 
 use std::sync::Arc;
 

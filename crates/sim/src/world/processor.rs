@@ -1,9 +1,9 @@
-//! The processors of masters and foremen.
+//! Simulates the CPUs of masters and foremen.
 //!
-//! A process has one event loop. Its inputs take processor time, and what it has decided leaves when
-//! the processor has come to it. A busy process ends its turn later, so its batches grow with its load.
-//! Keep-alives take a share of the processor. The bytes of files pass other threads, and the disk:
-//! both are channels on the path of a transfer.
+//! A process has one event loop. Each input takes CPU time, and its effects are delayed until that
+//! time has passed. A busy process ends its turn later, so its batches grow with the load.
+//! Keep-alives also use CPU time. File contents pass through other threads and the disk, which are
+//! both modelled as channels on a transfer's path.
 
 use muster_proto::wire::Frame;
 use muster_proto::{Span, Time};

@@ -1,4 +1,5 @@
-//! Stale frames: leases of a master's earlier epoch that are delivered again after its successor has connected.
+//! Stale frames: leases of a master's earlier epoch that are delivered again after its successor
+//! has connected.
 //!
 //! Epochs exist to reject them. A mutant gives them the current epoch.
 

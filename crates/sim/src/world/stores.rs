@@ -1,7 +1,8 @@
 //! The stores of hosts: their size, and what a power cut leaves of them.
 //!
 //! A small disk grows until it holds the files of the largest task that it has met. So each task's
-//! own files always fit, and little else does. That is the condition under which X11 promises progress.
+//! own files always fit, and little else does. That is the condition under which X11 promises
+//! progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

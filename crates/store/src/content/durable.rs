@@ -1,9 +1,9 @@
-//! Makes the only copies in a store durable (X10).
+//! Syncs the files of which this store holds the only copy (X10).
 //!
-//! A file becomes the only copy when a journal names it, because the record lets the sender drop
-//! its own. So the files of a batch of records are synced together, before these records. A name
-//! may thus be older than its sync. After a start, a file that no record names is read before
-//! anybody is told that the store has it.
+//! Once a journal record refers to a file, the sender may delete its copy. The files of a batch of
+//! records are therefore synced together, before the records. Until then, a file can be visible
+//! without being synced. After a restart, a file that no record refers to is verified before the
+//! store reports that it has the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

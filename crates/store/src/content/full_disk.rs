@@ -1,8 +1,8 @@
 //! Remembers when the disk of a store was last full.
 //!
-//! A program that runs at that moment may have cut a file short, and others may have freed space
-//! before it ends. So whoever frees space notes first that there was none. The note also goes to
-//! the other stores of the host's share that are on the same disk.
+//! A full disk may truncate a running program's output, and space may be free again before the
+//! program exits. Any code that frees space therefore first records that the disk was full. The
+//! note is also written to the host's other shared stores on the same disk.
 
 use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io;

@@ -1,7 +1,8 @@
 //! Contents that arrive in parts, in any order, over several transfers if necessary.
 //!
-//! `partial/<digest>` holds the parts at their offsets, `partial/<digest>.pairs` the hashes that prove them. Only
-//! verified parts are written. After a crash, a new transfer verifies which groups are there.
+//! `partial/<digest>` holds the parts at their offsets, `partial/<digest>.pairs` the hashes that
+//! prove them. Only verified parts are written. After a crash, a new transfer verifies which groups
+//! are there.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};

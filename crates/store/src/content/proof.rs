@@ -1,11 +1,12 @@
 //! Reads parts of contents, each with a proof of its own.
 //!
-//! BLAKE3 is a tree: the pairs of hashes between a part and the root prove that the part belongs to the digest. Large
-//! contents travel as parts with such proofs, in the bao format with groups of 16 KiB. So a wrong byte is found within
-//! its group, an interrupted transfer continues where it stopped, and parts can be forwarded before the rest has
-//! arrived.
+//! BLAKE3 is a tree: the pairs of hashes between a part and the root prove that the part belongs to
+//! the digest. Large contents travel as parts with such proofs, in the bao format with groups of 16
+//! KiB. So a wrong byte is found within its group, an interrupted transfer continues where it
+//! stopped, and parts can be forwarded before the rest has arrived.
 //!
-//! The pairs of an object are in `proofs/a/<digest>`, 64 bytes a group, computed when they are first needed.
+//! The pairs of an object are in `proofs/a/<digest>`, 64 bytes a group, computed when they are
+//! first needed.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};

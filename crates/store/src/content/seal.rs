@@ -1,10 +1,11 @@
 //! Seals: time stamps that prove that a file was not written to since it was hashed.
 //!
-//! After hashing a file, the store sets its modification time to a second ago, with nanoseconds derived from the
-//! contents. This is the seal. A later write sets the time anew, which breaks the seal except in one case in a
-//! billion. The seal belongs to the file, so processes that share a file read it once. Disks decay without changing
-//! the time, so a daemon breaks all seals when it starts. A copy is not synced, so no seal survives a restart of the
-//! machine. On file systems with coarser times, seals are not used.
+//! After hashing a file, the store sets its modification time to a second ago, with nanoseconds
+//! derived from the contents. This is the seal. A later write sets the time anew, which breaks the
+//! seal except in one case in a billion. The seal belongs to the file, so processes that share a
+//! file read it once. Disks decay without changing the time, so a daemon breaks all seals when it
+//! starts. A copy is not synced, so no seal survives a restart of the machine. On file systems with
+//! coarser times, seals are not used.
 
 use std::fs::File;
 use std::io;

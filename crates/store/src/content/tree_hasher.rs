@@ -1,5 +1,5 @@
-//! Hashes contents while they are written, and keeps the pairs that prove their parts, so that these need no second
-//! read.
+//! Hashes contents while they are written, and keeps the pairs that prove their parts, so that
+//! these need no second read.
 
 use std::io::Write;
 use std::ops::RangeInclusive;

@@ -1,9 +1,10 @@
-//! Objects with the permissions and the time that their file has at its user's.
+//! Objects that carry the permissions and modification time of the user's original file.
 //!
-//! Tasks see a large input in the store's own file, through a mount that keeps what they write elsewhere. So that file has
-//! the attributes of the user's, and its seal cannot be its time: it is an extended attribute, derived from the contents and
-//! the attributes. A write sets the time anew, which breaks the seal. Without extended attributes, and for contents that
-//! users have in several ways, tasks get copies.
+//! A task reads a large input directly from the store, through an overlay mount that redirects
+//! writes. The stored file must have the original attributes, so its modification time cannot serve
+//! as the seal. The seal is instead an extended attribute derived from the contents and attributes.
+//! A write changes the time and thereby breaks the seal. Tasks get copies if extended attributes
+//! are unavailable, or if the same contents are needed with different attributes.
 
 use std::fs::{File, Metadata, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

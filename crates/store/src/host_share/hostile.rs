@@ -1,4 +1,5 @@
-//! Hostile entries among the registered stores of a host, next to a protected tree. `crates/testkit/hostile-cases.md` lists the cases.
+//! Hostile entries among the registered stores of a host, next to a protected tree.
+//! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::os::unix::fs::{PermissionsExt, symlink};
 

@@ -1,9 +1,10 @@
 //! Compaction: a new generation of segments replaces all earlier ones.
 //!
-//! The new segments are complete and durable before the manifest names them, and the old ones are removed only when
-//! that manifest is durable. So a complete journal exists at every moment.
+//! The new segments are complete and durable before the manifest names them, and the old ones are
+//! removed only when that manifest is durable. So a complete journal exists at every moment.
 //!
-//! [`Journal::rewrite`] does it at once. A [`Compaction`] reads and writes in another thread while the journal goes on.
+//! [`Journal::rewrite`] does it at once. A [`Compaction`] reads and writes in another thread while
+//! the journal goes on.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! The bytes of a journal: file headers, frames and file names. `crates/store/README.md` specifies them.
+//! The bytes of a journal: file headers, frames and file names. `crates/store/README.md` specifies
+//! them.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! Tests of the journal. `tests/damage.rs` changes bytes on disk, `tests/faults.rs` makes system calls fail.
+//! Tests of the journal. `tests/damage.rs` changes bytes on disk, `tests/faults.rs` makes system
+//! calls fail.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Hostile entries under the names that Muster uses in a state directory. `crates/testkit/hostile-cases.md` lists the cases.
+//! Hostile entries under the names that Muster uses in a state directory.
+//! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,8 +1,8 @@
 //! Requests the missing parts of contents in segments, a stream for each.
 //!
-//! Segments are requested in order. Over TCP they are long, and there is one for each transfer thread.
-//! Over QUIC there are as many as the window of a connection has room for. Each segment hands its
-//! bytes to other threads that verify and write them.
+//! Segments are requested in order. Over TCP they are long, and there is one for each transfer
+//! thread. Over QUIC there are as many as the window of a connection has room for. Each segment
+//! hands its bytes to other threads that verify and write them.
 
 use std::collections::VecDeque;
 use std::ops::Range;

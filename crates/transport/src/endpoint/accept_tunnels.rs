@@ -1,4 +1,5 @@
-//! Accepts connections by TCP: tunnels from networks that block UDP, and the streams of large files.
+//! Accepts connections by TCP: tunnels from networks that block UDP, and the streams of large
+//! files.
 
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;

@@ -1,7 +1,8 @@
 //! The peers whose handshakes have not begun, the newest first.
 //!
-//! A peer that gets no answer gives up after a while and dials again. If hundreds dial at once, as after a parent's restart, and
-//! the oldest came first, all answers could go to peers that have given up.
+//! A peer that gets no answer gives up after a while and dials again. If hundreds dial at once, as
+//! after a parent's restart, and the oldest came first, all answers could go to peers that have
+//! given up.
 
 use std::time::Duration;
 

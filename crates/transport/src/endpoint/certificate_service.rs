@@ -1,7 +1,7 @@
 //! Answers connections for certificates.
 //!
-//! Every process that listens takes them, also from hosts that have no certificate yet. One that can read the authority's key answers;
-//! any other passes the request on to its own parents.
+//! Every process that listens takes them, also from hosts that have no certificate yet. One that
+//! can read the authority's key answers; any other passes the request on to its own parents.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};

@@ -1,9 +1,10 @@
 //! Congestion control that adapts to the distance of the peer.
 //!
-//! Within a campus a lost packet means that a queue is full, and Cubic slows down rightly. Far away
-//! a loss mostly means nothing, and Cubic reaches a fiftieth of what the path carries (at 40 ms and
-//! 0.1 % of loss). There the window follows the delivery rate. The shortest round trip so far selects
-//! the controller. It only falls, so a near peer stays near.
+//! Within a campus, packet loss indicates a full queue, so Cubic is right to slow down. On long
+//! paths most loss is unrelated to congestion, and Cubic reaches only a fiftieth of the capacity
+//! (at 40 ms and 0.1 % loss). For distant peers the window therefore follows the delivery rate. The
+//! minimum round-trip time selects the controller. Because the minimum never rises, a nearby peer
+//! is never reclassified as distant.
 
 mod rate_model;
 #[cfg(test)]

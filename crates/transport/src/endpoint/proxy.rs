@@ -1,4 +1,5 @@
-//! Reaches peers by way of an HTTP proxy, as the environment names it, from networks that let nothing else out.
+//! Connects through the HTTP proxy named in the environment, for networks that block other outbound
+//! traffic.
 
 use std::collections::BTreeMap;
 use std::env;

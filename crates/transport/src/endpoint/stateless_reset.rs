@@ -1,9 +1,10 @@
 //! Stateless resets that survive a restart, so that peers notice it at once.
 //!
-//! The peers of a killed process would send packets in vain until their idle timeout. If its successor at the same
-//! port recognises that a packet belongs to an unknown connection, it answers with a stateless reset (RFC 9000,
-//! section 10.3), and the peer dials again after its next keep-alive. For that both must use the same reset key, so it
-//! is derived from the private key that the process keeps.
+//! The peers of a killed process would send packets in vain until their idle timeout. If its
+//! successor at the same port recognises that a packet belongs to an unknown connection, it answers
+//! with a stateless reset (RFC 9000, section 10.3), and the peer dials again after its next
+//! keep-alive. For that both must use the same reset key, so it is derived from the private key
+//! that the process keeps.
 
 use std::sync::Arc;
 use std::time::Duration;

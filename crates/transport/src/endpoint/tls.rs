@@ -1,6 +1,7 @@
 //! TLS 1.3 configuration: mutual certificates, no early data and no resumption.
 //!
-//! Certificates and authorities are looked up at each handshake, because both change while a process runs.
+//! Certificates and authorities are looked up at each handshake, because both change while a
+//! process runs.
 
 use std::sync::Arc;
 

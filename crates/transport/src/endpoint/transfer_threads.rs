@@ -1,4 +1,5 @@
-//! The threads that drive parallel connections and TCP streams, so that fast transfers leave the event loop alone.
+//! The threads that drive parallel connections and TCP streams, so that fast transfers leave the
+//! event loop alone.
 //!
 //! They start when they are first needed, and end with the process.
 

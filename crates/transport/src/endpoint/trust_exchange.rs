@@ -1,7 +1,8 @@
-//! Spreads the list of trusted and revoked keys between processes without a link: masters and replicas
-//! ask those that they know.
+//! Spreads the list of trusted and revoked keys between processes without a link: masters and
+//! replicas ask those that they know.
 //!
-//! The handshake needs no trusted certificate, so it also works across a rotation. The list is signed.
+//! The handshake needs no trusted certificate, so it also works across a rotation. The list is
+//! signed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,7 +1,8 @@
 //! QUIC packets in a TLS stream over TCP, for networks that block UDP.
 //!
-//! A TCP connection carries one QUIC connection. It stands in the place of a UDP socket, so links and streams are the same as over UDP.
-//! The listener sends a byte with the version first. Then each packet follows its length, a `u16` with the high byte first.
+//! A TCP connection carries one QUIC connection. It stands in the place of a UDP socket, so links
+//! and streams are the same as over UDP. The listener sends a byte with the version first. Then
+//! each packet follows its length, a `u16` with the high byte first.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};

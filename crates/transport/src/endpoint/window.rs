@@ -1,8 +1,8 @@
-//! The bytes that a bulk connection has in flight, which follow its path.
+//! Adapts the bytes in flight on a bulk connection to its network path.
 //!
-//! quinn fixes the window of a stream. So a receiver requests a file in segments, a stream for each,
-//! and asks here how many bytes it may request. A sender buffers what its congestion window needs.
-//! Both take what exceeds [`WINDOW_BYTES_MIN`] from the budget of the process.
+//! quinn fixes the window of a stream. So a receiver requests a file in segments, a stream for
+//! each, and asks here how many bytes it may request. A sender buffers what its congestion window
+//! needs. Both take what exceeds [`WINDOW_BYTES_MIN`] from the budget of the process.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,5 @@
-//! From where and when each member has last connected to a daemon on the host of the key.
+//! Records when, and from which address, each member last connected to a daemon on the authority's
+//! host.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,7 +1,8 @@
 //! Invitations: one-time permissions to get a certificate.
 //!
-//! An invitation is a token. It holds a secret of 128 bits, from which the invited host derives a key. The authority's directory
-//! holds a file for each use that is left, named by the digest of that key. Who removes the file has used it.
+//! An invitation is a token with a 128-bit secret, from which the invited host derives a key. The
+//! authority's directory has one file for each remaining use, named by the digest of that key.
+//! Redeeming the invitation deletes one file.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! Where a process gets its next certificate, and how that has gone so far.
+//! Where a process renews its certificate, and the results of its renewal attempts.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! The authorities and revoked keys that a process knows. Any peer may tell it of a newer list: the authority has signed it.
+//! The authorities and revoked keys that a process knows. Any peer may tell it of a newer list: the
+//! authority has signed it.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,8 @@
 //! One-time tokens by which a worker without a shared disk gets its identity from its foreman.
 //!
 //! The identity waits in `POOL/tokens/KEY`, where `KEY` is the digest of the key that the token's
-//! secret gives. The first request renames the file after the key of its sender, so only that sender
-//! can repeat it. The token has a digest of the identity, so the worker accepts no other.
+//! secret gives. The first request renames the file after the key of its sender, so only that
+//! sender can repeat it. The token has a digest of the identity, so the worker accepts no other.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Carries out what the life cycle of certificates decides, for a process and for its host (P7).
+//! Renews or replaces the certificates of a process and its host when they are due (P7).
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Replaces variables in the text of a workflow, and divides it into words.
 //!
-//! Variables are `$NAME`, `$(NAME)` and `${NAME}`, and none in single quotes. A backslash is taken away, and what follows stands for
-//! itself. So a `$` for the shell is written `\$`.
+//! Variables are written `$NAME`, `$(NAME)` or `${NAME}`, and are not expanded inside single
+//! quotes. A backslash escapes the next character, so a `$` for the shell is written `\$`.
 
 use std::borrow::Cow;
 use std::cell::Cell;

@@ -1,4 +1,4 @@
-//! How long a workflow takes, with the schedule that runs it.
+//! Predicts a workflow's duration, using the same schedule as a real run.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

@@ -1,4 +1,5 @@
-//! Workflows beyond a limit are refused by its name, and large ones within the limits are read.
+//! A workflow that exceeds a limit gets an error naming the limit. Large workflows within the
+//! limits are accepted.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! The limits of workflows. They leave room for a million rules; `docs/guides/makeflow.md` lists them.
+//! The limits of workflows. They leave room for a million rules; `docs/guides/makeflow.md` lists
+//! them.
 
 use super::error::Problem;
 

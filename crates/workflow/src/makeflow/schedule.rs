@@ -1,7 +1,8 @@
 //! Decides which rule runs next, and which files are not needed any more.
 //!
-//! Rules run in an order that completes one branch before it begins the next ([`Graph::order`]). With a limit of storage, a rule runs
-//! out of turn only if the limit leaves room for its files beside what the rules in their turn need.
+//! Rules are ordered so that one branch completes before the next begins ([`Graph::order`]). Under
+//! a storage limit, a rule may run early only if its files leave enough space for the rules that
+//! run in order.
 
 use std::collections::BTreeSet;
 

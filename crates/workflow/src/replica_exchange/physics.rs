@@ -1,4 +1,4 @@
-//! What physics demands of an ensemble, whatever the system.
+//! Physical consistency checks that apply to any simulated system.
 
 use super::{Pair, Statistics};
 

@@ -1,5 +1,6 @@
-//! An oscillator in the plane stands for the protein: its potential energy at temperature T is distributed as
-//! exp(-E/T)/T, so its mean is T, its spread is T, and neighbours T and rT accept 2 / (1 + r) of their swaps.
+//! An oscillator in the plane stands for the protein: its potential energy at temperature T is
+//! distributed as exp(-E/T)/T, so its mean is T, its spread is T, and neighbours T and rT accept 2
+//! / (1 + r) of their swaps.
 
 use super::*;
 

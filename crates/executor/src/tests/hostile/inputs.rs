@@ -1,5 +1,5 @@
-//! Tasks that change their inputs: the store keeps its contents or detects the damage, and the next task gets intact
-//! inputs.
+//! Tasks that change their inputs: the store keeps its contents or detects the damage, and the next
+//! task gets intact inputs.
 
 use super::Needs::Root;
 use super::*;

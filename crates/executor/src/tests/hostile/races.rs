@@ -1,5 +1,5 @@
-//! Files that change while they are collected or removed. No process of a task is alive then, so the tests change them
-//! from outside.
+//! Files that change while they are collected or removed. No process of a task is alive then, so
+//! the tests change them from outside.
 
 use std::os::fd::AsFd;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! Finds files that lie at sites, for threads that prepare tasks.
+//! Looks up files in site storage for the threads that prepare tasks.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;

@@ -1,4 +1,4 @@
-//! The questions of views: overview, workers, tasks by phase, failures, history and events.
+//! Read-only queries: overview, workers, tasks by phase, failures, history and events.
 //!
 //! Each returns `None` if the master is of an earlier release, or keeps no event log for it.
 

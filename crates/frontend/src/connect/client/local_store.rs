@@ -1,6 +1,7 @@
 //! Copies files to and from the store of a master on the same host.
 //!
-//! Errors are not reported: a file that cannot be copied is transferred over the connection, which reports errors.
+//! Errors are not reported: a file that cannot be copied is transferred over the connection, which
+//! reports errors.
 
 use std::collections::VecDeque;
 use std::io::{self, Read};

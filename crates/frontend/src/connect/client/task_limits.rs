@@ -1,4 +1,5 @@
-//! The check of a task against the limits of the protocol, which all front ends pass before they send.
+//! The check of a task against the limits of the protocol, which all front ends pass before they
+//! send.
 
 use muster_proto::limits::{
     ENVIRONMENT_MAX, FILES_PER_TASK_MAX, PREDECESSORS_MAX, PREFERRED_MAX, TASK_BYTES_MAX,

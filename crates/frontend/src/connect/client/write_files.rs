@@ -1,4 +1,4 @@
-//! Writes files into a user's directory. A file appears whole, under its own name, and where the user's links lead.
+//! Writes files atomically into a user's directory, following the user's symbolic links.
 
 mod direct_outputs;
 mod replaced_access;

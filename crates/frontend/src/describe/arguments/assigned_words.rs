@@ -1,7 +1,7 @@
 //! Finds the words of a script that use its own variables, as in `s={}; cat $s.fq`.
 //!
-//! A variable is known if an assignment or a `for` loop gives it words that are known. The result
-//! only decides which files go along, so branches are ignored.
+//! A variable's value is known if an assignment or a `for` loop sets it to known words. The result
+//! only decides which files are uploaded, so branches are ignored.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -1,4 +1,5 @@
-//! Refuses, or warns of, the parts of a command that Muster reads otherwise than GNU parallel.
+//! Reports an error or a warning where Muster would interpret a command differently from GNU
+//! parallel.
 
 use muster_proto::text::quantity::counted;
 

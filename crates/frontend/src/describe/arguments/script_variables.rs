@@ -1,8 +1,8 @@
 //! Places arguments in scripts for a shell so that each stays one word, whatever it contains.
 //!
-//! Plain arguments stand in the script as they are. Others are assigned to variables, and the
-//! script has a quoted variable in their place. So no part of an argument is ever read as a script,
-//! even where the quotes around a placeholder are misjudged.
+//! Plain arguments are inserted literally. Any other argument is assigned to a variable, which the
+//! script uses in quotes. No part of an argument is therefore executed as shell code, even if
+//! Muster misjudges the quotes around a placeholder.
 //!
 //! The exact text is part of stored data: job logs and the digests of tasks contain it.
 

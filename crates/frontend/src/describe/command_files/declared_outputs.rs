@@ -1,4 +1,5 @@
-//! The outputs of all tasks of an ensemble. A file of such a name may be a result of an earlier run.
+//! The outputs of all tasks of an ensemble. A file of such a name may be a result of an earlier
+//! run.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,4 +1,4 @@
-//! Which words of a command line name files or directories of this host that go along.
+//! Decides which arguments name local files or directories to upload.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The set of files and directories that go along with a task.
+//! The files and directories that are uploaded for a task.
 
 use std::collections::BTreeSet;
 

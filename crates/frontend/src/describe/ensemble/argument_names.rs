@@ -1,4 +1,4 @@
-//! The names that the arguments of one task have in its sandbox, if they are files or directories that go along.
+//! Maps the arguments that name uploaded files or directories to their names in the sandbox.
 
 use std::collections::BTreeMap;
 

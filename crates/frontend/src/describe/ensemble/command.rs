@@ -1,4 +1,5 @@
-//! Decides whether the command of an ensemble is a program or a line, and how it names its files.
+//! Decides whether an ensemble's command starts a program directly or needs a shell, and how it
+//! names its files.
 
 use std::path::Path;
 

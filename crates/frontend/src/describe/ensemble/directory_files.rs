@@ -1,4 +1,4 @@
-//! Lists an input directory: files that are sent by themselves, and archives of all else.
+//! Splits an input directory into files that are uploaded individually and archives of the rest.
 
 use std::cmp::Reverse;
 use std::fs::{self, Metadata};

@@ -1,4 +1,4 @@
-//! The tasks that an ensemble waits for, and the inputs that these make for it.
+//! An ensemble's predecessor tasks, and the inputs that they produce for it.
 
 use muster_proto::task_set::TaskSet;
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! The files that go along with the tasks of an ensemble, by their paths. Nothing is hashed here.
+//! Lists the paths to upload for an ensemble's tasks, without hashing the files.
 
 use std::cell::OnceCell;
 use std::sync::PoisonError;

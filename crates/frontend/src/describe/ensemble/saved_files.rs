@@ -1,5 +1,6 @@
-//! The files that a failed or cancelled task with a checkpoint has returned. They reach its repeat
-//! all together or not at all: a checkpoint without the outputs, or the reverse, gives a wrong result.
+//! The files returned by a failed or cancelled task that has a checkpoint. A retry gets all of
+//! these files or none, because a checkpoint without its outputs, or the reverse, gives a wrong
+//! result.
 
 use std::env;
 use std::path::{Path, PathBuf};

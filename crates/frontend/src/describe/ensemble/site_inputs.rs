@@ -1,4 +1,4 @@
-//! The digests of an ensemble's inputs that lie at sites. They are a part of its tasks' versions.
+//! The digests of an ensemble's inputs in site storage. They are part of each task's version.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! The description of an ensemble, given by options of a command or by a program.
+//! The description of an ensemble, from command-line options or from a library client.
 
 use muster_proto::task::Template;
 

@@ -1,5 +1,6 @@
-//! The identity of each task: its command, the variables of `--env`, the names of its inputs, and
-//! its outputs with their places. Records store its digest, so the way to it must not change.
+//! The identity of a task: its command, its `--env` variables, its input names, and its outputs
+//! with their destinations. Records store a digest of the identity, so its computation must not
+//! change.
 
 use std::collections::HashMap;
 use std::env;

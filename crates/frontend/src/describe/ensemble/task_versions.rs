@@ -1,7 +1,7 @@
 //! Finds the files of this host that tasks use, and takes their fingerprints.
 //!
-//! These are the files that are sent, and those that the command or `--input` names where they are:
-//! in place, or by an absolute path.
+//! This covers uploaded files, and also files that the command or `--input` names without uploading
+//! them: in place, or by an absolute path.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;

@@ -1,4 +1,5 @@
-//! Files that tasks have written and no output names, and the patterns that bring them back.
+//! Reports files that tasks wrote but did not declare as outputs, and suggests patterns that would
+//! download them.
 
 use std::collections::BTreeMap;
 

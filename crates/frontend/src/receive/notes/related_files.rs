@@ -1,4 +1,5 @@
-//! Finds files that programs open by the name of another: indexes, and the parts of databases.
+//! Finds companion files whose names a program derives from an input, for example indexes and parts
+//! of databases.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,4 @@
-//! Finds the files of this host that a task names on standard error, and did not get.
+//! Finds local files that a task mentions on standard error and that were not uploaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 

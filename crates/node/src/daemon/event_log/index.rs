@@ -1,4 +1,5 @@
-//! What the event log holds in memory: the place of each ended task's line, in eight bytes, and when tasks were submitted.
+//! What the event log holds in memory: the place of each ended task's line, in eight bytes, and
+//! when tasks were submitted.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

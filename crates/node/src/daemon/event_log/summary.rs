@@ -1,4 +1,4 @@
-//! What views get from the event log without a read: the load over time, and the failures by message.
+//! In-memory summaries of the event log: the load over time, and failures grouped by message.
 
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::logs::event::Event;

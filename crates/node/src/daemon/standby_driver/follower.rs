@@ -1,4 +1,5 @@
-//! The standby's end of a mirror: finds the primary, connects again and again, and stores what it sends.
+//! The standby's end of a mirror: finds the primary, connects again and again, and stores what it
+//! sends.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! The state directory of a standby: which copy it holds, and how a mirror is written to it. Blocks.
+//! The state directory of a standby: which copy it holds, and how a mirror is written to it.
+//! Blocks.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,5 @@
-//! Bounded pipes between blocking threads and QUIC streams. A thread ends when its other end is dropped.
+//! Bounded pipes between blocking threads and QUIC streams. A thread ends when its other end is
+//! dropped.
 
 use std::io::{self, Cursor, Read, Write};
 

@@ -1,4 +1,4 @@
-//! The overview: how far the project is, who works for it, and what is in the way.
+//! The overview page: the project's progress, its workers, and anything that blocks its tasks.
 
 use muster_proto::phase::Phase;
 use muster_proto::text::explanation_text::describe_named_loss;

@@ -1,4 +1,4 @@
-//! Every planted mutant is caught, by whom it should be and within so many seeds.
+//! Each mutant is caught by the expected checker within a given number of seeds.
 
 use super::*;
 use crate::world::Mutant;

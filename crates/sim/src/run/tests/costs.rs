@@ -1,4 +1,5 @@
-//! Each cost bends the curve where arithmetic says, and the report names it.
+//! Each simulated cost limits throughput at the calculated point, and the report names the
+//! bottleneck.
 
 use super::*;
 

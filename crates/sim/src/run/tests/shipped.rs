@@ -1,4 +1,4 @@
-//! What the text of each shipped scenario says is true of its run.
+//! Each built-in scenario behaves as its description says.
 
 use super::*;
 use crate::scenario::shipped;

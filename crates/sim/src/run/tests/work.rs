@@ -1,4 +1,5 @@
-//! Graphs, checkpoints, speculation and placement, against results that are computed without the simulator.
+//! Graphs, checkpoints, speculation and placement, against results that are computed without the
+//! simulator.
 
 use std::sync::Arc;
 

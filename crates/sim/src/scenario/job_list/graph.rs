@@ -1,4 +1,5 @@
-//! Turns the names of predecessors and files into a graph. The reader of a file waits for its writer.
+//! Turns the names of predecessors and files into a graph. The reader of a file waits for its
+//! writer.
 
 use std::collections::{BTreeMap, BTreeSet};
 

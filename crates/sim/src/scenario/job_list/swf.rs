@@ -1,5 +1,5 @@
-//! The Standard Workload Format of the Parallel Workloads Archive: 18 numbers a line, -1 for unknown ones, and comments after
-//! semicolons.
+//! The Standard Workload Format of the Parallel Workloads Archive: 18 numbers a line, -1 for
+//! unknown ones, and comments after semicolons.
 
 use muster_proto::Span;
 

@@ -1,4 +1,5 @@
-//! The transactions log of a Work Queue master: a line for each change of a task, with the time in microseconds.
+//! The transactions log of a Work Queue master: a line for each change of a task, with the time in
+//! microseconds.
 
 use std::collections::BTreeMap;
 

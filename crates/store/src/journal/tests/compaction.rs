@@ -1,4 +1,5 @@
-//! Tests of compaction: after a failure at any system call, the journal holds either all old records or all new ones.
+//! Tests of compaction: after a failure at any system call, the journal holds either all old
+//! records or all new ones.
 
 use super::super::format::segment_path;
 use super::*;

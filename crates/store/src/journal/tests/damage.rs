@@ -1,5 +1,5 @@
-//! Tests with changed bytes: damage that a crash can cause is truncated and reported; all other damage is refused and
-//! left on disk.
+//! Tests with changed bytes: damage that a crash can cause is truncated and reported; all other
+//! damage is refused and left on disk.
 
 use std::fs;
 use std::os::unix::fs::FileExt;

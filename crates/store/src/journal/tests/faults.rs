@@ -1,4 +1,5 @@
-//! Tests with failing system calls: a single one, or all from some call on, which is how a crash looks to the disk.
+//! Tests with failing system calls: a single one, or all from some call on, which is how a crash
+//! looks to the disk.
 
 use super::*;
 

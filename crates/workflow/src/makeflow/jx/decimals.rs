@@ -1,4 +1,4 @@
-//! Writes numbers that are not whole.
+//! Formats floating-point numbers.
 
 /// How such a number becomes text. Names of files depend on it, so a workflow keeps its way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! What operators make of values.
+//! Evaluates the operators of JX.
 
 use std::cmp::Ordering;
 

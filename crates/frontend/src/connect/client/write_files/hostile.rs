@@ -1,5 +1,5 @@
-//! Tests what a result may find under its name, beside a protected tree directory that must not change; `crates/testkit/hostile-cases.md` lists
-//! the cases.
+//! Tests writing a result when an unexpected entry already has its name. A protected directory tree
+//! must not change. `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};

@@ -1,4 +1,4 @@
-//! The values of a table: their kinds, their decimal commas, and those that mislead.
+//! Classifies the values of a table, converts decimal commas, and detects misleading values.
 
 use super::layout::Layout;
 use super::records::Record;

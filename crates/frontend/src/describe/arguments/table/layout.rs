@@ -1,8 +1,8 @@
 //! Chooses the separator of a table, its titles and its header.
 //!
-//! Each separator gives one reading. The best reading has a row with the names that the command
-//! uses, and rows of one width. Without such names, the kinds of the values show whether the first
-//! row is a header.
+//! The table is parsed with each candidate separator. The best candidate gives rows of equal width
+//! and a row with the column names that the command uses. If the command uses no names, the types
+//! of the values show whether the first row is a header.
 
 use muster_proto::sort::IndexSort as _;
 

@@ -1,8 +1,8 @@
 //! A list scheduler that shares no code with Muster.
 //!
 //! It sees all workers at once, knows no run time in advance, and transfers no files. After each
-//! event it repeatedly takes the next task in its order. The task starts on the smallest worker that
-//! has room. If none has, it closes one worker to the tasks behind it.
+//! event it repeatedly takes the next task in its order. The task starts on the smallest worker
+//! that has room. If none has, it closes one worker to the tasks behind it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
