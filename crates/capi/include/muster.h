@@ -8,8 +8,8 @@
  *          The three may be freed in any order. The library copies all arguments that it keeps.
  * Threads  Any thread may use any object, also at the same time as others, until it is freed.
  * Signals  The library installs no handlers, its threads block all signals, and it prints nothing.
- * fork     In the child, calls on a queue of the parent fail with MUSTER_FORKED. The parent goes on.
- * Workers  Those on this host run the program muster: MUSTER_BIN, or the one beside the library or in ../bin, or the one in PATH.
+ * fork     In the child, calls on a queue of the parent fail with MUSTER_FORKED. The parent is unaffected.
+ * Workers  Local workers run muster from MUSTER_BIN, the library's directory, ../bin or PATH.
  */
 
 #ifndef MUSTER_H
@@ -29,7 +29,7 @@
 #define MUSTER_OK 0
 
 /**
- * No task has ended within the time.
+ * No task ended before the timeout.
  */
 #define MUSTER_TIMEOUT 1
 
@@ -49,7 +49,7 @@
 #define MUSTER_FILE 4
 
 /**
- * A port, a file of the queue or the program `muster` cannot be had.
+ * A port, one of the queue's files or the `muster` executable is unavailable.
  */
 #define MUSTER_SYSTEM 5
 
@@ -79,7 +79,7 @@ typedef struct muster_queue muster_queue;
 typedef struct muster_task muster_task;
 
 /**
- * What a task has written to a stream. A NUL follows the bytes.
+ * The bytes that a task wrote to a stream, followed by a NUL.
  */
 typedef struct muster_bytes {
   char *data;
@@ -87,7 +87,7 @@ typedef struct muster_bytes {
 } muster_bytes;
 
 /**
- * The result of a task, for reading only. Later releases may add fields at the end.
+ * The read-only result of a task. Later releases may add fields at the end.
  */
 typedef struct muster_result {
   /**
@@ -95,15 +95,16 @@ typedef struct muster_result {
    */
   int64_t id;
   /**
-   * 1 if the command has ended with 0 and all its outputs are in place.
+   * 1 if the command exited with status 0 and all its outputs were delivered.
    */
   int ok;
   /**
-   * The exit code; 128 plus the number of a signal; -1 if the task has failed otherwise.
+   * The exit status, 128 plus the signal number, or -1 if the task failed for another reason.
    */
   int exit_code;
   /**
-   * The end in one word: done, exit, signal, cancelled, time_limit, exhausted, not_found, input_missing, output_missing, ...
+   * How the task ended: done, exit, signal, cancelled, time_limit, exhausted, not_found,
+   * input_missing, output_missing, ...
    */
   char *kind;
   /**
@@ -111,7 +112,7 @@ typedef struct muster_result {
    */
   char *detail;
   /**
-   * Its tag, or NULL.
+   * The task's tag, or NULL.
    */
   char *tag;
   /**
@@ -123,11 +124,11 @@ typedef struct muster_result {
    */
   struct muster_bytes errors;
   /**
-   * The site that ran it, or "".
+   * The site that ran the task, or "".
    */
   char *site;
   /**
-   * The worker there.
+   * The worker that ran the task.
    */
   char *worker;
   /**
@@ -135,21 +136,21 @@ typedef struct muster_result {
    */
   int64_t attempts;
   /**
-   * The run time of the last one.
+   * The run time of the last attempt.
    */
   double seconds;
   /**
-   * Its processor time.
+   * The CPU time of the last attempt.
    */
   double cpu_seconds;
   /**
-   * The most memory that it had.
+   * The peak memory use of the last attempt.
    */
   int64_t memory_bytes;
 } muster_result;
 
 /**
- * The numbers of a queue.
+ * Statistics of a queue.
  */
 typedef struct muster_stats {
   /**
@@ -157,11 +158,11 @@ typedef struct muster_stats {
    */
   int64_t submitted;
   /**
-   * Those whose results `muster_wait` has returned.
+   * Tasks whose results `muster_wait` has returned.
    */
   int64_t returned;
   /**
-   * Those of the results that are not ok.
+   * Returned tasks that did not succeed.
    */
   int64_t failed;
   /**
@@ -169,15 +170,15 @@ typedef struct muster_stats {
    */
   int64_t waiting;
   /**
-   * Those that a worker or site has.
+   * Tasks of the whole project that are assigned to a worker or site.
    */
   int64_t running;
   /**
-   * Connected workers, those of sites included.
+   * Connected workers, including the workers at sites.
    */
   int64_t workers;
   /**
-   * Their cores.
+   * Total CPU cores of the connected workers.
    */
   int64_t cores;
 } muster_stats;
@@ -187,33 +188,36 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Returns the code of this thread's last call that can fail.
+ * Returns the error code of this thread's most recent call that can fail.
  */
 int muster_error_code(void);
 
 /**
- * Returns a sentence about that call; "" if it has succeeded. The text lasts until this thread's next call that can fail.
+ * Returns the error message of this thread's most recent call that can fail, or "" if the call
+ * succeeded. The string is valid until this thread's next call that can fail.
  */
 const char *muster_error_text(void);
 
 /**
- * Creates a task with one core that runs a line of `/bin/sh`. With NULL, `muster_task_add_word` gives the command.
+ * Creates a task that runs a command with `/bin/sh` on one CPU core. To run a program without a
+ * shell, pass NULL and call `muster_task_add_word`.
  */
 struct muster_task *muster_task_create(const char *line);
 
 /**
- * Frees a task. What was submitted goes on.
+ * Frees a task. Copies that were already submitted are not affected.
  */
 void muster_task_free(struct muster_task *task);
 
 /**
- * Adds the program, and then each argument. No shell reads them.
+ * Appends to the command: first the program, then one argument per call. No shell is involved.
  */
 int muster_task_add_word(muster_task *task, const char *word);
 
 /**
- * Sets the option that `muster submit` has under `name`, to a text that means what it means there. Dashes and underscores are alike
- * in `name`. A switch takes NULL. Options in the first two rows get one more value with each call.
+ * Sets the option that `muster submit` calls `name`. The value has the same syntax as on the
+ * command line; pass NULL for a switch. Dashes and underscores are interchangeable in `name`. For
+ * the options in the first two rows, each call adds a value.
  *
  *   files         input  unpack  url  piece  output  output-on-success  output-on-failure  output-at-site  output-to  checkpoint
  *   lists         feature  resource  prefer  exclude  exclude-input  env  after  after-end  after-failure  input-from
@@ -221,20 +225,22 @@ int muster_task_add_word(muster_task *task, const char *word);
  *                 priority  retries  category  fast-abort  speculate  algorithm  checkpoint-every  key  shell
  *   switches      allow-unchanged  in-place  env-all  speculate  side-effects
  *
- * Texts have no placeholders. Tasks are named by the numbers that `muster_submit` has returned: "3", "1-10,12", "3:result.dat". Submit
- * a task with `input-from` before `muster_wait` returns the other one. `jobs` and `delay` count the tasks of a queue that have the same
- * category and options. `muster_submit` refuses options that exclude each other.
+ * Placeholders are not expanded. Refer to other tasks by the numbers that `muster_submit`
+ * returned, for example "3", "1-10,12" or "3:result.dat". Submit a task with `input-from` before
+ * `muster_wait` returns the task that produces the file. `jobs` and `delay` apply to the queue's
+ * tasks that have the same category and options. `muster_submit` rejects conflicting options.
  */
 int muster_task_set_option(muster_task *task, const char *name, const char *value);
 
 /**
- * Adds a file, directory or URL as an input, which is read at the submit. `name` is its name for the task; NULL: the last part of `path`.
+ * Adds a file, directory or URL as an input, which is read when the task is submitted. The task
+ * sees it as `name`, or under the base name of `path` if `name` is NULL.
  */
 int muster_task_add_input(muster_task *task, const char *path, const char *name);
 
 /**
- * Adds a file or directory that the task must write as `name`, and that comes back to `path`, whatever `output-dir` says. NULL: the
- * last part of `path`.
+ * Declares a file or directory that the task must write as `name`. It is downloaded to `path`,
+ * regardless of `output-dir`. If `name` is NULL, the base name of `path` is used.
  */
 int muster_task_add_output(muster_task *task, const char *path, const char *name);
 
@@ -244,114 +250,121 @@ int muster_task_add_output(muster_task *task, const char *path, const char *name
 int muster_task_add_buffer(muster_task *task, const void *data, size_t length, const char *name);
 
 /**
- * Sets a variable of its environment.
+ * Sets an environment variable for the task.
  */
 int muster_task_set_env(muster_task *task, const char *name, const char *value);
 
 /**
- * Sets the features that its worker must have, separated by blanks.
+ * Sets the features that the task's worker must have, separated by spaces.
  */
 int muster_task_set_features(muster_task *task, const char *names);
 
 /**
- * Sets a text that comes back with its result.
+ * Sets a string that is returned with the task's result.
  */
 int muster_task_set_tag(muster_task *task, const char *tag);
 
 /**
- * Sets its category. Tasks of one category share their statistics of run times.
+ * Sets the task's category. Tasks in the same category share run time statistics.
  */
 int muster_task_set_category(muster_task *task, const char *category);
 
 /**
- * Sets its cores, which may be a fraction.
+ * Sets the number of CPU cores, which may be a fraction.
  */
 int muster_task_set_cores(muster_task *task, double cores);
 
 /**
- * Sets its whole GPUs. The option "gpus" also takes a share of one, such as "0.25".
+ * Sets the number of whole GPUs. To share a GPU, set the option "gpus" to a fraction such as
+ * "0.25".
  */
 int muster_task_set_gpus(muster_task *task, int gpus);
 
 /**
- * Limits its memory; 0: no limit.
+ * Limits the task's memory; 0 means no limit.
  */
 int muster_task_set_memory(muster_task *task, int64_t bytes);
 
 /**
- * Limits its disk space; 0: no limit.
+ * Limits the task's disk space; 0 means no limit.
  */
 int muster_task_set_disk(muster_task *task, int64_t bytes);
 
 /**
- * Limits its run time; 0: no limit.
+ * Limits the task's run time; 0 means no limit.
  */
 int muster_task_set_time_limit(muster_task *task, double seconds);
 
 /**
- * Sets its priority. Greater numbers run first.
+ * Sets the task's priority. Higher numbers run first.
  */
 int muster_task_set_priority(muster_task *task, int priority);
 
 /**
- * Sets how often it runs again after a failure. The loss of a worker is no failure.
+ * Sets how many times a failed task is retried. Losing a worker does not use up a retry.
  */
 int muster_task_set_retries(muster_task *task, int retries);
 
 /**
- * Frees a result with its texts.
+ * Frees a result and its strings.
  */
 void muster_result_free(struct muster_result *result);
 
 /**
- * Creates a queue with a worker on this host, which nothing else reaches. `cores` 0: all that the host has.
+ * Creates a private queue with one worker on this host. If `cores` is 0, the worker uses all CPU
+ * cores.
  */
 struct muster_queue *muster_queue_local(int cores);
 
 /**
- * Creates a queue whose master runs in this process, for workers and foremen with the user's keys. They find it by its port, or by
- * `project` unless that is NULL. `port` 0: any.
+ * Creates a queue whose master runs in this process and accepts workers and foremen that have the
+ * user's keys. They find the master by its port, or by `project` if that is not NULL. If `port` is
+ * 0, a free port is chosen.
  */
 struct muster_queue *muster_queue_listen(const char *project, int port);
 
 /**
- * Creates a queue at a running master, given by its project or as HOST:PORT. The master may be away for a minute at a time.
+ * Connects to a running master, given as a project name or HOST:PORT. The queue tolerates losing
+ * the connection for up to a minute at a time.
  */
 struct muster_queue *muster_queue_connect(const char *project);
 
 /**
- * Frees a queue that no other thread uses. Its own master and workers end, with their tasks. Tasks at a running master go on.
+ * Frees a queue. No other thread may be using it. If the queue started its own master and workers,
+ * they are stopped together with their tasks. Tasks at a separate master keep running.
  */
 void muster_queue_free(struct muster_queue *queue);
 
 /**
- * Returns the port of its master; 0 on an error.
+ * Returns the port of the queue's master, or 0 on error.
  */
 int muster_queue_port(muster_queue *queue);
 
 /**
- * Starts workers on this host, which end with the queue.
+ * Starts workers on this host. They stop when the queue is freed.
  */
 int muster_add_workers(muster_queue *queue, int workers, int cores);
 
 /**
- * Submits a copy of a task. Returns its number, which begins at 1; 0 on an error.
+ * Submits a copy of a task. Returns the task's number, starting at 1, or 0 on error.
  */
 int64_t muster_submit(muster_queue *queue, muster_task *task);
 
 /**
- * Waits until the master has all submitted tasks on its disk.
+ * Waits until the master has written all submitted tasks to disk.
  */
 int muster_flush(muster_queue *queue);
 
 /**
- * Returns the next result, whose output files are in place. Waits for `seconds` at most; below 0: without a limit. Signals do not end the
- * wait. Without a result it returns NULL, and the code is `MUSTER_TIMEOUT`, `MUSTER_EMPTY` or that of an error.
+ * Returns the next result, after downloading its output files. Waits for at most `seconds`, or
+ * indefinitely if `seconds` is negative. Signals do not interrupt the wait. If there is no result,
+ * returns NULL and sets the error code to `MUSTER_TIMEOUT`, `MUSTER_EMPTY` or another error.
  */
 struct muster_result *muster_wait(muster_queue *queue, double seconds);
 
 /**
- * Cancels a task. Its result comes like any other: of the kind "cancelled", unless it has ended before.
+ * Cancels a task. `muster_wait` still returns a result for the task, of the kind "cancelled"
+ * unless the task had already ended.
  */
 int muster_cancel(muster_queue *queue, int64_t id);
 
@@ -361,10 +374,12 @@ int muster_cancel(muster_queue *queue, int64_t id);
 int muster_get_stats(muster_queue *queue, struct muster_stats *stats);
 
 /**
- * Runs `*count` lines of `/bin/sh` and waits for all. All arguments are pointers, as the `.C` of R needs them.
+ * Runs `*count` commands with `/bin/sh` and waits for all of them. All arguments are pointers,
+ * because R's `.C` interface requires that.
  *
- * `*project` is a running project, or "" for this host. `inputs` and `outputs` have a text for each line: its paths, separated by
- * newlines. `codes` has room for `*count + 1` numbers: the code of this call, then the `exit_code` of each line.
+ * `*project` names a running project, or is "" to run on this host. `inputs` and `outputs` each
+ * hold one string per command, with paths separated by newlines. `codes` must have space for
+ * `*count + 1` numbers: the error code of this call, then the `exit_code` of each command.
  */
 void muster_run_all(const char *const *project, const int *count, const char *const *lines, const char *const *inputs, const char *const *outputs, int *codes);
 

@@ -1,4 +1,4 @@
-//! Keeps panics from C, and the program's signals from the library's threads.
+//! Stops panics from unwinding into C, and blocks the application's signals on library threads.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::{Mutex, MutexGuard, Once, PoisonError};

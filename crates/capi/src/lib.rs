@@ -1,4 +1,4 @@
-//! `libmuster`: Muster for programs in C, and in the languages that call C.
+//! `libmuster`: the Muster library for C and for languages that can call C.
 //!
 //! It has two interfaces: `native` is `muster.h`, and `work_queue` is the `work_queue.h` of Work Queue. Both only convert values for
 //! `muster_client`. cbindgen writes the headers from the comments here: `MUSTER_GOLDEN=write cargo test -p muster-capi`.

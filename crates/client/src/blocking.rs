@@ -1,4 +1,4 @@
-//! The queue for programs without async code.
+//! A blocking queue for applications that do not use async code.
 //!
 //! ```
 //! use muster_client::Task;
@@ -20,17 +20,18 @@ use std::time::Duration;
 use crate::library::threads::{block_for, block_on};
 use crate::{ConnectOptions, Error, LocalOptions, Outcome, Task, TaskNumber};
 
-/// A queue of tasks whose calls block. [`crate::Queue`] describes them and their errors.
+/// A task queue with blocking methods. See [`crate::Queue`] for their behaviour and errors.
 #[derive(Clone, Debug)]
 pub struct Queue(crate::Queue);
 
-/// No task has ended within the time.
+/// No task ended before the timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no task has ended within the time")]
 pub struct TimedOut;
 
 impl Queue {
-    /// Creates a queue that runs tasks on all cores of this computer. Its tasks end with it.
+    /// Creates a queue that runs tasks on all CPU cores of this computer. Closing the queue kills
+    /// its tasks.
     pub fn local() -> Result<Queue, Error> {
         block_on(crate::Queue::local()).map(Queue)
     }
@@ -74,17 +75,17 @@ impl Queue {
         iter::from_fn(|| self.wait())
     }
 
-    /// Cancels a task. It still has an outcome.
+    /// Cancels a task. The queue still returns an outcome for the task.
     pub fn cancel(&self, task: TaskNumber) -> Result<(), Error> {
         block_on(self.0.cancel(task))
     }
 
-    /// Waits until the master has all submitted tasks on its disk.
+    /// Waits until the master has written all submitted tasks to disk.
     pub fn flush(&self) -> Result<(), Error> {
         block_on(self.0.flush())
     }
 
-    /// Returns the number of open tasks: those whose outcomes have not been returned.
+    /// Returns the number of open tasks. A task is open until its outcome has been returned.
     pub fn len(&self) -> usize {
         self.0.len()
     }

@@ -1,7 +1,7 @@
 //! Runs programs as tasks: on the cores of this computer, or on all workers of a Muster project.
 //!
-//! Describe each run as a [`Task`], submit it to a [`Queue`], and wait for its [`Outcome`]. Muster
-//! sends the input files, retries tasks whose workers are lost, and brings the outputs back.
+//! Describe each command as a [`Task`], submit it to a [`Queue`], and wait for its [`Outcome`].
+//! Muster uploads the input files, retries tasks whose workers are lost, and downloads the outputs.
 //!
 //! ```
 //! use muster_client::{Error, Queue, Task};
@@ -25,18 +25,18 @@
 //!
 //! # Where tasks run
 //!
-//! [`Queue::local`] runs them on this computer. Its worker is a process of the program `muster`,
-//! which must be in `PATH` or named by `MUSTER_BIN`. In a checkout of Muster,
-//! `cargo install --locked --path crates/muster` installs it.
+//! [`Queue::local`] runs tasks on this computer. It starts a worker using the `muster` executable,
+//! which must be in `PATH` or named by `MUSTER_BIN`. To install the executable from a checkout of
+//! Muster, run `cargo install --locked --path crates/muster`.
 //!
-//! [`Queue::connect`] submits them to the master of a project, which `muster master` has started.
-//! A program may run more than once, for example after its worker was lost. Each task still has
-//! exactly one outcome.
+//! [`Queue::connect`] submits tasks to a project's master, started with `muster master`. A task may
+//! be attempted more than once, for example after its worker was lost, but it has exactly one
+//! outcome.
 //!
 //! # Failures
 //!
-//! An [`Outcome`] is a `Result`, so `?` stops at the first task that has failed. To go on with the
-//! others, match [`Error::Task`]:
+//! An [`Outcome`] is a `Result`, so `?` stops at the first failed task. To continue with the other
+//! tasks, match [`Error::Task`]:
 //!
 //! ```
 //! use muster_client::{Error, FailureKind, Task, blocking::Queue};

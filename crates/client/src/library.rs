@@ -1,4 +1,4 @@
-//! The interface for Rust programs, over the [`muster_frontend::queue`] that all languages share.
+//! The Rust API, built on the [`muster_frontend::queue`] that all languages share.
 
 mod error;
 mod outcome;

@@ -1,4 +1,4 @@
-//! Finds the foreman on this host that a site's operator means.
+//! Finds the local foreman that a site operator's command refers to.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! Sends a new list of trusted and revoked keys to all processes that this host can find, and says
-//! which of them have it. The others get it from those.
+//! Sends an updated list of trusted and revoked keys to every process that this host can find, and
+//! reports which processes confirmed it. They forward the list to the remaining processes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Counts log lines that repeat instead of writing them: each is written once a minute at most, with how often it came.
+//! Rate-limits repeated log lines: each line is written at most once a minute, with a repeat count.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

@@ -1,8 +1,8 @@
-//! `muster`: the command line of all roles, and of their users.
+//! The `muster` executable, which contains all daemons and user commands.
 //!
-//! This file lists the commands and dispatches to them; each has its file in `commands`. Groups of options that commands
-//! share are in `args`, what they write to the terminal in `output`. Standard output is data, standard error is for
-//! people.
+//! This file lists the commands and dispatches to them. Each command has a file in `commands`.
+//! Shared option groups are in `args`, and terminal output is in `output`. Data goes to standard
+//! output, and messages for people go to standard error.
 
 mod allocation;
 mod args;

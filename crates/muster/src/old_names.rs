@@ -1,4 +1,4 @@
-//! Names of other programs whose options this one takes: it does so if it is started under one of them.
+//! Emulates another tool's command line when `muster` is invoked under that tool's name.
 
 mod makeflow;
 

@@ -1,4 +1,4 @@
-//! The pools of a site, as commands test, change and remove them beside its foreman.
+//! Lets commands on a foreman's host test, change and remove the site's pools.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,7 +1,8 @@
 //! Waits for tasks and finds the exit code for them, for `wait`, `submit --wait` and `retry`.
 //!
-//! `selection` finds the tasks, a `Run` delivers their results, and `other_tasks` finds out how those
-//! have ended whose results it did not get. Exit code 0 needs a known success of each (M12).
+//! `selection` finds the tasks, and a `Run` delivers their results. `other_tasks` looks up the
+//! outcomes of tasks whose results were not delivered to this command. The exit status is 0 only if
+//! every task is known to have succeeded (M12).
 
 mod other_tasks;
 mod selection;

@@ -1,4 +1,4 @@
-//! Makes room for other keys, when a host joins a federation or restores a backup.
+//! Moves existing keys aside when a host joins a federation or restores a backup.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,8 @@
 //! Services: daemons that outlive the command and the login which started them.
 //!
-//! What a service runs is in a file below the state directory. A systemd user unit starts it, or else lines of the user's crontab: at
-//! boot, and again every few minutes in case it has ended. A service that runs already is not started twice.
+//! Each service is defined by a file in the state directory. It is started by a systemd user unit
+//! or by the user's crontab. Cron starts it at boot, and tries again every few minutes in case it
+//! has exited. A running service is never started twice.
 
 mod cron;
 pub mod definition;

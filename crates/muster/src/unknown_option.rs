@@ -1,4 +1,4 @@
-//! What to write instead of options of GNU parallel, xargs and sbatch that Muster does not have.
+//! Suggests alternatives to GNU parallel, xargs and sbatch options that Muster does not support.
 
 /// Returns the advice for an option of `command`, such as `--wd`.
 pub fn advice(command: &str, option: &str) -> Option<&'static str> {

@@ -1,4 +1,4 @@
-//! The queue that Python programs hold.
+//! The queue object exposed to Python.
 
 use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError;

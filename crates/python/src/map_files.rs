@@ -1,4 +1,4 @@
-//! The files of the tasks of one `muster.map`, and the notes about them, by the code of the commands.
+//! Collects the files and warnings for one `muster.map`, using the same code as the command line.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Commands and texts with placeholders, which the parameters of `muster.map` fill as the command line fills them.
+//! Expands placeholders with the parameters of `muster.map`, by the same rules as the command line.
 
 use muster_frontend::describe::arguments::{
     ArgumentSources, Column, CommandPattern, Group, InvalidArguments, PlaceholderText, Row, Shell,

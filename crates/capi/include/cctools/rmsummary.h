@@ -73,12 +73,12 @@ extern "C" {
 struct rmsummary *muster_rmsummary_create(double amount);
 
 /**
- * Frees a summary with its texts.
+ * Frees a summary and its strings.
  */
 void muster_rmsummary_delete(struct rmsummary *summary);
 
 /**
- * Copies a summary; its amounts alone unless `deep`.
+ * Copies a summary. Unless `deep` is set, only the amounts are copied.
  */
 struct rmsummary *muster_rmsummary_copy(const struct rmsummary *summary, int deep);
 
@@ -93,12 +93,12 @@ double muster_rmsummary_get(const struct rmsummary *summary, const char *name);
 int muster_rmsummary_set(struct rmsummary *summary, const char *name, double amount);
 
 /**
- * Takes over the amounts that `from` knows.
+ * Copies the amounts that are set in `from`.
  */
 void muster_rmsummary_merge_override(struct rmsummary *into, const struct rmsummary *from);
 
 /**
- * Takes over the amounts that are greater in `from`.
+ * Copies the amounts that are greater in `from`.
  */
 void muster_rmsummary_merge_max(struct rmsummary *into, const struct rmsummary *from);
 
@@ -108,7 +108,7 @@ void muster_rmsummary_merge_max(struct rmsummary *into, const struct rmsummary *
 struct rmsummary *muster_rmsummary_parse_string(const char *json);
 
 /**
- * Returns such JSON, which the caller frees.
+ * Returns the summary as a JSON string, which the caller must free.
  */
 char *muster_rmsummary_print_string(const struct rmsummary *summary, int only_resources);
 

@@ -190,7 +190,8 @@ typedef int work_queue_schedule_t;
 typedef int work_queue_result_t;
 
 /**
- * A task. It owns its texts and summaries. Times are in microseconds. Its lists are NULL, and transfers take no time of their own.
+ * A task, which owns its strings and summaries. Times are in microseconds. The list fields are
+ * NULL, and transfer times are not measured separately.
  */
 struct work_queue_task {
   char *tag;
@@ -370,7 +371,7 @@ extern "C" {
 #endif // __cplusplus
 
 /**
- * Creates a task that runs a line of `/bin/sh`.
+ * Creates a task that runs a command with `/bin/sh`.
  */
 struct work_queue_task *work_queue_task_create(const char *command);
 
@@ -380,7 +381,7 @@ struct work_queue_task *work_queue_task_create(const char *command);
 struct work_queue_task *work_queue_task_clone(const struct work_queue_task *task);
 
 /**
- * Frees a task. One that is still in a queue is cancelled.
+ * Frees a task. If the task is still in a queue, it is cancelled.
  */
 void work_queue_task_delete(struct work_queue_task *task);
 
@@ -390,17 +391,17 @@ void work_queue_task_delete(struct work_queue_task *task);
 void work_queue_task_specify_command(struct work_queue_task *task, const char *command);
 
 /**
- * Sets a text by which the program recognises the task.
+ * Sets a string that the application can use to identify the task.
  */
 void work_queue_task_specify_tag(struct work_queue_task *task, const char *tag);
 
 /**
- * Sets its category.
+ * Sets the task's category.
  */
 void work_queue_task_specify_category(struct work_queue_task *task, const char *category);
 
 /**
- * Sets its priority. Greater numbers run first.
+ * Sets the task's priority. Higher numbers run first.
  */
 void work_queue_task_specify_priority(struct work_queue_task *task, double priority);
 
@@ -415,62 +416,63 @@ void work_queue_task_specify_algorithm(struct work_queue_task *task, work_queue_
 void work_queue_task_specify_preferred_host(struct work_queue_task *task, const char *host);
 
 /**
- * Runs it only on workers that have this feature.
+ * Runs the task only on workers that have this feature.
  */
 void work_queue_task_specify_feature(struct work_queue_task *task, const char *name);
 
 /**
- * Sets a variable of its environment; with NULL, removes it.
+ * Sets an environment variable for the task. A NULL value removes the variable.
  */
 void work_queue_task_specify_environment_variable(struct work_queue_task *task, const char *name, const char *value);
 
 /**
- * Sets its cores; below 0: those of its category, or one.
+ * Sets the number of CPU cores. A negative value selects the category's setting, or one core.
  */
 void work_queue_task_specify_cores(struct work_queue_task *task, int cores);
 
 /**
- * Sets its GPUs.
+ * Sets the number of GPUs.
  */
 void work_queue_task_specify_gpus(struct work_queue_task *task, int gpus);
 
 /**
- * Limits its memory.
+ * Limits the task's memory.
  */
 void work_queue_task_specify_memory(struct work_queue_task *task, int64_t megabytes);
 
 /**
- * Limits its disk space.
+ * Limits the task's disk space.
  */
 void work_queue_task_specify_disk(struct work_queue_task *task, int64_t megabytes);
 
 /**
- * Sets the time by which it must have ended, since 1970.
+ * Sets the task's deadline, measured from the Unix epoch.
  */
 void work_queue_task_specify_end_time(struct work_queue_task *task, int64_t microseconds);
 
 /**
- * Limits its run time.
+ * Limits the task's run time.
  */
 void work_queue_task_specify_running_time(struct work_queue_task *task, int64_t microseconds);
 
 /**
- * Limits its run time.
+ * Limits the task's run time.
  */
 void work_queue_task_specify_running_time_max(struct work_queue_task *task, int64_t seconds);
 
 /**
- * Sets all resources that the summary knows.
+ * Requests every resource that is set in the summary.
  */
 void work_queue_task_specify_resources(struct work_queue_task *task, const struct rmsummary *resources);
 
 /**
- * Refused unless the time has passed at the submit: the task comes back as `WORK_QUEUE_RESULT_FORSAKEN`.
+ * Not supported for a time that is still in the future at submission: the task is then returned as
+ * `WORK_QUEUE_RESULT_FORSAKEN`.
  */
 void work_queue_task_specify_start_time_min(struct work_queue_task *task, int64_t microseconds);
 
 /**
- * Refused: the task comes back as `WORK_QUEUE_RESULT_FORSAKEN`.
+ * Not supported: the task is returned as `WORK_QUEUE_RESULT_FORSAKEN`.
  */
 void work_queue_task_specify_coprocess(struct work_queue_task *task, const char *name);
 
@@ -484,7 +486,7 @@ int work_queue_task_specify_file(struct work_queue_task *task,
                                  work_queue_file_flags_t flags);
 
 /**
- * Adds a directory. An input that is not `recursive` is an empty one.
+ * Adds a directory. Without `recursive`, an input directory is created empty.
  */
 int work_queue_task_specify_directory(struct work_queue_task *task,
                                       const char *local,
@@ -519,7 +521,7 @@ int work_queue_task_specify_url(struct work_queue_task *task,
                                 work_queue_file_flags_t _flags);
 
 /**
- * Adds an input that a command writes at the worker; `%%` is its name there.
+ * Adds an input that a command creates on the worker. In the command, `%%` is the file's name.
  */
 int work_queue_task_specify_file_command(struct work_queue_task *task,
                                          const char *command,
@@ -543,17 +545,18 @@ int work_queue_task_specify_input_file(struct work_queue_task *task, const char 
 int work_queue_task_specify_output_file(struct work_queue_task *task, const char *remote, const char *local);
 
 /**
- * Creates a queue. Port 0: `WORK_QUEUE_PORT`, one from `WORK_QUEUE_LOW_PORT` to `WORK_QUEUE_HIGH_PORT`, or any.
+ * Creates a queue. With port 0, it uses `WORK_QUEUE_PORT`, a port between `WORK_QUEUE_LOW_PORT`
+ * and `WORK_QUEUE_HIGH_PORT`, or any free port.
  */
 struct work_queue *work_queue_create(int port);
 
 /**
- * The same. Every link has TLS with Muster's own keys.
+ * Equivalent to `work_queue_create`, because every connection uses TLS with Muster's own keys.
  */
 struct work_queue *work_queue_ssl_create(int port, const char *key, const char *certificate);
 
 /**
- * Ends a queue and its tasks. The program still frees the tasks.
+ * Deletes a queue and cancels its tasks. The caller must still free the tasks.
  */
 void work_queue_delete(struct work_queue *queue);
 
@@ -563,33 +566,35 @@ void work_queue_delete(struct work_queue *queue);
 int work_queue_port(struct work_queue *queue);
 
 /**
- * Submits a task, which belongs to the queue until it comes back. Returns its id; 0 on an error. A task that cannot run comes back as
- * `WORK_QUEUE_RESULT_FORSAKEN`, with the reason as its output.
+ * Submits a task and returns its id, or 0 on error. The queue owns the task until it is returned.
+ * A task that cannot run is returned as `WORK_QUEUE_RESULT_FORSAKEN`, with the reason as its
+ * output.
  */
 int work_queue_submit(struct work_queue *queue, struct work_queue_task *task);
 
 /**
- * Returns a task that has ended; NULL if none has within `timeout` seconds, or if there is none. Below 0: no limit.
+ * Returns a finished task, or NULL if the queue is empty or no task ends within `timeout` seconds.
+ * A negative timeout waits indefinitely.
  */
 struct work_queue_task *work_queue_wait(struct work_queue *queue, int timeout);
 
 /**
- * The same for the tasks of a tag; with NULL, for all.
+ * Like `work_queue_wait`, but only for tasks with this tag. NULL matches all tasks.
  */
 struct work_queue_task *work_queue_wait_for_tag(struct work_queue *queue, const char *tag, int timeout);
 
 /**
- * `work_queue_wait` for fractions of seconds. Only Muster has it.
+ * Like `work_queue_wait`, but accepts fractions of a second. This is a Muster extension.
  */
 struct work_queue_task *work_queue_wait_seconds(struct work_queue *queue, double seconds);
 
 /**
- * Makes waits return NULL when a child process of the program has ended.
+ * Makes the wait functions return NULL when a child process of the application has exited.
  */
 void work_queue_enable_process_module(struct work_queue *queue);
 
 /**
- * Returns whether all tasks have come back, or none can any more.
+ * Returns whether all tasks have been returned, or no more can be returned.
  */
 int work_queue_empty(struct work_queue *queue);
 
@@ -599,7 +604,7 @@ int work_queue_empty(struct work_queue *queue);
 int work_queue_hungry(struct work_queue *queue);
 
 /**
- * Returns one of `WORK_QUEUE_TASK_*`. A task that has come back is unknown.
+ * Returns one of `WORK_QUEUE_TASK_*`. A task that was already returned is reported as unknown.
  */
 work_queue_task_state_t work_queue_task_state(struct work_queue *queue, int id);
 
@@ -609,12 +614,12 @@ work_queue_task_state_t work_queue_task_state(struct work_queue *queue, int id);
 struct work_queue_task *work_queue_cancel_by_taskid(struct work_queue *queue, int id);
 
 /**
- * The same for the oldest task of a tag.
+ * Cancels and returns the oldest task with this tag, or NULL if there is none.
  */
 struct work_queue_task *work_queue_cancel_by_tasktag(struct work_queue *queue, const char *tag);
 
 /**
- * The same for the oldest of all tasks. Only Muster has it.
+ * Cancels and returns the oldest task, or NULL if there is none. This is a Muster extension.
  */
 struct work_queue_task *work_queue_cancel_oldest(struct work_queue *queue);
 
@@ -624,32 +629,32 @@ struct work_queue_task *work_queue_cancel_oldest(struct work_queue *queue);
 const char *work_queue_result_str(work_queue_result_t result);
 
 /**
- * Returns its name, or NULL. The text lasts until the name changes.
+ * Returns the queue's name, or NULL. The string is valid until the name changes.
  */
 const char *work_queue_name(struct work_queue *queue);
 
 /**
- * Sets the name by which workers find it, before the first task.
+ * Sets the name that workers use to find the queue. Call this before submitting any task.
  */
 void work_queue_specify_name(struct work_queue *queue, const char *name);
 
 /**
- * Serves the workers that have this password, before the first task.
+ * Sets the password that workers must have. Call this before submitting any task.
  */
 void work_queue_specify_password(struct work_queue *queue, const char *password);
 
 /**
- * The same with the contents of a file. Returns 1, or 0 on an error.
+ * Like `work_queue_specify_password`, but reads a file. Returns 1, or 0 on error.
  */
 int work_queue_specify_password_file(struct work_queue *queue, const char *path);
 
 /**
- * Sets the catalog of Muster that has its name, before the first task.
+ * Sets the Muster catalog to register with. Call this before submitting any task.
  */
 void work_queue_specify_catalog_server(struct work_queue *queue, const char *host, int port);
 
 /**
- * The same for several replicas, separated by commas.
+ * Like `work_queue_specify_catalog_server`, for a comma-separated list of replicas.
  */
 void work_queue_specify_catalog_servers(struct work_queue *queue, const char *addresses);
 
@@ -669,7 +674,7 @@ int work_queue_specify_transactions_log(struct work_queue *queue, const char *pa
 int work_queue_specify_min_taskid(struct work_queue *queue, int least);
 
 /**
- * Sets one of `WORK_QUEUE_SCHEDULE_*` for tasks without their own.
+ * Sets the default scheduling algorithm: one of `WORK_QUEUE_SCHEDULE_*`.
  */
 void work_queue_specify_algorithm(struct work_queue *queue, work_queue_schedule_t algorithm);
 
@@ -679,12 +684,13 @@ void work_queue_specify_algorithm(struct work_queue *queue, work_queue_schedule_
 void work_queue_specify_task_order(struct work_queue *queue, int order);
 
 /**
- * Aborts attempts after this multiple of their category's mean run time; 0: never. Returns 1 for 0, and 0 otherwise.
+ * Aborts attempts that exceed this multiple of their category's mean run time. A multiple of 0
+ * disables fast abort and returns 1; other values return 0.
  */
 int work_queue_activate_fast_abort(struct work_queue *queue, double multiplier);
 
 /**
- * The same for one category; below 0: as for all.
+ * Sets the fast abort multiple for one category. A negative value selects the queue's setting.
  */
 int work_queue_activate_fast_abort_category(struct work_queue *queue, const char *category, double multiplier);
 
@@ -694,42 +700,42 @@ int work_queue_activate_fast_abort_category(struct work_queue *queue, const char
 int work_queue_specify_category_mode(struct work_queue *queue, const char *category, work_queue_category_mode_t mode);
 
 /**
- * Limits the tasks of a category that run at once; below 0: any number.
+ * Limits how many tasks of a category run at once. A negative value means no limit.
  */
 void work_queue_specify_category_max_concurrent(struct work_queue *queue, const char *category, int most);
 
 /**
- * Sets the most that a task gets, which one gets that asks for nothing.
+ * Sets the maximum resources per task. A task that requests nothing gets this maximum.
  */
 void work_queue_specify_max_resources(struct work_queue *queue, const struct rmsummary *resources);
 
 /**
- * Sets the least that a task gets.
+ * Sets the minimum resources per task.
  */
 void work_queue_specify_min_resources(struct work_queue *queue, const struct rmsummary *resources);
 
 /**
- * Sets the most that a task of a category gets.
+ * Sets the maximum resources per task in a category.
  */
 void work_queue_specify_category_max_resources(struct work_queue *queue, const char *category, const struct rmsummary *resources);
 
 /**
- * Sets the least that a task of a category gets.
+ * Sets the minimum resources per task in a category.
  */
 void work_queue_specify_category_min_resources(struct work_queue *queue, const char *category, const struct rmsummary *resources);
 
 /**
- * Sets what a task of a category gets that asks for nothing.
+ * Sets the resources for tasks in a category that request none.
  */
 void work_queue_specify_category_first_allocation_guess(struct work_queue *queue, const char *category, const struct rmsummary *resources);
 
 /**
- * Starts no more tasks at a host, worker or site.
+ * Stops starting tasks on a host, worker or site.
  */
 void work_queue_block_host(struct work_queue *queue, const char *host);
 
 /**
- * The same for some seconds; below 1: until it is unblocked.
+ * Blocks a host for a number of seconds. A value below 1 blocks it until it is unblocked.
  */
 void work_queue_block_host_with_timeout(struct work_queue *queue, const char *host, int64_t seconds);
 
@@ -759,12 +765,12 @@ int work_queue_tune(struct work_queue *queue, const char *name, double value);
 void work_queue_get_stats(struct work_queue *queue, struct work_queue_stats *stats);
 
 /**
- * The same with the workers of foremen.
+ * Like `work_queue_get_stats`, but includes the workers connected to foremen.
  */
 void work_queue_get_stats_hierarchy(struct work_queue *queue, struct work_queue_stats *stats);
 
 /**
- * The same for the tasks of a category.
+ * Fills in the statistics for the tasks of one category.
  */
 void work_queue_get_stats_category(struct work_queue *queue, const char *category, struct work_queue_stats *stats);
 
@@ -774,22 +780,23 @@ void work_queue_get_stats_category(struct work_queue *queue, const char *categor
 char *work_queue_status(struct work_queue *queue, const char *request);
 
 /**
- * Returns the `workers` of each number of `cores`, followed by NULL. The caller frees the summaries and the array.
+ * Returns a NULL-terminated array that gives the number of `workers` for each number of `cores`.
+ * The caller must free the summaries and the array.
  */
 struct rmsummary **work_queue_workers_summary(struct work_queue *queue);
 
 /**
- * Not needed: a changed file is another file in every cache.
+ * Does nothing, because caches identify files by their contents.
  */
 void work_queue_invalidate_cached_file(struct work_queue *_queue, const char *_local, work_queue_file_t _kind);
 
 /**
- * Not needed: a queue with a name is in the catalog, if there is one.
+ * Does nothing, because a named queue always registers with the catalog, if there is one.
  */
 void work_queue_specify_manager_mode(struct work_queue *_queue, int _mode);
 
 /**
- * Not needed: the statistics always have the capacity.
+ * Does nothing, because the statistics always include the capacity.
  */
 void work_queue_specify_estimate_capacity_on(struct work_queue *_queue, int _on);
 
@@ -804,92 +811,92 @@ int work_queue_enable_monitoring(struct work_queue *_queue, const char *director
 int work_queue_enable_monitoring_full(struct work_queue *_queue, const char *_directory, int _watchdog);
 
 /**
- * Refused.
+ * Not supported.
  */
 int work_queue_enable_category_resource(struct work_queue *_queue, const char *_category, const char *_resource, int _on);
 
 /**
- * Refused.
+ * Not supported.
  */
 void work_queue_initialize_categories(struct work_queue *_queue, const struct rmsummary *_most, const char *_path);
 
 /**
- * Refused.
+ * Not supported.
  */
 int work_queue_shut_down_workers(struct work_queue *_queue, int _count);
 
 /**
- * Refused, except for the default.
+ * Only the default value is supported.
  */
 void work_queue_specify_priority(struct work_queue *_queue, int priority);
 
 /**
- * Refused, except for the default.
+ * Only the default value is supported.
  */
 void work_queue_specify_num_tasks_left(struct work_queue *_queue, int count);
 
 /**
- * Refused, except for the default.
+ * Only the default value is supported.
  */
 void work_queue_specify_keepalive_interval(struct work_queue *_queue, int seconds);
 
 /**
- * Refused, except for the default.
+ * Only the default value is supported.
  */
 void work_queue_specify_keepalive_timeout(struct work_queue *_queue, int seconds);
 
 /**
- * Refused, except for the default.
+ * Only the default value is supported.
  */
 void work_queue_manager_preferred_connection(struct work_queue *_queue, const char *mode);
 
 /**
- * Refused.
+ * Not supported.
  */
 void work_queue_specify_debug_path(struct work_queue *_queue, const char *_path);
 
 /**
- * Refused, except for the default.
+ * Only the default value is supported.
  */
 void work_queue_specify_tlq_port(struct work_queue *_queue, int port);
 
 /**
- * Refused.
+ * Not supported.
  */
 void work_queue_set_bandwidth_limit(struct work_queue *_queue, const char *_bandwidth);
 
 /**
- * Refused.
+ * Not supported.
  */
 double work_queue_get_effective_bandwidth(struct work_queue *_queue);
 
 /**
- * Refused. The caller frees the text.
+ * Not supported. The caller must free the returned string.
  */
 char *work_queue_get_worker_summary(struct work_queue *_queue);
 
 /**
- * Refused, except for the default.
+ * Only the default value is supported.
  */
 void work_queue_task_specify_max_retries(struct work_queue_task *_task, int64_t retries);
 
 /**
- * Refused, except for the default.
+ * Only the default value is supported.
  */
 void work_queue_task_specify_running_time_min(struct work_queue_task *_task, int64_t seconds);
 
 /**
- * Refused.
+ * Not supported.
  */
 void work_queue_task_specify_monitor_output(struct work_queue_task *_task, const char *_directory);
 
 /**
- * Refused.
+ * Not supported.
  */
 int work_queue_specify_snapshot_file(struct work_queue_task *_task, const char *_path);
 
 /**
- * Refused. Returns NULL.
+ * Not supported. Returns NULL.
  */
 char *work_queue_generate_disk_alloc_full_filename(const char *_directory, int _id);
 

@@ -10,7 +10,7 @@ use crate::text::OwnedText;
 
 /// The call has succeeded.
 pub const MUSTER_OK: c_int = 0;
-/// No task has ended within the time.
+/// No task ended before the timeout.
 pub const MUSTER_TIMEOUT: c_int = 1;
 /// There is no task to wait for.
 pub const MUSTER_EMPTY: c_int = 2;
@@ -18,7 +18,7 @@ pub const MUSTER_EMPTY: c_int = 2;
 pub const MUSTER_INVALID: c_int = 3;
 /// An input cannot be read.
 pub const MUSTER_FILE: c_int = 4;
-/// A port, a file of the queue or the program `muster` cannot be had.
+/// A port, one of the queue's files or the `muster` executable is unavailable.
 pub const MUSTER_SYSTEM: c_int = 5;
 /// The master is not found, or refuses the connection.
 pub const MUSTER_UNREACHABLE: c_int = 6;
@@ -34,14 +34,15 @@ thread_local! {
     static LAST: RefCell<(c_int, OwnedText)> = RefCell::default();
 }
 
-/// Returns the code of this thread's last call that can fail.
+/// Returns the error code of this thread's most recent call that can fail.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_error_code() -> c_int {
     LAST.try_with(|last| last.borrow().0)
         .unwrap_or(MUSTER_FAILED)
 }
 
-/// Returns a sentence about that call; "" if it has succeeded. The text lasts until this thread's next call that can fail.
+/// Returns the error message of this thread's most recent call that can fail, or "" if the call
+/// succeeded. The string is valid until this thread's next call that can fail.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_error_text() -> *const c_char {
     let text = LAST.try_with(|last| last.borrow().1.as_ptr()).ok();
@@ -59,7 +60,7 @@ pub fn value_of<T>(call: impl FnOnce() -> Result<T, Error>) -> Option<T> {
     value
 }
 
-/// The same for a call that returns its code.
+/// Like `value_of`, for a call that returns an error code.
 pub fn code_of(call: impl FnOnce() -> Result<(), Error>) -> c_int {
     value_of(call).map_or_else(|| muster_error_code(), |()| MUSTER_OK)
 }

@@ -1,4 +1,4 @@
-//! The directories in which the program `muster` is installed with this library.
+//! Locates the `muster` executable that is installed with this library.
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;

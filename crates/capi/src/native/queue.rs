@@ -35,33 +35,35 @@ struct Tasks {
     failed: u64,
 }
 
-/// The numbers of a queue.
+/// Statistics of a queue.
 #[repr(C)]
 pub struct muster_stats {
     /// Tasks that this queue has submitted.
     pub submitted: i64,
-    /// Those whose results `muster_wait` has returned.
+    /// Tasks whose results `muster_wait` has returned.
     pub returned: i64,
-    /// Those of the results that are not ok.
+    /// Returned tasks that did not succeed.
     pub failed: i64,
     /// Tasks of the whole project that wait for a worker.
     pub waiting: i64,
-    /// Those that a worker or site has.
+    /// Tasks of the whole project that are assigned to a worker or site.
     pub running: i64,
-    /// Connected workers, those of sites included.
+    /// Connected workers, including the workers at sites.
     pub workers: i64,
-    /// Their cores.
+    /// Total CPU cores of the connected workers.
     pub cores: i64,
 }
 
-/// Creates a queue with a worker on this host, which nothing else reaches. `cores` 0: all that the host has.
+/// Creates a private queue with one worker on this host. If `cores` is 0, the worker uses all CPU
+/// cores.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_queue_local(cores: c_int) -> Option<Box<muster_queue>> {
     value_of(|| muster_queue::local(in_range("cores", cores)?))
 }
 
-/// Creates a queue whose master runs in this process, for workers and foremen with the user's keys. They find it by its port, or by
-/// `project` unless that is NULL. `port` 0: any.
+/// Creates a queue whose master runs in this process and accepts workers and foremen that have the
+/// user's keys. They find the master by its port, or by `project` if that is not NULL. If `port` is
+/// 0, a free port is chosen.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_queue_listen(project: Text, port: c_int) -> Option<Box<muster_queue>> {
     value_of(|| {
@@ -76,13 +78,15 @@ pub extern "C" fn muster_queue_listen(project: Text, port: c_int) -> Option<Box<
     })
 }
 
-/// Creates a queue at a running master, given by its project or as HOST:PORT. The master may be away for a minute at a time.
+/// Connects to a running master, given as a project name or HOST:PORT. The queue tolerates losing
+/// the connection for up to a minute at a time.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_queue_connect(project: Text) -> Option<Box<muster_queue>> {
     value_of(|| muster_queue::connect(project.required()?))
 }
 
-/// Frees a queue that no other thread uses. Its own master and workers end, with their tasks. Tasks at a running master go on.
+/// Frees a queue. No other thread may be using it. If the queue started its own master and workers,
+/// they are stopped together with their tasks. Tasks at a separate master keep running.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_queue_free(queue: Option<Box<muster_queue>>) {
     // The thread's last error stays: a garbage collector may call this at any time.
@@ -101,13 +105,13 @@ pub extern "C" fn muster_queue_free(queue: Option<Box<muster_queue>>) {
     .ok();
 }
 
-/// Returns the port of its master; 0 on an error.
+/// Returns the port of the queue's master, or 0 on error.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_queue_port(queue: Option<&muster_queue>) -> c_int {
     value_of(|| Ok(usable(queue)?.queue.address().port().into())).unwrap_or(0)
 }
 
-/// Starts workers on this host, which end with the queue.
+/// Starts workers on this host. They stop when the queue is freed.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_add_workers(
     queue: Option<&muster_queue>,
@@ -117,7 +121,7 @@ pub extern "C" fn muster_add_workers(
     code_of(|| usable(queue)?.add_workers(in_range("workers", workers)?, in_range("cores", cores)?))
 }
 
-/// Submits a copy of a task. Returns its number, which begins at 1; 0 on an error.
+/// Submits a copy of a task. Returns the task's number, starting at 1, or 0 on error.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_submit(queue: Option<&muster_queue>, task: Option<&muster_task>) -> i64 {
     let number = value_of(|| {
@@ -128,14 +132,15 @@ pub extern "C" fn muster_submit(queue: Option<&muster_queue>, task: Option<&must
     number.unwrap_or(0).cast_signed()
 }
 
-/// Waits until the master has all submitted tasks on its disk.
+/// Waits until the master has written all submitted tasks to disk.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_flush(queue: Option<&muster_queue>) -> c_int {
     code_of(|| Ok(usable(queue)?.queue.request(QueueRequest::Flush)?))
 }
 
-/// Returns the next result, whose output files are in place. Waits for `seconds` at most; below 0: without a limit. Signals do not end the
-/// wait. Without a result it returns NULL, and the code is `MUSTER_TIMEOUT`, `MUSTER_EMPTY` or that of an error.
+/// Returns the next result, after downloading its output files. Waits for at most `seconds`, or
+/// indefinitely if `seconds` is negative. Signals do not interrupt the wait. If there is no result,
+/// returns NULL and sets the error code to `MUSTER_TIMEOUT`, `MUSTER_EMPTY` or another error.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_wait(
     queue: Option<&muster_queue>,
@@ -145,7 +150,8 @@ pub extern "C" fn muster_wait(
     value_of(|| usable(queue)?.wait(timeout).map(Box::new))
 }
 
-/// Cancels a task. Its result comes like any other: of the kind "cancelled", unless it has ended before.
+/// Cancels a task. `muster_wait` still returns a result for the task, of the kind "cancelled"
+/// unless the task had already ended.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_cancel(queue: Option<&muster_queue>, id: i64) -> c_int {
     code_of(|| {

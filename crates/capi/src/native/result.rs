@@ -8,47 +8,48 @@ use muster_proto::outcome::Failure;
 
 use crate::text::OwnedText;
 
-/// What a task has written to a stream. A NUL follows the bytes.
+/// The bytes that a task wrote to a stream, followed by a NUL.
 #[repr(C)]
 pub struct muster_bytes {
     pub data: OwnedText,
     pub length: usize,
 }
 
-/// The result of a task, for reading only. Later releases may add fields at the end.
+/// The read-only result of a task. Later releases may add fields at the end.
 #[repr(C)]
 pub struct muster_result {
     /// The number that `muster_submit` returned.
     pub id: i64,
-    /// 1 if the command has ended with 0 and all its outputs are in place.
+    /// 1 if the command exited with status 0 and all its outputs were delivered.
     pub ok: c_int,
-    /// The exit code; 128 plus the number of a signal; -1 if the task has failed otherwise.
+    /// The exit status, 128 plus the signal number, or -1 if the task failed for another reason.
     pub exit_code: c_int,
-    /// The end in one word: done, exit, signal, cancelled, time_limit, exhausted, not_found, input_missing, output_missing, ...
+    /// How the task ended: done, exit, signal, cancelled, time_limit, exhausted, not_found,
+    /// input_missing, output_missing, ...
     pub kind: OwnedText,
     /// The file or resource concerned, or "".
     pub detail: OwnedText,
-    /// Its tag, or NULL.
+    /// The task's tag, or NULL.
     pub tag: OwnedText,
     /// Standard output.
     pub output: muster_bytes,
     /// Standard error.
     pub errors: muster_bytes,
-    /// The site that ran it, or "".
+    /// The site that ran the task, or "".
     pub site: OwnedText,
-    /// The worker there.
+    /// The worker that ran the task.
     pub worker: OwnedText,
     /// The number of attempts.
     pub attempts: i64,
-    /// The run time of the last one.
+    /// The run time of the last attempt.
     pub seconds: f64,
-    /// Its processor time.
+    /// The CPU time of the last attempt.
     pub cpu_seconds: f64,
-    /// The most memory that it had.
+    /// The peak memory use of the last attempt.
     pub memory_bytes: i64,
 }
 
-/// Frees a result with its texts.
+/// Frees a result and its strings.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_result_free(result: Option<Box<muster_result>>) {
     drop(result);

@@ -12,10 +12,12 @@ use super::task::Description;
 use crate::boundary::{in_range, present};
 use crate::text::{Text, array};
 
-/// Runs `*count` lines of `/bin/sh` and waits for all. All arguments are pointers, as the `.C` of R needs them.
+/// Runs `*count` commands with `/bin/sh` and waits for all of them. All arguments are pointers,
+/// because R's `.C` interface requires that.
 ///
-/// `*project` is a running project, or "" for this host. `inputs` and `outputs` have a text for each line: its paths, separated by
-/// newlines. `codes` has room for `*count + 1` numbers: the code of this call, then the `exit_code` of each line.
+/// `*project` names a running project, or is "" to run on this host. `inputs` and `outputs` each
+/// hold one string per command, with paths separated by newlines. `codes` must have space for
+/// `*count + 1` numbers: the error code of this call, then the `exit_code` of each command.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn muster_run_all(
     project: *const Text,

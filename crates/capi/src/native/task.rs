@@ -23,7 +23,8 @@ pub struct Description {
     pub tag: OwnedText,
 }
 
-/// Creates a task with one core that runs a line of `/bin/sh`. With NULL, `muster_task_add_word` gives the command.
+/// Creates a task that runs a command with `/bin/sh` on one CPU core. To run a program without a
+/// shell, pass NULL and call `muster_task_add_word`.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_create(line: Text) -> Option<Box<muster_task>> {
     value_of(|| {
@@ -33,20 +34,21 @@ pub extern "C" fn muster_task_create(line: Text) -> Option<Box<muster_task>> {
     })
 }
 
-/// Frees a task. What was submitted goes on.
+/// Frees a task. Copies that were already submitted are not affected.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_free(task: Option<Box<muster_task>>) {
     drop(task);
 }
 
-/// Adds the program, and then each argument. No shell reads them.
+/// Appends to the command: first the program, then one argument per call. No shell is involved.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_add_word(task: Option<&muster_task>, word: Text) -> c_int {
     change(task, |it| it.task.add_word(word.required()?))
 }
 
-/// Sets the option that `muster submit` has under `name`, to a text that means what it means there. Dashes and underscores are alike
-/// in `name`. A switch takes NULL. Options in the first two rows get one more value with each call.
+/// Sets the option that `muster submit` calls `name`. The value has the same syntax as on the
+/// command line; pass NULL for a switch. Dashes and underscores are interchangeable in `name`. For
+/// the options in the first two rows, each call adds a value.
 ///
 ///   files         input  unpack  url  piece  output  output-on-success  output-on-failure  output-at-site  output-to  checkpoint
 ///   lists         feature  resource  prefer  exclude  exclude-input  env  after  after-end  after-failure  input-from
@@ -54,9 +56,10 @@ pub extern "C" fn muster_task_add_word(task: Option<&muster_task>, word: Text) -
 ///                 priority  retries  category  fast-abort  speculate  algorithm  checkpoint-every  key  shell
 ///   switches      allow-unchanged  in-place  env-all  speculate  side-effects
 ///
-/// Texts have no placeholders. Tasks are named by the numbers that `muster_submit` has returned: "3", "1-10,12", "3:result.dat". Submit
-/// a task with `input-from` before `muster_wait` returns the other one. `jobs` and `delay` count the tasks of a queue that have the same
-/// category and options. `muster_submit` refuses options that exclude each other.
+/// Placeholders are not expanded. Refer to other tasks by the numbers that `muster_submit`
+/// returned, for example "3", "1-10,12" or "3:result.dat". Submit a task with `input-from` before
+/// `muster_wait` returns the task that produces the file. `jobs` and `delay` apply to the queue's
+/// tasks that have the same category and options. `muster_submit` rejects conflicting options.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_option(
     task: Option<&muster_task>,
@@ -69,7 +72,8 @@ pub extern "C" fn muster_task_set_option(
     change(task, |it| it.task.set(&name.required()?, &value))
 }
 
-/// Adds a file, directory or URL as an input, which is read at the submit. `name` is its name for the task; NULL: the last part of `path`.
+/// Adds a file, directory or URL as an input, which is read when the task is submitted. The task
+/// sees it as `name`, or under the base name of `path` if `name` is NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_add_input(
     task: Option<&muster_task>,
@@ -79,8 +83,8 @@ pub extern "C" fn muster_task_add_input(
     change(task, |task| task.add_input(path.path()?, name.optional()))
 }
 
-/// Adds a file or directory that the task must write as `name`, and that comes back to `path`, whatever `output-dir` says. NULL: the
-/// last part of `path`.
+/// Declares a file or directory that the task must write as `name`. It is downloaded to `path`,
+/// regardless of `output-dir`. If `name` is NULL, the base name of `path` is used.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_add_output(
     task: Option<&muster_task>,
@@ -105,7 +109,7 @@ pub unsafe extern "C" fn muster_task_add_buffer(
     })
 }
 
-/// Sets a variable of its environment.
+/// Sets an environment variable for the task.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_env(
     task: Option<&muster_task>,
@@ -120,7 +124,7 @@ pub extern "C" fn muster_task_set_env(
     })
 }
 
-/// Sets the features that its worker must have, separated by blanks.
+/// Sets the features that the task's worker must have, separated by spaces.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_features(task: Option<&muster_task>, names: Text) -> c_int {
     change(task, |it| {
@@ -133,7 +137,7 @@ pub extern "C" fn muster_task_set_features(task: Option<&muster_task>, names: Te
     })
 }
 
-/// Sets a text that comes back with its result.
+/// Sets a string that is returned with the task's result.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_tag(task: Option<&muster_task>, tag: Text) -> c_int {
     change(task, |task| {
@@ -142,7 +146,7 @@ pub extern "C" fn muster_task_set_tag(task: Option<&muster_task>, tag: Text) -> 
     })
 }
 
-/// Sets its category. Tasks of one category share their statistics of run times.
+/// Sets the task's category. Tasks in the same category share run time statistics.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_category(task: Option<&muster_task>, category: Text) -> c_int {
     change(task, |it| {
@@ -151,31 +155,32 @@ pub extern "C" fn muster_task_set_category(task: Option<&muster_task>, category:
     })
 }
 
-/// Sets its cores, which may be a fraction.
+/// Sets the number of CPU cores, which may be a fraction.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_cores(task: Option<&muster_task>, cores: f64) -> c_int {
     set_number(task, "cores", cores)
 }
 
-/// Sets its whole GPUs. The option "gpus" also takes a share of one, such as "0.25".
+/// Sets the number of whole GPUs. To share a GPU, set the option "gpus" to a fraction such as
+/// "0.25".
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_gpus(task: Option<&muster_task>, gpus: c_int) -> c_int {
     set_number(task, "gpus", gpus.into())
 }
 
-/// Limits its memory; 0: no limit.
+/// Limits the task's memory; 0 means no limit.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_memory(task: Option<&muster_task>, bytes: i64) -> c_int {
     set_number(task, "memory", bytes as f64)
 }
 
-/// Limits its disk space; 0: no limit.
+/// Limits the task's disk space; 0 means no limit.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_disk(task: Option<&muster_task>, bytes: i64) -> c_int {
     set_number(task, "disk", bytes as f64)
 }
 
-/// Limits its run time; 0: no limit.
+/// Limits the task's run time; 0 means no limit.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_time_limit(task: Option<&muster_task>, seconds: f64) -> c_int {
     if seconds != 0.0 {
@@ -187,13 +192,13 @@ pub extern "C" fn muster_task_set_time_limit(task: Option<&muster_task>, seconds
     })
 }
 
-/// Sets its priority. Greater numbers run first.
+/// Sets the task's priority. Higher numbers run first.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_priority(task: Option<&muster_task>, priority: c_int) -> c_int {
     set_number(task, "priority", priority.into())
 }
 
-/// Sets how often it runs again after a failure. The loss of a worker is no failure.
+/// Sets how many times a failed task is retried. Losing a worker does not use up a retry.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_retries(task: Option<&muster_task>, retries: c_int) -> c_int {
     set_number(task, "retries", retries.into())

@@ -1,6 +1,7 @@
 //! The one call of `work_queue.h` that returns a list.
 //!
-//! The list belongs to the `libdttools` that the program links: ours, or that of Work Queue. A program may also link neither.
+//! The list type comes from whichever `libdttools` the application links: Muster's or Work Queue's.
+//! An application may also link neither.
 
 use std::arch::global_asm;
 use std::ffi::{c_int, c_void};
@@ -31,7 +32,8 @@ unsafe extern "C" {
     safe static LIST_CALLS: ListCalls;
 }
 
-/// Cancels all tasks and returns them. A program without lists cannot read one, and gets NULL.
+/// Cancels all tasks and returns them as a list. Returns NULL if the application does not link a
+/// list implementation.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_cancel_all_tasks(queue: Option<&work_queue>) -> *mut c_void {
     let list = LIST_CALLS.create.map_or(ptr::null_mut(), |create| create());

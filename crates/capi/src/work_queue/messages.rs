@@ -1,4 +1,5 @@
-//! Tells of errors and refusals. Most calls of Work Queue return nothing, so each also writes a line to standard error.
+//! Reports errors and unsupported calls. They are also printed to standard error, because most Work
+//! Queue functions return nothing.
 
 use std::collections::BTreeSet;
 use std::ffi::c_int;

@@ -40,7 +40,8 @@ struct SubmittedTask(NonNull<work_queue_task>);
 // SAFETY: the program leaves a submitted task to the queue.
 unsafe impl Send for SubmittedTask {}
 
-/// Creates a queue. Port 0: `WORK_QUEUE_PORT`, one from `WORK_QUEUE_LOW_PORT` to `WORK_QUEUE_HIGH_PORT`, or any.
+/// Creates a queue. With port 0, it uses `WORK_QUEUE_PORT`, a port between `WORK_QUEUE_LOW_PORT`
+/// and `WORK_QUEUE_HIGH_PORT`, or any free port.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_create(port: c_int) -> Option<Box<work_queue>> {
     checked("create", || {
@@ -66,7 +67,7 @@ pub extern "C" fn work_queue_create(port: c_int) -> Option<Box<work_queue>> {
     })
 }
 
-/// The same. Every link has TLS with Muster's own keys.
+/// Equivalent to `work_queue_create`, because every connection uses TLS with Muster's own keys.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_ssl_create(
     port: c_int,
@@ -79,7 +80,7 @@ pub extern "C" fn work_queue_ssl_create(
     work_queue_create(port)
 }
 
-/// Ends a queue and its tasks. The program still frees the tasks.
+/// Deletes a queue and cancels its tasks. The caller must still free the tasks.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_delete(queue: Option<Box<work_queue>>) {
     let Some(queue) = queue else { return };
@@ -103,8 +104,9 @@ pub extern "C" fn work_queue_port(queue: Option<&work_queue>) -> c_int {
     checked("port", || Ok(present(queue)?.port.into())).unwrap_or(0)
 }
 
-/// Submits a task, which belongs to the queue until it comes back. Returns its id; 0 on an error. A task that cannot run comes back as
-/// `WORK_QUEUE_RESULT_FORSAKEN`, with the reason as its output.
+/// Submits a task and returns its id, or 0 on error. The queue owns the task until it is returned.
+/// A task that cannot run is returned as `WORK_QUEUE_RESULT_FORSAKEN`, with the reason as its
+/// output.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn work_queue_submit(
     queue: Option<&work_queue>,
@@ -133,7 +135,8 @@ pub unsafe extern "C" fn work_queue_submit(
     id.unwrap_or(0)
 }
 
-/// Returns a task that has ended; NULL if none has within `timeout` seconds, or if there is none. Below 0: no limit.
+/// Returns a finished task, or NULL if the queue is empty or no task ends within `timeout` seconds.
+/// A negative timeout waits indefinitely.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_wait(
     queue: Option<&work_queue>,
@@ -142,7 +145,7 @@ pub extern "C" fn work_queue_wait(
     checked("wait", || present(queue)?.wait(None, timeout.into()))?
 }
 
-/// The same for the tasks of a tag; with NULL, for all.
+/// Like `work_queue_wait`, but only for tasks with this tag. NULL matches all tasks.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_wait_for_tag(
     queue: Option<&work_queue>,
@@ -154,7 +157,7 @@ pub extern "C" fn work_queue_wait_for_tag(
     })?
 }
 
-/// `work_queue_wait` for fractions of seconds. Only Muster has it.
+/// Like `work_queue_wait`, but accepts fractions of a second. This is a Muster extension.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_wait_seconds(
     queue: Option<&work_queue>,
@@ -163,7 +166,7 @@ pub extern "C" fn work_queue_wait_seconds(
     checked("wait", || present(queue)?.wait(None, seconds))?
 }
 
-/// Makes waits return NULL when a child process of the program has ended.
+/// Makes the wait functions return NULL when a child process of the application has exited.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_enable_process_module(queue: Option<&work_queue>) {
     if let Some(queue) = queue {
@@ -171,7 +174,7 @@ pub extern "C" fn work_queue_enable_process_module(queue: Option<&work_queue>) {
     }
 }
 
-/// Returns whether all tasks have come back, or none can any more.
+/// Returns whether all tasks have been returned, or no more can be returned.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_empty(queue: Option<&work_queue>) -> c_int {
     with("empty", queue, |manager| {
@@ -187,7 +190,7 @@ pub extern "C" fn work_queue_hungry(queue: Option<&work_queue>) -> c_int {
     (with("hungry", queue, |manager| manager.hungry()) > Some(0)).into()
 }
 
-/// Returns one of `WORK_QUEUE_TASK_*`. A task that has come back is unknown.
+/// Returns one of `WORK_QUEUE_TASK_*`. A task that was already returned is reported as unknown.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_state(
     queue: Option<&work_queue>,
@@ -211,7 +214,7 @@ pub extern "C" fn work_queue_cancel_by_taskid(
     Some(task)
 }
 
-/// The same for the oldest task of a tag.
+/// Cancels and returns the oldest task with this tag, or NULL if there is none.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_cancel_by_tasktag(
     queue: Option<&work_queue>,
@@ -223,7 +226,7 @@ pub extern "C" fn work_queue_cancel_by_tasktag(
     work_queue_cancel_by_taskid(queue, id.try_into().ok()?)
 }
 
-/// The same for the oldest of all tasks. Only Muster has it.
+/// Cancels and returns the oldest task, or NULL if there is none. This is a Muster extension.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_cancel_oldest(
     queue: Option<&work_queue>,

@@ -1,4 +1,4 @@
-//! The calls that Muster does not need, and those that it refuses by name.
+//! Work Queue functions that are unnecessary or unsupported in Muster.
 
 use std::ffi::c_int;
 
@@ -11,7 +11,7 @@ use super::resources::rmsummary;
 use super::task_struct::work_queue_task;
 use crate::text::{OwnedText, Text};
 
-/// Not needed: a changed file is another file in every cache.
+/// Does nothing, because caches identify files by their contents.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_invalidate_cached_file(
     _queue: Option<&work_queue>,
@@ -20,11 +20,11 @@ pub extern "C" fn work_queue_invalidate_cached_file(
 ) {
 }
 
-/// Not needed: a queue with a name is in the catalog, if there is one.
+/// Does nothing, because a named queue always registers with the catalog, if there is one.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_manager_mode(_queue: Option<&work_queue>, _mode: c_int) {}
 
-/// Not needed: the statistics always have the capacity.
+/// Does nothing, because the statistics always include the capacity.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_estimate_capacity_on(_queue: Option<&work_queue>, _on: c_int) {
 }
@@ -53,7 +53,7 @@ pub extern "C" fn work_queue_enable_monitoring_full(
     1
 }
 
-/// Refused.
+/// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_enable_category_resource(
     _queue: Option<&work_queue>,
@@ -68,7 +68,7 @@ pub extern "C" fn work_queue_enable_category_resource(
     0
 }
 
-/// Refused.
+/// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_initialize_categories(
     _queue: Option<&work_queue>,
@@ -78,7 +78,7 @@ pub extern "C" fn work_queue_initialize_categories(
     refuse("initialize_categories", "initialize_categories");
 }
 
-/// Refused.
+/// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_shut_down_workers(
     _queue: Option<&work_queue>,
@@ -88,7 +88,7 @@ pub extern "C" fn work_queue_shut_down_workers(
     0
 }
 
-/// Refused, except for the default.
+/// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_priority(_queue: Option<&work_queue>, priority: c_int) {
     if priority != 0 {
@@ -96,7 +96,7 @@ pub extern "C" fn work_queue_specify_priority(_queue: Option<&work_queue>, prior
     }
 }
 
-/// Refused, except for the default.
+/// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_num_tasks_left(_queue: Option<&work_queue>, count: c_int) {
     if count > 0 {
@@ -104,7 +104,7 @@ pub extern "C" fn work_queue_specify_num_tasks_left(_queue: Option<&work_queue>,
     }
 }
 
-/// Refused, except for the default.
+/// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_keepalive_interval(
     _queue: Option<&work_queue>,
@@ -115,7 +115,7 @@ pub extern "C" fn work_queue_specify_keepalive_interval(
     }
 }
 
-/// Refused, except for the default.
+/// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_keepalive_timeout(
     _queue: Option<&work_queue>,
@@ -126,7 +126,7 @@ pub extern "C" fn work_queue_specify_keepalive_timeout(
     }
 }
 
-/// Refused, except for the default.
+/// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_manager_preferred_connection(_queue: Option<&work_queue>, mode: Text) {
     if mode.bytes() != Some(b"by_ip") {
@@ -137,7 +137,7 @@ pub extern "C" fn work_queue_manager_preferred_connection(_queue: Option<&work_q
     }
 }
 
-/// Refused.
+/// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_debug_path(_queue: Option<&work_queue>, _path: Text) {
     refuse(
@@ -146,7 +146,7 @@ pub extern "C" fn work_queue_specify_debug_path(_queue: Option<&work_queue>, _pa
     );
 }
 
-/// Refused, except for the default.
+/// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_tlq_port(_queue: Option<&work_queue>, port: c_int) {
     if port != 0 {
@@ -157,7 +157,7 @@ pub extern "C" fn work_queue_specify_tlq_port(_queue: Option<&work_queue>, port:
     }
 }
 
-/// Refused.
+/// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_set_bandwidth_limit(_queue: Option<&work_queue>, _bandwidth: Text) {
     refuse(
@@ -166,7 +166,7 @@ pub extern "C" fn work_queue_set_bandwidth_limit(_queue: Option<&work_queue>, _b
     );
 }
 
-/// Refused.
+/// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_get_effective_bandwidth(_queue: Option<&work_queue>) -> f64 {
     refuse(
@@ -176,14 +176,14 @@ pub extern "C" fn work_queue_get_effective_bandwidth(_queue: Option<&work_queue>
     0.0
 }
 
-/// Refused. The caller frees the text.
+/// Not supported. The caller must free the returned string.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_get_worker_summary(_queue: Option<&work_queue>) -> OwnedText {
     refuse("get_worker_summary", "use work_queue_workers_summary");
     OwnedText::new("n/a")
 }
 
-/// Refused, except for the default.
+/// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_max_retries(
     _task: Option<&mut work_queue_task>,
@@ -194,7 +194,7 @@ pub extern "C" fn work_queue_task_specify_max_retries(
     }
 }
 
-/// Refused, except for the default.
+/// Only the default value is supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_running_time_min(
     _task: Option<&mut work_queue_task>,
@@ -205,7 +205,7 @@ pub extern "C" fn work_queue_task_specify_running_time_min(
     }
 }
 
-/// Refused.
+/// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_monitor_output(
     _task: Option<&mut work_queue_task>,
@@ -214,7 +214,7 @@ pub extern "C" fn work_queue_task_specify_monitor_output(
     refuse("task_specify_monitor_output", "specify_monitor_output");
 }
 
-/// Refused.
+/// Not supported.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_snapshot_file(
     _task: Option<&mut work_queue_task>,
@@ -224,7 +224,7 @@ pub extern "C" fn work_queue_specify_snapshot_file(
     0
 }
 
-/// Refused. Returns NULL.
+/// Not supported. Returns NULL.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_generate_disk_alloc_full_filename(
     _directory: Text,

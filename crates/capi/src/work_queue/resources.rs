@@ -96,13 +96,13 @@ pub extern "C" fn muster_rmsummary_create(amount: f64) -> Box<rmsummary> {
     summary
 }
 
-/// Frees a summary with its texts.
+/// Frees a summary and its strings.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_delete(summary: Option<Box<rmsummary>>) {
     drop(summary);
 }
 
-/// Copies a summary; its amounts alone unless `deep`.
+/// Copies a summary. Unless `deep` is set, only the amounts are copied.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_copy(
     summary: Option<&rmsummary>,
@@ -140,7 +140,7 @@ pub extern "C" fn muster_rmsummary_set(
     found.map(|(_, field)| *field = amount).is_some().into()
 }
 
-/// Takes over the amounts that `from` knows.
+/// Copies the amounts that are set in `from`.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_merge_override(
     into: Option<&mut rmsummary>,
@@ -151,7 +151,7 @@ pub extern "C" fn muster_rmsummary_merge_override(
     }
 }
 
-/// Takes over the amounts that are greater in `from`.
+/// Copies the amounts that are greater in `from`.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_merge_max(
     into: Option<&mut rmsummary>,
@@ -182,7 +182,7 @@ pub extern "C" fn muster_rmsummary_parse_string(json: Text) -> Option<Box<rmsumm
     Some(summary)
 }
 
-/// Returns such JSON, which the caller frees.
+/// Returns the summary as a JSON string, which the caller must free.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_print_string(
     summary: Option<&rmsummary>,

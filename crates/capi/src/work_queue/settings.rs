@@ -14,13 +14,13 @@ use super::resources::rmsummary;
 use crate::boundary::{lock, present, without_signals};
 use crate::text::Text;
 
-/// Returns its name, or NULL. The text lasts until the name changes.
+/// Returns the queue's name, or NULL. The string is valid until the name changes.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_name(queue: Option<&work_queue>) -> *const c_char {
     with("name", queue, |_| Ok(lock(&present(queue)?.name).as_ptr())).unwrap_or_default()
 }
 
-/// Sets the name by which workers find it, before the first task.
+/// Sets the name that workers use to find the queue. Call this before submitting any task.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_name(queue: Option<&work_queue>, name: Text) {
     with("specify_name", queue, |manager| {
@@ -32,7 +32,7 @@ pub extern "C" fn work_queue_specify_name(queue: Option<&work_queue>, name: Text
     });
 }
 
-/// Serves the workers that have this password, before the first task.
+/// Sets the password that workers must have. Call this before submitting any task.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_password(queue: Option<&work_queue>, password: Text) {
     with("specify_password", queue, |manager| {
@@ -43,7 +43,7 @@ pub extern "C" fn work_queue_specify_password(queue: Option<&work_queue>, passwo
     });
 }
 
-/// The same with the contents of a file. Returns 1, or 0 on an error.
+/// Like `work_queue_specify_password`, but reads a file. Returns 1, or 0 on error.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_password_file(
     queue: Option<&work_queue>,
@@ -58,7 +58,7 @@ pub extern "C" fn work_queue_specify_password_file(
     .into()
 }
 
-/// Sets the catalog of Muster that has its name, before the first task.
+/// Sets the Muster catalog to register with. Call this before submitting any task.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_catalog_server(
     queue: Option<&work_queue>,
@@ -73,7 +73,7 @@ pub extern "C" fn work_queue_specify_catalog_server(
     });
 }
 
-/// The same for several replicas, separated by commas.
+/// Like `work_queue_specify_catalog_server`, for a comma-separated list of replicas.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_catalog_servers(queue: Option<&work_queue>, addresses: Text) {
     with("specify_catalog_servers", queue, |manager| {
@@ -113,7 +113,7 @@ pub extern "C" fn work_queue_specify_min_taskid(queue: Option<&work_queue>, leas
     .unwrap_or(0)
 }
 
-/// Sets one of `WORK_QUEUE_SCHEDULE_*` for tasks without their own.
+/// Sets the default scheduling algorithm: one of `WORK_QUEUE_SCHEDULE_*`.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_algorithm(
     queue: Option<&work_queue>,
@@ -132,7 +132,8 @@ pub extern "C" fn work_queue_specify_task_order(queue: Option<&work_queue>, orde
     });
 }
 
-/// Aborts attempts after this multiple of their category's mean run time; 0: never. Returns 1 for 0, and 0 otherwise.
+/// Aborts attempts that exceed this multiple of their category's mean run time. A multiple of 0
+/// disables fast abort and returns 1; other values return 0.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_activate_fast_abort(
     queue: Option<&work_queue>,
@@ -146,7 +147,7 @@ pub extern "C" fn work_queue_activate_fast_abort(
     .into()
 }
 
-/// The same for one category; below 0: as for all.
+/// Sets the fast abort multiple for one category. A negative value selects the queue's setting.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_activate_fast_abort_category(
     queue: Option<&work_queue>,
@@ -179,7 +180,7 @@ pub extern "C" fn work_queue_specify_category_mode(
     .into()
 }
 
-/// Limits the tasks of a category that run at once; below 0: any number.
+/// Limits how many tasks of a category run at once. A negative value means no limit.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_category_max_concurrent(
     queue: Option<&work_queue>,
@@ -193,7 +194,7 @@ pub extern "C" fn work_queue_specify_category_max_concurrent(
     });
 }
 
-/// Sets the most that a task gets, which one gets that asks for nothing.
+/// Sets the maximum resources per task. A task that requests nothing gets this maximum.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_max_resources(
     queue: Option<&work_queue>,
@@ -202,7 +203,7 @@ pub extern "C" fn work_queue_specify_max_resources(
     set_bound("specify_max_resources", queue, None, Bound::Max, resources);
 }
 
-/// Sets the least that a task gets.
+/// Sets the minimum resources per task.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_min_resources(
     queue: Option<&work_queue>,
@@ -211,7 +212,7 @@ pub extern "C" fn work_queue_specify_min_resources(
     set_bound("specify_min_resources", queue, None, Bound::Min, resources);
 }
 
-/// Sets the most that a task of a category gets.
+/// Sets the maximum resources per task in a category.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_category_max_resources(
     queue: Option<&work_queue>,
@@ -227,7 +228,7 @@ pub extern "C" fn work_queue_specify_category_max_resources(
     );
 }
 
-/// Sets the least that a task of a category gets.
+/// Sets the minimum resources per task in a category.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_category_min_resources(
     queue: Option<&work_queue>,
@@ -243,7 +244,7 @@ pub extern "C" fn work_queue_specify_category_min_resources(
     );
 }
 
-/// Sets what a task of a category gets that asks for nothing.
+/// Sets the resources for tasks in a category that request none.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_category_first_allocation_guess(
     queue: Option<&work_queue>,
@@ -259,13 +260,13 @@ pub extern "C" fn work_queue_specify_category_first_allocation_guess(
     );
 }
 
-/// Starts no more tasks at a host, worker or site.
+/// Stops starting tasks on a host, worker or site.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_block_host(queue: Option<&work_queue>, host: Text) {
     work_queue_block_host_with_timeout(queue, host, 0);
 }
 
-/// The same for some seconds; below 1: until it is unblocked.
+/// Blocks a host for a number of seconds. A value below 1 blocks it until it is unblocked.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_block_host_with_timeout(
     queue: Option<&work_queue>,

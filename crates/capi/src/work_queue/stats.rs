@@ -120,7 +120,7 @@ pub extern "C" fn work_queue_get_stats(
     fill(queue, StatsScope::Master, stats);
 }
 
-/// The same with the workers of foremen.
+/// Like `work_queue_get_stats`, but includes the workers connected to foremen.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_get_stats_hierarchy(
     queue: Option<&work_queue>,
@@ -129,7 +129,7 @@ pub extern "C" fn work_queue_get_stats_hierarchy(
     fill(queue, StatsScope::Hierarchy, stats);
 }
 
-/// The same for the tasks of a category.
+/// Fills in the statistics for the tasks of one category.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_get_stats_category(
     queue: Option<&work_queue>,
@@ -154,7 +154,8 @@ pub extern "C" fn work_queue_status(queue: Option<&work_queue>, request: Text) -
         .unwrap_or_default()
 }
 
-/// Returns the `workers` of each number of `cores`, followed by NULL. The caller frees the summaries and the array.
+/// Returns a NULL-terminated array that gives the number of `workers` for each number of `cores`.
+/// The caller must free the summaries and the array.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_workers_summary(queue: Option<&work_queue>) -> *mut *mut rmsummary {
     let counts = with("workers_summary", queue, |manager| {

@@ -1,4 +1,4 @@
-//! Creates tasks, and sets all but their files.
+//! Creates tasks and sets their options, except for files.
 
 use std::ffi::c_int;
 
@@ -8,7 +8,7 @@ use super::resources::{muster_rmsummary_merge_override, rmsummary};
 use super::task_struct::work_queue_task;
 use crate::text::Text;
 
-/// Creates a task that runs a line of `/bin/sh`.
+/// Creates a task that runs a command with `/bin/sh`.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_create(command: Text) -> Box<work_queue_task> {
     Box::new(work_queue_task::new(command.copy()))
@@ -33,7 +33,7 @@ pub extern "C" fn work_queue_task_clone(
     Some(Box::new(copy))
 }
 
-/// Frees a task. One that is still in a queue is cancelled.
+/// Frees a task. If the task is still in a queue, it is cancelled.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_delete(task: Option<Box<work_queue_task>>) {
     if let Some(task) = task
@@ -55,7 +55,7 @@ pub extern "C" fn work_queue_task_specify_command(
     }
 }
 
-/// Sets a text by which the program recognises the task.
+/// Sets a string that the application can use to identify the task.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_tag(task: Option<&mut work_queue_task>, tag: Text) {
     if let Some(task) = task {
@@ -63,7 +63,7 @@ pub extern "C" fn work_queue_task_specify_tag(task: Option<&mut work_queue_task>
     }
 }
 
-/// Sets its category.
+/// Sets the task's category.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_category(
     task: Option<&mut work_queue_task>,
@@ -74,7 +74,7 @@ pub extern "C" fn work_queue_task_specify_category(
     }
 }
 
-/// Sets its priority. Greater numbers run first.
+/// Sets the task's priority. Higher numbers run first.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_priority(
     task: Option<&mut work_queue_task>,
@@ -107,7 +107,7 @@ pub extern "C" fn work_queue_task_specify_preferred_host(
     }
 }
 
-/// Runs it only on workers that have this feature.
+/// Runs the task only on workers that have this feature.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_feature(task: Option<&mut work_queue_task>, name: Text) {
     if let Some(task) = task {
@@ -115,7 +115,7 @@ pub extern "C" fn work_queue_task_specify_feature(task: Option<&mut work_queue_t
     }
 }
 
-/// Sets a variable of its environment; with NULL, removes it.
+/// Sets an environment variable for the task. A NULL value removes the variable.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_environment_variable(
     task: Option<&mut work_queue_task>,
@@ -130,7 +130,7 @@ pub extern "C" fn work_queue_task_specify_environment_variable(
     }
 }
 
-/// Sets its cores; below 0: those of its category, or one.
+/// Sets the number of CPU cores. A negative value selects the category's setting, or one core.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_cores(task: Option<&mut work_queue_task>, cores: c_int) {
     if let Some(task) = task {
@@ -138,7 +138,7 @@ pub extern "C" fn work_queue_task_specify_cores(task: Option<&mut work_queue_tas
     }
 }
 
-/// Sets its GPUs.
+/// Sets the number of GPUs.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_gpus(task: Option<&mut work_queue_task>, gpus: c_int) {
     if let Some(task) = task {
@@ -146,7 +146,7 @@ pub extern "C" fn work_queue_task_specify_gpus(task: Option<&mut work_queue_task
     }
 }
 
-/// Limits its memory.
+/// Limits the task's memory.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_memory(
     task: Option<&mut work_queue_task>,
@@ -157,7 +157,7 @@ pub extern "C" fn work_queue_task_specify_memory(
     }
 }
 
-/// Limits its disk space.
+/// Limits the task's disk space.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_disk(task: Option<&mut work_queue_task>, megabytes: i64) {
     if let Some(task) = task {
@@ -165,7 +165,7 @@ pub extern "C" fn work_queue_task_specify_disk(task: Option<&mut work_queue_task
     }
 }
 
-/// Sets the time by which it must have ended, since 1970.
+/// Sets the task's deadline, measured from the Unix epoch.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_end_time(
     task: Option<&mut work_queue_task>,
@@ -176,7 +176,7 @@ pub extern "C" fn work_queue_task_specify_end_time(
     }
 }
 
-/// Limits its run time.
+/// Limits the task's run time.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_running_time(
     task: Option<&mut work_queue_task>,
@@ -187,7 +187,7 @@ pub extern "C" fn work_queue_task_specify_running_time(
     }
 }
 
-/// Limits its run time.
+/// Limits the task's run time.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_running_time_max(
     task: Option<&mut work_queue_task>,
@@ -198,7 +198,7 @@ pub extern "C" fn work_queue_task_specify_running_time_max(
     }
 }
 
-/// Sets all resources that the summary knows.
+/// Requests every resource that is set in the summary.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_resources(
     task: Option<&mut work_queue_task>,
@@ -209,7 +209,8 @@ pub extern "C" fn work_queue_task_specify_resources(
     }
 }
 
-/// Refused unless the time has passed at the submit: the task comes back as `WORK_QUEUE_RESULT_FORSAKEN`.
+/// Not supported for a time that is still in the future at submission: the task is then returned as
+/// `WORK_QUEUE_RESULT_FORSAKEN`.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_start_time_min(
     task: Option<&mut work_queue_task>,
@@ -220,7 +221,7 @@ pub extern "C" fn work_queue_task_specify_start_time_min(
     }
 }
 
-/// Refused: the task comes back as `WORK_QUEUE_RESULT_FORSAKEN`.
+/// Not supported: the task is returned as `WORK_QUEUE_RESULT_FORSAKEN`.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_coprocess(
     task: Option<&mut work_queue_task>,

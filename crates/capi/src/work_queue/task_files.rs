@@ -28,7 +28,7 @@ pub extern "C" fn work_queue_task_specify_file(
     })
 }
 
-/// Adds a directory. An input that is not `recursive` is an empty one.
+/// Adds a directory. Without `recursive`, an input directory is created empty.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_directory(
     task: Option<&mut work_queue_task>,
@@ -107,7 +107,7 @@ pub extern "C" fn work_queue_task_specify_url(
     })
 }
 
-/// Adds an input that a command writes at the worker; `%%` is its name there.
+/// Adds an input that a command creates on the worker. In the command, `%%` is the file's name.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_task_specify_file_command(
     task: Option<&mut work_queue_task>,

@@ -1,4 +1,4 @@
-//! The structure of a task. Programs read and write its fields.
+//! The task structure, whose fields applications read and write directly.
 
 use std::ffi::c_int;
 use std::sync::Weak;
@@ -26,7 +26,8 @@ pub struct work_queue_task_private {
     pub queue: Weak<SharedQueueState>,
 }
 
-/// A task. It owns its texts and summaries. Times are in microseconds. Its lists are NULL, and transfers take no time of their own.
+/// A task, which owns its strings and summaries. Times are in microseconds. The list fields are
+/// NULL, and transfer times are not measured separately.
 #[derive(Default)]
 #[repr(C)]
 pub struct work_queue_task {

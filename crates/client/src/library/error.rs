@@ -6,13 +6,13 @@ use std::{fmt, io};
 use super::TaskFailure;
 use muster_frontend::queue::CallError;
 
-/// A task has failed, or a call on a queue has.
+/// A failed task or queue operation.
 ///
 /// `Debug` prints the message, so an error that `main` returns reads as a sentence.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A task has ended without success. The queue and its other tasks go on.
+    /// A task failed. The queue and its other tasks keep running.
     #[error(transparent)]
     Task(Box<TaskFailure>),
     /// An option or argument is invalid or beyond a limit.
@@ -26,7 +26,7 @@ pub enum Error {
         /// The system's error.
         cause: io::Error,
     },
-    /// The program `muster` is missing, or the system refuses a port, process, thread or file.
+    /// The `muster` executable is missing, or a port, process, thread or file is unavailable.
     #[error(transparent)]
     System(#[from] io::Error),
     /// The master is not found, or refuses the connection.

@@ -1,4 +1,4 @@
-//! The outcome of a task: success or failure, with what it wrote and measured.
+//! The outcome of a task: success or failure, with its output and resource usage.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,15 +14,14 @@ use muster_proto::wire::JobEndCause;
 /// are in place. A task that failed is [`Error::Task`].
 pub type Outcome = Result<FinishedTask, Error>;
 
-/// A task that has ended, with what it wrote and used.
+/// A task that has ended, with its output and resource usage.
 #[derive(Debug)]
 pub struct FinishedTask {
     command: String,
     ended: EndedTask,
 }
 
-/// A task that has ended without success. It prints as a sentence, with the last line of the
-/// task's standard error.
+/// A failed task. Its message includes the last line of the task's standard error.
 #[derive(Debug)]
 pub struct TaskFailure {
     task: FinishedTask,
@@ -33,23 +32,23 @@ pub struct TaskFailure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FailureKind {
-    /// The program exited with this code.
+    /// The program exited with this status.
     Exit(i32),
-    /// This signal ended the program.
+    /// The program was killed by this signal.
     Signal(i32),
-    /// It ran longer than its time limit.
+    /// The task exceeded its time limit.
     TimeLimit,
-    /// It used more memory, disk space, files or processes than it may.
+    /// The task exceeded its limit on memory, disk space, files or processes.
     Exhausted,
     /// The program does not exist, or cannot be executed.
     CannotStart,
     /// An input is missing, or cannot be unpacked.
     Input,
-    /// It did not write an output.
+    /// The task did not write a declared output.
     OutputMissing,
-    /// A task that it waited for ended otherwise than it needs.
+    /// A task that this task depends on did not end in the required way.
     Dependency,
-    /// It was cancelled.
+    /// The task was cancelled.
     Cancelled,
     /// Another reason, which the message names.
     Other,
@@ -70,26 +69,27 @@ impl FinishedTask {
         TaskNumber(self.ended.record.number)
     }
 
-    /// Returns the master's number of the task, by which commands such as `muster explain` know it.
-    /// There is none if the master never had the task.
+    /// Returns the task's number at the master, as used by commands such as `muster explain`.
+    /// Returns `None` if the task never reached the master.
     pub fn id(&self) -> Option<u64> {
         Some(self.ended.task).filter(|id| *id > 0)
     }
 
-    /// Returns its command line, for people to read.
+    /// Returns the task's command line, formatted for display.
     pub fn command(&self) -> &str {
         &self.command
     }
 
-    /// Reads its standard output as text. Bytes that are not UTF-8 are replaced.
+    /// Reads the task's standard output as text. Invalid UTF-8 is replaced.
     ///
     /// # Errors
-    /// Long streams are in a temporary file, which cannot be read.
+    /// Fails if the temporary file that holds a long stream cannot be read.
     pub fn stdout(&self) -> io::Result<String> {
         read_text(&self.ended.downloaded.stdout)
     }
 
-    /// Reads its standard error as text, with the errors of [`stdout`](Self::stdout).
+    /// Reads the task's standard error as text. Fails in the same cases as
+    /// [`stdout`](Self::stdout).
     pub fn stderr(&self) -> io::Result<String> {
         read_text(&self.ended.downloaded.stderr)
     }
@@ -97,7 +97,7 @@ impl FinishedTask {
     /// Copies the bytes of its standard output to `sink`.
     ///
     /// # Errors
-    /// The stream cannot be read, or `sink` cannot be written.
+    /// Fails if the stream cannot be read, or `sink` cannot be written.
     pub fn copy_stdout(&self, sink: &mut impl io::Write) -> io::Result<()> {
         self.ended.downloaded.stdout.write_to(sink)
     }
@@ -107,14 +107,14 @@ impl FinishedTask {
         self.ended.downloaded.stderr.write_to(sink)
     }
 
-    /// Returns the downloaded files: the name of each in the sandbox, and its path here.
+    /// Returns the downloaded files, each with its name in the sandbox and its local path.
     pub fn outputs(&self) -> impl Iterator<Item = (&str, &Path)> {
         let outputs = self.ended.downloaded.outputs.iter();
         outputs.filter_map(|output| Some((output.name.as_str(), output.path.as_deref()?)))
     }
 
-    /// Returns the reference to an output that stays at its site. Later tasks give it to
-    /// [`Task::input_as`](crate::Task::input_as) in place of a path.
+    /// Returns a reference to an output that was kept at its site. To use the file in a later task,
+    /// pass the reference to [`Task::input_as`](crate::Task::input_as) instead of a path.
     pub fn output_at_site(&self, name: &str) -> Option<&str> {
         let mut outputs = self.ended.downloaded.site_outputs.iter();
         let (_, reference) = outputs.find(|(output, _)| output == name)?;
@@ -126,12 +126,12 @@ impl FinishedTask {
         self.ended.stored_outputs()
     }
 
-    /// Returns the site that ran it; empty if it did not run.
+    /// Returns the site that ran the task, or an empty string if the task did not run.
     pub fn site(&self) -> &str {
         &self.ended.site
     }
 
-    /// Returns the worker that ran it; empty if it did not run.
+    /// Returns the worker that ran the task, or an empty string if the task did not run.
     pub fn worker(&self) -> &str {
         &self.ended.worker
     }
@@ -146,12 +146,12 @@ impl FinishedTask {
         Duration::from_micros(self.ended.usage.wall.0)
     }
 
-    /// Returns the processor time of its last attempt.
+    /// Returns the CPU time of the last attempt.
     pub fn cpu_time(&self) -> Duration {
         Duration::from_micros(self.ended.usage.cpu.0)
     }
 
-    /// Returns the greatest resident size of its last attempt.
+    /// Returns the peak resident memory of the last attempt.
     pub fn memory_bytes(&self) -> u64 {
         self.ended.usage.rss_bytes_max
     }

@@ -20,9 +20,9 @@ use muster_frontend::queue::{CallError, LocalWorkers, MasterSettings, QueueHandl
 
 /// A queue of tasks. Each submitted task has exactly one [`Outcome`].
 ///
-/// The queue works on threads of its own, so it needs no particular async runtime, and tasks go on
-/// while your code computes. Clones share one queue. When the last one is dropped, the queue closes
-/// as by [`close`](Self::close), which blocks the thread meanwhile.
+/// The queue runs on its own threads, so it works with any async runtime, and tasks make progress
+/// while your code is busy. Clones share one queue. Dropping the last clone closes the queue like
+/// [`close`](Self::close), and blocks the thread until the queue is closed.
 #[derive(Clone, Debug)]
 pub struct Queue(Arc<SharedQueue>);
 
@@ -41,10 +41,11 @@ struct SharedQueue {
 pub struct Outcomes(Queue);
 
 impl Queue {
-    /// Creates a queue that runs tasks on all cores of this computer. Its tasks end with it.
+    /// Creates a queue that runs tasks on all CPU cores of this computer. Closing the queue kills
+    /// its tasks.
     ///
     /// # Errors
-    /// The program `muster`, which runs the worker, is neither named by `MUSTER_BIN` nor in `PATH`,
+    /// Fails if the `muster` executable is neither named by `MUSTER_BIN` nor in `PATH`,
     /// or does not start.
     pub async fn local() -> Result<Queue, Error> {
         Queue::local_with(LocalOptions::default()).await
@@ -65,7 +66,7 @@ impl Queue {
     /// looked up in the catalog, and then among your masters on this computer.
     ///
     /// # Errors
-    /// The master is not found, or refuses your keys.
+    /// Fails if the master is not found, or rejects your keys.
     pub async fn connect(project: &str) -> Result<Queue, Error> {
         Queue::connect_with(project, ConnectOptions::default()).await
     }
@@ -82,8 +83,8 @@ impl Queue {
     /// If the future is dropped before it is ready, the task may still be submitted.
     ///
     /// # Errors
-    /// An option is invalid, an input cannot be read, or the queue is disconnected. The task then
-    /// has no outcome.
+    /// Fails if an option is invalid, an input cannot be read, or the queue is disconnected.
+    /// The task then has no outcome.
     pub async fn submit(&self, task: Task) -> Result<TaskNumber, Error> {
         if !task.reads_files() {
             return self.submit_blocking(task);
@@ -92,11 +93,12 @@ impl Queue {
         unblock(move || queue.submit_blocking(task)).await?
     }
 
-    /// Waits for the next task to end, and returns its outcome. Its outputs are in place by then.
+    /// Waits for the next task to end, and returns its outcome after downloading its outputs.
     /// Returns `None` if no task is open.
     ///
-    /// If the master is lost, one [`Error::Disconnected`] stands for all open tasks. Dropping the
-    /// future loses no outcome, so it can be used with a timeout or in `select!`.
+    /// If the master is lost, a single [`Error::Disconnected`] is returned for all open tasks. This
+    /// method is cancel-safe, so you can use it with a timeout or in `select!` without losing an
+    /// outcome.
     #[must_use = "the task may have failed"]
     pub async fn wait(&self) -> Option<Outcome> {
         poll_fn(|context| self.poll_outcome(context)).await
@@ -107,10 +109,11 @@ impl Queue {
         Outcomes(self.clone())
     }
 
-    /// Cancels a task. It still has an outcome, which is a success if it has finished before.
+    /// Cancels a task. The queue still returns an outcome, which may be a success if the task had
+    /// already finished.
     ///
     /// # Errors
-    /// The queue is disconnected.
+    /// Fails if the queue is disconnected.
     pub async fn cancel(&self, task: TaskNumber) -> Result<(), Error> {
         let queue = self.clone();
         let request = move |reply| QueueRequest::Cancel(vec![task.0], reply);
@@ -118,16 +121,16 @@ impl Queue {
         Ok(())
     }
 
-    /// Waits until the master has all submitted tasks on its disk.
+    /// Waits until the master has written all submitted tasks to disk.
     ///
     /// # Errors
-    /// The queue is disconnected.
+    /// Fails if the queue is disconnected.
     pub async fn flush(&self) -> Result<(), Error> {
         let queue = self.clone();
         Ok(unblock(move || queue.0.handle.request(QueueRequest::Flush)).await??)
     }
 
-    /// Returns the number of open tasks: those whose outcomes have not been returned.
+    /// Returns the number of open tasks. A task is open until its outcome has been returned.
     pub fn len(&self) -> usize {
         self.lock_open().len()
     }
@@ -137,11 +140,11 @@ impl Queue {
         self.len() == 0
     }
 
-    /// Closes the queue and its clones. A local queue kills its open tasks. At a running master they
-    /// go on, and `muster wait` receives their results.
+    /// Closes the queue and its clones. A local queue kills its open tasks. Tasks submitted to a
+    /// separate master keep running, and you can collect their results with `muster wait`.
     ///
     /// # Errors
-    /// The queue was disconnected, so the master may lack the last tasks.
+    /// Fails if the queue was disconnected. The master may then be missing the last tasks.
     pub async fn close(self) -> Result<(), Error> {
         let close = move || {
             let flushed = self.0.handle.request(QueueRequest::Flush);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use muster_frontend::queue::RemoteMaster;
 
-/// The subdirectory of a user's directory in which queues live. They remove what others have
-/// abandoned there, so it must hold nothing else.
+/// The subdirectory that holds the queues' files. It must contain nothing else, because queues
+/// delete abandoned entries there.
 const SCRATCH_NAME: &str = "muster-queues";
 
 /// The options of [`Queue::local_with`](crate::Queue::local_with).
@@ -19,13 +19,14 @@ pub struct LocalOptions {
 }
 
 impl LocalOptions {
-    /// Sets the cores that tasks share. The default is all that this process may use.
+    /// Sets the number of CPU cores that tasks share. Defaults to all cores available to this
+    /// process.
     pub fn cores(mut self, cores: u32) -> LocalOptions {
         self.cores = Some(cores);
         self
     }
 
-    /// Sets the path of the program `muster`. The default is `MUSTER_BIN`, or else that in `PATH`.
+    /// Sets the path of the `muster` executable. Defaults to `MUSTER_BIN`, then a search of `PATH`.
     pub fn program(mut self, path: impl Into<PathBuf>) -> LocalOptions {
         self.program = Some(path.into());
         self
@@ -45,7 +46,8 @@ impl LocalOptions {
 pub struct ConnectOptions(pub(super) RemoteMaster);
 
 impl ConnectOptions {
-    /// Sets the directory with the keys of the federation. The default is that of the command line.
+    /// Sets the directory of the federation's keys. The default is the same as for the `muster`
+    /// command.
     pub fn keys(mut self, path: impl Into<PathBuf>) -> ConnectOptions {
         self.0.keys = Some(path.into());
         self

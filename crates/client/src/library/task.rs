@@ -19,11 +19,11 @@ use muster_frontend::queue::{
 
 /// A program to run, with its files and options.
 ///
-/// Each option of `muster submit` is a method of the same name. Those that may be repeated there
-/// add a value with each call. An invalid value is reported by `submit`.
+/// Each option of `muster submit` has a method of the same name. For repeatable options, each call
+/// adds a value. Invalid values are reported when you submit the task.
 ///
-/// A task runs in an empty directory, its sandbox. It finds only the files that are declared as
-/// inputs, and only declared outputs come back.
+/// A task runs in its own directory, called the sandbox. The sandbox contains only the declared
+/// inputs, and only the declared outputs are downloaded.
 ///
 /// ```
 /// use std::time::Duration;
@@ -48,16 +48,17 @@ pub struct Task {
     error: Option<String>,
 }
 
-/// The number of a task at the queue to which it was submitted. It means nothing at another queue.
+/// A task's number, valid only in the queue to which the task was submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TaskNumber(pub(super) u64);
 
-/// An amount of memory or disk space: a `u64` of bytes, or a text of the command line such as
-/// `"4G"`. A text without a unit is mebibytes.
+/// An amount of memory or disk space: bytes as a `u64`, or a string in command-line syntax such as
+/// `"4G"`. A string without a unit means mebibytes.
 #[derive(Clone, Debug)]
 pub struct Size(OptionValue);
 
-/// A time: a [`Duration`], or a text of the command line such as `"1h30m"` or `"1:30:00"`.
+/// A length of time: a [`Duration`], or a string in command-line syntax such as `"1h30m"` or
+/// `"1:30:00"`.
 #[derive(Clone, Debug)]
 pub struct Time(OptionValue);
 
@@ -68,18 +69,19 @@ impl Task {
         Task::default().arg(program)
     }
 
-    /// Creates a task that runs a line of `/bin/sh`, or of the program of [`Task::with_shell`].
+    /// Creates a task that runs a command with `/bin/sh`, or with the shell set by
+    /// [`Task::with_shell`].
     pub fn shell(line: impl AsRef<OsStr>) -> Task {
         Task::from_line(encode(line))
     }
 
-    /// Runs the line of [`Task::shell`] in another shell, such as `bash` or `bash -o pipefail`.
-    /// This is the option `--shell`.
+    /// Runs the command of [`Task::shell`] in another shell, such as `bash` or `bash -o pipefail`.
+    /// This corresponds to `--shell`.
     pub fn with_shell(self, program: impl AsRef<OsStr>) -> Task {
         self.with("shell", text(program))
     }
 
-    /// Adds an argument. No shell reads it.
+    /// Adds an argument, which is passed to the program without shell expansion.
     pub fn arg(self, argument: impl AsRef<OsStr>) -> Task {
         self.change(|task| task.add_word(encode(argument)))
     }
@@ -89,14 +91,14 @@ impl Task {
         arguments.into_iter().fold(self, Task::arg)
     }
 
-    /// Returns the command line, for people to read.
+    /// Returns the command line, formatted for display.
     pub fn command_line(&self) -> String {
         let words = || self.body.command.join(" ");
         os_text::display(&self.line.clone().unwrap_or_else(words)).into_owned()
     }
 
-    /// Sets an option by its name, to a text that means what it means on the command line. A switch
-    /// such as `in-place` takes `None`. This suits options that come from a configuration file.
+    /// Sets an option by name, for example from a configuration file. The value has the same syntax
+    /// as on the command line. Pass `None` for a switch such as `in-place`.
     pub fn option(self, name: &str, value: Option<&str>) -> Task {
         let value = value.map_or(OptionValue::Flag(true), text);
         self.with(name, value)
@@ -105,8 +107,9 @@ impl Task {
 
 /// Files.
 impl Task {
-    /// Adds a file or directory, which `submit` reads. A relative path is the same in the sandbox.
-    /// An absolute path, or one with `..`, has its base name there.
+    /// Adds an input file or directory, which is read when you submit the task. A relative path
+    /// stays the same in the sandbox. A path that is absolute or contains `..` is placed under its
+    /// base name.
     pub fn input(self, path: impl AsRef<Path>) -> Task {
         let path = path.as_ref();
         self.change(|task| {
@@ -132,8 +135,8 @@ impl Task {
         self.with("unpack", named(dir.as_ref(), archive.as_ref()))
     }
 
-    /// Runs the program in an environment packed by conda-pack or venv-pack, or in an image of
-    /// Apptainer. Each worker unpacks it once.
+    /// Runs the program in a conda-pack or venv-pack environment, or an Apptainer image. Each
+    /// worker unpacks the environment once.
     pub fn software(self, path: impl AsRef<Path>) -> Task {
         self.with("software", text(path.as_ref()))
     }
@@ -160,7 +163,8 @@ impl Task {
     }
 
     /// Declares a file or directory that the task must write. It is downloaded to the same relative
-    /// path, and replaces a file there. `*`, `?` and `[]` match several, `**` any directories.
+    /// path, overwriting an existing file. `*`, `?` and `[]` are wildcards, and `**` matches any
+    /// directories.
     pub fn output(self, name: impl AsRef<Path>) -> Task {
         self.with("output", text(name.as_ref()))
     }
@@ -194,13 +198,13 @@ impl Task {
         self.with("output_to", text(Path::new(&value)))
     }
 
-    /// Sets the directory below which the relative paths of outputs begin.
+    /// Sets the base directory for relative output paths.
     pub fn output_dir(self, dir: impl AsRef<Path>) -> Task {
         self.with("output_dir", text(dir.as_ref()))
     }
 
-    /// Declares files by which the task continues after an interruption. They are saved when its
-    /// worker leaves, and when the program exits with code 85.
+    /// Declares the files that the task needs to resume after an interruption. They are saved when
+    /// the worker shuts down, and when the program exits with status 85.
     pub fn checkpoint(self, name: impl AsRef<Path>) -> Task {
         self.with("checkpoint", text(name.as_ref()))
     }
@@ -224,33 +228,33 @@ impl Task {
 
 /// Resources and environment.
 impl Task {
-    /// Sets its cores, which may be a fraction. The default is 1.
+    /// Sets the number of CPU cores, which may be a fraction. The default is 1.
     pub fn cores(self, cores: impl Into<f64>) -> Task {
         self.with("cores", number(cores))
     }
 
-    /// Limits its memory.
+    /// Limits the task's memory.
     pub fn memory(self, size: impl Into<Size>) -> Task {
         self.with("memory", size.into().0)
     }
 
-    /// Limits its disk space beyond its inputs.
+    /// Limits the task's disk space, not counting its inputs.
     pub fn disk(self, size: impl Into<Size>) -> Task {
         self.with("disk", size.into().0)
     }
 
-    /// Sets its GPUs. With a fraction such as 0.25 it shares one device with other tasks.
+    /// Sets the number of GPUs. A fraction such as 0.25 shares a GPU with other tasks.
     pub fn gpus(self, gpus: impl Into<f64>) -> Task {
         self.with("gpus", number(gpus))
     }
 
-    /// Occupies an amount of a counted resource of its worker or its project, such as a licence.
-    /// The worker of a local queue takes every task.
+    /// Requests an amount of a worker's or project's counted resource, for example a licence. A
+    /// local queue ignores this requirement.
     pub fn resource(self, name: &str, amount: u32) -> Task {
         self.with("resource", named(name, amount.to_string()))
     }
 
-    /// Chooses its resources by what other tasks of its category have used.
+    /// Chooses the task's resources from the measured usage of other tasks in its category.
     pub fn allocation(mut self, mode: AllocationMode) -> Task {
         self.options.allocation = mode;
         self
@@ -269,64 +273,70 @@ impl Task {
 
 /// Scheduling.
 impl Task {
-    /// Limits its run time. A task that runs longer fails.
+    /// Limits the task's run time. A task that runs longer fails.
     pub fn time_limit(self, time: impl Into<Time>) -> Task {
         self.with("time_limit", time.into().0)
     }
 
-    /// Stops it after this run time, saves its [`checkpoint`](Self::checkpoint) and continues it.
+    /// Stops the task at this interval, saves its [`checkpoint`](Self::checkpoint) and restarts it.
     pub fn checkpoint_every(self, time: impl Into<Time>) -> Task {
         self.with("checkpoint_every", time.into().0)
     }
 
-    /// Sets the time that it has to exit after SIGTERM. The default is 10 seconds.
+    /// Sets how long the task may take to exit after SIGTERM. The default is 10 seconds.
     pub fn grace(self, time: impl Into<Time>) -> Task {
         self.with("grace", time.into().0)
     }
 
-    /// Limits how many tasks run at once, among those of the queue with the same category and
-    /// options. Their arguments and files may differ. 0 is the number of this computer's cores.
+    /// Limits how many tasks run at once. The limit applies to the queue's tasks that have the same
+    /// category and options, even if their arguments and files differ. 0 means the number of CPU
+    /// cores of this computer.
     pub fn jobs(self, count: u32) -> Task {
         self.with("jobs", number(count))
     }
 
-    /// Sets the least time between the starts of two tasks, counted as for [`jobs`](Self::jobs).
+    /// Sets the minimum time between task starts. It applies to the same tasks as
+    /// [`jobs`](Self::jobs).
     pub fn delay(self, time: impl Into<Time>) -> Task {
         self.with("delay", time.into().0)
     }
 
-    /// Requires a worker with this feature. The worker of a local queue takes every task.
+    /// Requires a worker with this feature. A local queue ignores this requirement.
     pub fn feature(self, name: &str) -> Task {
         self.with("feature", text(name))
     }
 
-    /// Keeps its sandbox for this time if it fails, for `muster shell`.
+    /// Keeps the sandbox for this long if the task fails, so that you can inspect it with
+    /// `muster shell`.
     pub fn keep_failed(self, time: impl Into<Time>) -> Task {
         self.with("keep_failed", time.into().0)
     }
 
-    /// Sets its priority. Greater numbers run first.
+    /// Sets the task's priority. Higher numbers run first.
     pub fn priority(self, priority: i32) -> Task {
         self.with("priority", number(priority))
     }
 
-    /// Sets how often it runs again after a failure. Attempts lost with a worker do not count.
+    /// Sets how many times a failed task is retried. Losing a worker does not use up a retry.
     pub fn retries(self, count: u16) -> Task {
         self.with("retries", number(count))
     }
 
-    /// Sets its category, whose tasks share run time statistics. The default is the program's name.
+    /// Sets the task's category. Tasks in the same category share run time statistics. The default
+    /// is the program's name.
     pub fn category(self, name: &str) -> Task {
         self.with("category", text(name))
     }
 
-    /// Names the work, so that a program that is started again does not repeat it.
+    /// Gives the task a unique key, so that a restarted application does not repeat the work.
     ///
-    /// If the master has your task of the same key and category, this task continues that one and
-    /// gets its outcome. It replaces that one instead if that has failed, if its command or the
-    /// contents of its inputs differ, if a predecessor runs again, or if it is open with other options.
-    /// A key holds until you have taken its outcome, or that of a successor, and closed or dropped
-    /// the queue without a panic.
+    /// If the master already has a task of yours with the same key and category, you get that
+    /// task's outcome. The earlier task is replaced instead if it failed, if its command or input
+    /// contents differ, if a predecessor runs again, or if it is still open and has different
+    /// options.
+    ///
+    /// The key stays valid until you have received the outcome of the task or of a successor, and
+    /// have closed or dropped the queue without a panic.
     pub fn key(self, key: &str) -> Task {
         self.with("key", text(key))
     }
@@ -337,14 +347,14 @@ impl Task {
         self.with("fast_abort", number(multiple))
     }
 
-    /// Starts a second attempt on another worker when the first runs longer than this multiple of
-    /// its category's mean. The first result counts.
+    /// Starts a second attempt on another worker when the first attempt exceeds this multiple of
+    /// the category's mean run time. The first result is accepted.
     pub fn speculate(self, multiple: f64) -> Task {
         self.with("speculate", number(multiple))
     }
 
-    /// Says that the task changes something other than its outputs. It starts only when the master has
-    /// recorded its predecessors, and so do its successors.
+    /// Declares that the task changes something besides its outputs. The task and its successors
+    /// then start only after the master has recorded their predecessors' outcomes.
     pub fn side_effects(self) -> Task {
         self.with("side_effects", OptionValue::Flag(true))
     }
@@ -366,24 +376,24 @@ impl Task {
     }
 }
 
-/// Dependencies. If one cannot be met any more, the task fails without running.
+/// Dependencies. If a dependency can no longer be met, the task fails without running.
 impl Task {
-    /// Runs it after another task has succeeded.
+    /// Runs this task after another task has succeeded.
     pub fn after(self, task: TaskNumber) -> Task {
         self.option("after", Some(&task.to_string()))
     }
 
-    /// Runs it after another task has ended in any way.
+    /// Runs this task after another task has ended, whatever its outcome.
     pub fn after_end(self, task: TaskNumber) -> Task {
         self.option("after_end", Some(&task.to_string()))
     }
 
-    /// Runs it after another task has failed.
+    /// Runs this task after another task has failed.
     pub fn after_failure(self, task: TaskNumber) -> Task {
         self.option("after_failure", Some(&task.to_string()))
     }
 
-    /// Runs it after another task has succeeded, with that task's output `name` as an input.
+    /// Runs this task after another task has succeeded, with that task's output `name` as an input.
     ///
     /// The output may be a directory, or one of many files. After `wait` has returned the other
     /// task, the master has its outputs for a limited time.
@@ -406,7 +416,7 @@ impl Task {
     }
 }
 
-/// The calls below the builder, which the C library uses too. Texts are as [`os_text`] says.
+/// Low-level methods shared with the C library. Strings are encoded as described in [`os_text`].
 #[doc(hidden)]
 impl Task {
     pub fn from_line(line: String) -> Task {

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 /// Runs a blocking call on a thread of its own. The call goes on if the future is dropped.
 ///
 /// # Errors
-/// The thread cannot be created.
+/// Fails if the thread cannot be created.
 pub async fn unblock<T: Send + 'static>(
     call: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {

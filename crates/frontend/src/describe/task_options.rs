@@ -26,7 +26,8 @@ pub(crate) use destinations::parse_destinations;
 pub use destinations::split_output_to;
 pub use environment::{PassedVariables, select_variables};
 
-/// The options of tasks, named as those of `muster submit`. Texts are as [`os_text`] says.
+/// The options of tasks, named as in `muster submit`. Strings are encoded as described in
+/// [`os_text`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskOptions {
     /// Input files and directories, as `PATH[=NAME]`.
@@ -146,9 +147,9 @@ pub enum InvalidOption {
 /// The owner of the workers that run the tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskHosts {
-    /// Those of this command, which have its environment.
+    /// Workers started by this command, which inherit its environment.
     Own,
-    /// Those of a running federation.
+    /// Workers of a running federation.
     Others,
 }
 
@@ -203,7 +204,7 @@ impl TaskOptions {
     /// Refuses options that exclude each other.
     ///
     /// # Errors
-    /// Names the first such pair.
+    /// Fails with the first pair of conflicting options.
     pub fn check(&self) -> Result<(), InvalidOption> {
         for ((first, has_first), (second, has_second)) in CONFLICTS {
             if has_first(self) && has_second(self) {
@@ -273,7 +274,7 @@ impl TaskOptions {
         count > 0 || self.software.is_some()
     }
 
-    /// Returns the outputs of all options that declare some.
+    /// Returns the outputs declared by all options.
     pub fn outputs(&self) -> impl Iterator<Item = DeclaredOutput<'_>> {
         use OutputLocation::{Master, Site};
         use ReturnWhen::{Always, Checkpoint, Failure, Success};
@@ -337,7 +338,7 @@ impl TaskOptions {
     }
 }
 
-/// Lets an absolute pattern below the current directory begin there, as the paths of inputs do.
+/// Makes an absolute pattern inside the current directory relative, to match input paths.
 fn relative_pattern(pattern: &str) -> String {
     let here = crate::records::run_record::text_of(std::env::current_dir().unwrap_or_default());
     pattern

@@ -1,7 +1,8 @@
 //! The directory through which `muster run --all-nodes` directs its workers.
 //!
-//! `pbsdsh` passes on no environment, and no launcher ends its processes gently. So the command writes
-//! what a node needs to a private directory that all nodes see, and `muster __node-worker` reads it.
+//! `pbsdsh` does not pass on the environment, and no launcher stops its processes gracefully. The
+//! command therefore writes its instructions to a private directory shared by all nodes, where
+//! `muster __node-worker` reads them.
 
 use std::env;
 use std::ffi::OsString;

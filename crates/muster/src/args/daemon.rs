@@ -1,4 +1,4 @@
-//! Options of the standing processes: master, foreman, worker and catalog replica.
+//! Options shared by the daemons: master, foreman, worker and catalog replica.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

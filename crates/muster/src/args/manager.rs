@@ -1,4 +1,4 @@
-//! Options of commands to which workers connect, as the programs of Work Queue have them.
+//! Work Queue-compatible options for commands that accept connections from workers.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Which daemons this account may run, by the roles with which it has joined.
+//! Determines which daemons this account's roles allow it to run.
 
 use muster_frontend::connect::joined;
 use muster_frontend::records::dirs;

@@ -1,7 +1,7 @@
 //! Finds the batch system of this host.
 //!
-//! Commands alone prove little: Slurm brings a `qsub`, PBS and Grid Engine share its name, and a
-//! workstation may have the commands without a cluster. So each is asked for its list of jobs.
+//! Detection asks each system to list its jobs, because finding a command is not enough: Slurm, PBS
+//! and Grid Engine all ship a `qsub`, and a workstation may have the commands without a cluster.
 
 use std::collections::BTreeMap;
 use std::env;

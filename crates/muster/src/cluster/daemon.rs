@@ -1,4 +1,4 @@
-//! A master, foreman or replica as a service that runs this program with the wanted arguments.
+//! Installs a master, foreman or replica as a service with the requested arguments.
 
 use std::path::PathBuf;
 use std::{fmt, fs};

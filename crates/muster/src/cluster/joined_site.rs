@@ -1,5 +1,5 @@
-//! The options of a site without a master. `site add` and `up` keep those that they are not given,
-//! also after `down` has removed the site's foreman and pool.
+//! Saved options of a site that has no master. `site add` and `up` reuse the saved value of any
+//! omitted option, even after `down` has removed the site's foreman and pool.
 
 use clap::ValueEnum as _;
 use muster_proto::diagnostic::CommandError;

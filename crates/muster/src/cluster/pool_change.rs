@@ -1,4 +1,4 @@
-//! Brings the pool of `muster up` to the options of the latest command.
+//! Updates the pool of `muster up` to match the latest command's options.
 
 use std::thread;
 

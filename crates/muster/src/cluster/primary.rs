@@ -1,4 +1,4 @@
-//! Questions and orders to the primary master of a project, wherever it runs.
+//! Sends requests to a project's primary master, wherever it runs.
 
 use std::net::SocketAddr;
 use std::time::Duration;

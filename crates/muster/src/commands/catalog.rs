@@ -1,6 +1,7 @@
 //! `muster catalog`: runs, uses and administers the catalog.
 //!
-//! Exit codes follow those of key-value stores: 0 done, 1 not done, 3 unknown whether it was done.
+//! Exit statuses follow the convention of key-value stores: 0 if the operation was applied, 1 if it
+//! was not, and 3 if that is unknown.
 
 use clap::Subcommand;
 use muster_proto::diagnostic::{CommandError, ExitCode};

@@ -1,4 +1,4 @@
-//! `muster completions` and `muster man`: what shells and `man` read about the command line.
+//! `muster completions` and `muster man`: generate shell completions and manual pages.
 
 mod markdown;
 

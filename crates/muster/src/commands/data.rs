@@ -1,4 +1,4 @@
-//! `muster data`: brings files to sites before tasks need them.
+//! `muster data`: transfers files to sites before tasks need them.
 
 use clap::{Args, Subcommand};
 use muster_proto::diagnostic::{CommandError, ExitCode};

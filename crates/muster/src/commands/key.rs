@@ -1,4 +1,4 @@
-//! `muster key`: invites hosts and people, lists them, and shuts them out.
+//! `muster key`: invites, lists and revokes hosts and people.
 
 mod backup;
 mod list;

@@ -1,4 +1,4 @@
-//! `muster links`: makes links to this program under the names of other programs.
+//! `muster links`: creates symbolic links to `muster` under the names of other tools.
 
 use std::env;
 use std::fs;

@@ -1,6 +1,7 @@
-//! `muster pool`: workers that come and go by themselves in the jobs of a batch system.
+//! `muster pool`: manages pools, which start and stop workers on demand.
 //!
-//! These commands change and show the directories of pools below the state directory of a foreman, which keeps them.
+//! These commands read and edit the pool directories in a foreman's state directory. The foreman
+//! runs the pools.
 
 mod add;
 mod ec2;

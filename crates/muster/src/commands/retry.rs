@@ -1,8 +1,8 @@
-//! `muster retry`: runs tasks again, under new numbers. Each task keeps its one outcome.
+//! `muster retry`: resubmits tasks under new numbers, so the original tasks keep their outcomes.
 //!
-//! The master repeats a failed task as it has recorded it. On the host that submitted the task, its
-//! files are read again first, so that a corrected script counts. A task that the master has not
-//! kept is submitted again from here, as the row of its submit that it was.
+//! The master repeats a failed task from its recorded description. On the host that submitted the
+//! task, the input files are read again first, so that corrections take effect. If the master no
+//! longer has the task, this host rebuilds it from its row in the original submission.
 
 mod predecessors;
 mod read_again;

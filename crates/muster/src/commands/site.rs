@@ -1,4 +1,4 @@
-//! `muster site`: what whoever runs a cluster decides at its foreman, without master or catalog.
+//! `muster site`: lets a cluster's operator control its foreman, without a master or catalog.
 
 mod add;
 mod forget;

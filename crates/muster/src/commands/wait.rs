@@ -1,4 +1,4 @@
-//! `muster wait`: waits for the outcomes of tasks and brings their outputs back.
+//! `muster wait`: waits for tasks and downloads their outputs.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `muster web`: pages about a running project, for a browser, and its metrics.
+//! `muster web`: serves a running project's web dashboard and metrics.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;

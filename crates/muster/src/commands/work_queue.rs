@@ -1,7 +1,7 @@
-//! The commands of Work Queue, for launchers that call them by name: `work_queue_worker`, `work_queue_status` and
-//! `work_queue_factory`. They take the options of that system and start or ask what is here.
+//! Replacements for `work_queue_worker`, `work_queue_status` and `work_queue_factory`, for existing
+//! launch scripts. They accept Work Queue's options, and start or query Muster processes.
 //!
-//! Each is also what this program does if it is started under that name.
+//! `muster` also acts as one of these commands when it is invoked under that command's name.
 
 mod factory;
 mod factory_file;

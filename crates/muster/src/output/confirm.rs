@@ -1,4 +1,4 @@
-//! Asks the user before an action that concerns others.
+//! Asks for confirmation before an action that affects other people.
 
 use std::io::{self, IsTerminal as _};
 

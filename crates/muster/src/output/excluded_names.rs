@@ -1,4 +1,4 @@
-//! Warns of names in `--exclude` that exclude nothing, as a typing error would.
+//! Warns about `--exclude` names that match nothing, because they may be typos.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Finds out from what a failed task has written that its worker lacks something that it needs.
+//! Detects missing dependencies on a worker from a failed task's output.
 
 /// Something that a task did not find.
 #[derive(Clone, Debug, PartialEq, Eq)]

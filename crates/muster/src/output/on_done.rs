@@ -1,4 +1,4 @@
-//! Runs what a user wants to happen when tasks have ended.
+//! Runs the user's `--on-done` command.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! The line of JSON for a task that has ended, of `muster run` and `muster wait`.
+//! Formats a finished task as a line of JSON, for `muster run` and `muster wait`.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Tells the user which results are not where they were expected, and what was not brought back.
+//! Reports outputs that were saved under an unexpected path or were not downloaded.
 
 use std::fmt::Write as _;
 use std::mem::discriminant;

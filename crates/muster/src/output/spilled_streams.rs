@@ -1,5 +1,5 @@
-//! Keeps the streams that `--keep-order` cannot print yet on disk. Any number of tasks may end
-//! while an earlier one runs.
+//! Buffers output on disk until `--keep-order` can print it, because any number of tasks may end
+//! while an earlier task is still running.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,5 +1,5 @@
-//! Finds out how tasks have ended whose results a wait does not get: those of other people, and
-//! those that were delivered before.
+//! Looks up the outcomes of tasks whose results this wait does not receive, because they belong to
+//! other people or were already delivered.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Finds the tasks that a wait answers for, and those whose results it takes.
+//! Selects the tasks that determine a wait's exit status, and the tasks whose results it downloads.
 
 use std::collections::BTreeMap;
 

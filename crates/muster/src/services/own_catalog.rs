@@ -1,5 +1,5 @@
-//! The catalog that an account founds as a service. Its commands and daemons use it without
-//! `MUSTER_CATALOG`.
+//! Tracks the catalog that an account created as a service, so that the account's commands and
+//! daemons find it without `MUSTER_CATALOG`.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The rules of a Makeflow as the list of tasks of a scenario.
+//! Converts Makeflow rules to a scenario's task list.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The processor time and memory that the processes of a federation take.
+//! Measures the CPU time and memory of a federation's processes.
 
 use std::collections::BTreeMap;
 use std::fs;

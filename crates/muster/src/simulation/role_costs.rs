@@ -1,4 +1,4 @@
-//! Measures the processor time of each role by connection, task, file and byte.
+//! Measures each role's CPU time per connection, task, file and byte.
 //!
 //! Each phase does one kind of work. What idle connections cost meanwhile is subtracted.
 

@@ -14,7 +14,7 @@ Value = TypeVar("Value")
 
 
 class WorkerCrashed(BrokenProcessPool):
-    """The process that ran a function ended before it returned, or the call was lost."""
+    """The process running a function exited before the function returned, or the call was lost."""
 
     def _again(self) -> WorkerCrashed:
         """Returns the same error for another call: each raise would add its traceback to a shared one."""
@@ -24,11 +24,11 @@ class WorkerCrashed(BrokenProcessPool):
 
 
 class WrongPython(concurrent.futures.BrokenExecutor):
-    """All workers have another version of Python, which cannot be relied on to run what this one has pickled."""
+    """No worker has this version of Python, so pickled functions cannot be run reliably."""
 
 
 class RemoteError(Exception):
-    """The traceback of an exception, as it was at the worker: the ``__cause__`` of the exception that is raised here."""
+    """The traceback from the worker, attached as ``__cause__`` to the exception raised locally."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -52,7 +52,9 @@ class Backend(Protocol):
 
 
 class Future(concurrent.futures.Future[Value]):
-    """A call that was submitted to an :class:`Executor`: a future of ``concurrent.futures`` that can also be killed."""
+    """A call submitted to an :class:`Executor`: a ``concurrent.futures`` future that can also be
+    killed.
+    """
 
     def __init__(self, backend: Backend) -> None:
         super().__init__()
@@ -61,7 +63,7 @@ class Future(concurrent.futures.Future[Value]):
         self._is_killed = False
 
     def kill(self) -> bool:
-        """Ends the call even while it runs; returns whether it had not ended. Its result is then that it was cancelled."""
+        """Cancels the call even if it is running. Returns ``False`` if it had already ended."""
         if self.cancelled() or self.cancel():
             return True
         if self.done() or not self._backend.kill(self._call):
@@ -70,11 +72,11 @@ class Future(concurrent.futures.Future[Value]):
         return True
 
     def running(self) -> bool:
-        """Whether the call runs now."""
+        """Whether the call is currently running."""
         return super().running() or not self.done() and self._backend.is_running(self._call)
 
     def cancel(self) -> bool:
-        """Cancels the call if it does not run yet; returns whether it is cancelled."""
+        """Cancels the call unless it has started. Returns whether the call is cancelled."""
         if self.cancelled():
             return True
         if self.done() or self.running() or not self._cancel_alone():
@@ -91,7 +93,7 @@ class Future(concurrent.futures.Future[Value]):
         return self._is_killed or super().cancelled()
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        """The exception that the call has raised, if it has.
+        """Returns the exception that the call raised, or ``None``.
 
         :raises CancelledError: if it was cancelled or killed.
         """

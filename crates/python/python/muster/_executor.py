@@ -35,44 +35,56 @@ _executors: weakref.WeakKeyDictionary[Executor, None] = weakref.WeakKeyDictionar
 
 
 class Executor(concurrent.futures.Executor):
-    """Runs Python functions at workers: a drop-in for ``concurrent.futures.ProcessPoolExecutor``.
+    """Runs Python functions on workers, as a drop-in replacement for
+    ``concurrent.futures.ProcessPoolExecutor``.
 
     >>> with muster.Executor() as executor:
     ...     squares = list(executor.map(square, range(1000)))
 
-    Without a queue, calls run on this host, in processes that are forks of this one: a function sees the files, the
-    environment and the modules of the program as they are at the time of the call. With a queue they run at its workers,
-    which get the program's own modules.
-    ``docs/python/executor.md`` says what a function sees there, and lists the differences to ``ProcessPoolExecutor``.
+    Without a queue, calls run on this host in forks of the current process. A function sees your
+    script's files, environment and modules as they are at the time of the call. With a queue, calls
+    run on the queue's workers, and your script's own modules are uploaded.
+    ``docs/python/executor.md`` describes what a function sees on a worker, and lists the
+    differences from ``ProcessPoolExecutor``.
 
-    Exceptions come back as themselves, with the remote traceback as their cause. A process that
-    dies fails its call alone. A call that was lost with its worker is made again elsewhere: a function may run more than
-    once, its result comes once.
+    Exceptions are re-raised with their original type, with the remote traceback as their cause. If
+    a process dies, only its own call fails. If a worker is lost, its calls are retried elsewhere,
+    so a function may run more than once, but you get exactly one result.
 
-    What can be pickled by ``ProcessPoolExecutor`` can be here, and lambdas, closures and functions that are defined later.
+    You can submit anything that ``ProcessPoolExecutor`` can pickle, as well as lambdas, closures
+    and functions defined after the executor was created.
 
     With ``asyncio`` use ``loop.run_in_executor(executor, function, ...)`` or ``asyncio.wrap_future``.
 
-    :param queue: Where the calls run: a :class:`muster.Queue`, which may be used for other things as well, or the number of
-        processes on this host.
-    :param max_workers: Calls that run side by side; by default one for each core, and at a queue as many as fit.
-    :param mp_context: How processes on this host are started, if not as forks: of ``multiprocessing.get_context``.
+    :param queue: A :class:`muster.Queue` to run the calls on, or the number of processes to start
+        on this host. The queue may also run other tasks.
+    :param max_workers: Maximum number of calls running at once. Defaults to one per CPU core, or
+        with a queue to as many as fit.
+    :param mp_context: A context from ``multiprocessing.get_context``, to start local processes by a
+        method other than fork.
     :param initializer: Called with ``initargs`` by each process before its first call.
-    :param max_tasks_per_child: Calls after which a process is replaced.
-    :param workers: ``max_workers``, by its former name.
-    :param python: The interpreter at the workers, with what the functions import. By default this one at workers that see it,
-        else ``python3``. Calls go only to workers where it has the same version as this one.
-    :param cores: What a call occupies, like ``memory``, ``disk`` and ``gpus``; see :class:`muster.Task`. On this host such
-        calls run in a federation, which keeps to it.
-    :param env: Variables of the processes' environment. Calls of executors never share a process.
-    :param retries: How often a call whose process ended is made again; losing a worker is never charged.
-    :param time_limit: Seconds, or a text such as ``"5 min"``, after which a call is ended as failed.
-    :param software: The environment of the workers' Python, packed by conda-pack or venv-pack, or an image of Apptainer; see
-        :class:`muster.Task`.
-    :param in_place: At a queue, run calls in the current directory and with the variables of this process, as calls on this host do.
-        Only workers that see the directory get them. By default a call at a queue runs in an empty directory, and its files are discarded.
-    :param feature: As for :class:`muster.Task`, like ``resource``, ``allocation``, ``delay``, ``fast_abort``, ``speculate``, ``algorithm``,
-        ``prefer``, ``exclude`` and ``env_all``. On this host such calls run in a federation. ``max_workers`` takes the place of ``jobs``.
+    :param max_tasks_per_child: Number of calls after which a process is replaced.
+    :param workers: The former name of ``max_workers``.
+    :param python: The interpreter to use on the workers. It must have the packages that the
+        functions import. Defaults to the current interpreter on workers that can access it,
+        otherwise ``python3``. Calls run only on workers where its version matches yours.
+    :param cores: CPU cores per call. For this option, ``memory``, ``disk`` and ``gpus``, see
+        :class:`muster.Task`. Without a queue, these options start a local federation that enforces
+        them.
+    :param env: Environment variables for the processes. Executors never share a process.
+    :param retries: Number of times to retry a call whose process died. Losing a worker does not use
+        up a retry.
+    :param time_limit: Fail a call that runs longer than this, given in seconds or as a string such
+        as ``"5 min"``.
+    :param software: The workers' Python environment: a conda-pack or venv-pack archive, or an
+        Apptainer image. See :class:`muster.Task`.
+    :param in_place: With a queue, run calls in the current directory and with your environment
+        variables, like local calls. Only workers that can access the directory run the calls. By
+        default, a call on a queue runs in an empty directory, and its files are discarded.
+    :param feature: See :class:`muster.Task`, which also describes ``resource``, ``allocation``,
+        ``delay``, ``fast_abort``, ``speculate``, ``algorithm``, ``prefer``, ``exclude`` and
+        ``env_all``. Without a queue, these options start a local federation. Use ``max_workers``
+        instead of ``jobs``.
     """
 
     def __init__(
@@ -171,11 +183,11 @@ class Executor(concurrent.futures.Executor):
     # -- what executors have
 
     def submit(self, fn: Callable[..., Value], /, *args: Any, **kwargs: Any) -> Future[Value]:
-        """Calls ``fn(*args, **kwargs)`` at a worker.
+        """Schedules ``fn(*args, **kwargs)`` on a worker and returns its future.
 
-        What cannot be pickled is an error of the future.
+        Pickling errors are reported through the future.
 
-        :raises TypeError: if it is not callable.
+        :raises TypeError: if ``fn`` is not callable.
         :raises RuntimeError: after :meth:`shutdown`.
         """
         return self._submit(fn, args, kwargs, False)
@@ -206,13 +218,15 @@ class Executor(concurrent.futures.Executor):
         return future
 
     def put(self, value: Any) -> Handle:
-        """Stores an object that many calls take, and returns its handle. A call that is given the handle gets the object.
+        """Stores an object for use by many calls, and returns a handle. When you pass the handle as
+        an argument, the function receives the object.
 
         >>> table = executor.put(numpy.load("table.npy"))
         >>> futures = [executor.submit(search, table, key) for key in keys]
 
-        The object is stored as it is now. It crosses to each site once and is loaded once in each process, so calls must not
-        change it. Its arrays are read-only maps of the stored copy. A handle may be anywhere in the arguments.
+        Muster stores a snapshot of the object. The snapshot is transferred once per site and loaded
+        once per process, so calls must not modify it. Its arrays are read-only memory maps of the
+        stored copy. A handle may be nested anywhere in the arguments.
 
         :raises TypeError: if the object cannot be pickled.
         :raises RuntimeError: after :meth:`shutdown`.
@@ -229,14 +243,16 @@ class Executor(concurrent.futures.Executor):
         inputs: Inputs | None = None,
         outputs: Outputs | None = None,
     ) -> Executor:
-        """The same executor for calls that have files of their own, wherever they run.
+        """Returns a view of this executor for calls that have input and output files.
 
-        Each runs in an empty directory with ``input``, and leaves ``output`` there, which is brought here.
+        Each call runs in a new directory that contains ``input``. Afterwards, ``output`` is
+        downloaded from that directory. This also applies to calls on this host.
 
         >>> executor.with_files(input=["common.prm"], output=["result.csv"]).submit(simulate, 3)
 
-        :param input: As for :class:`muster.Task`, like ``output`` and their other names, ``inputs`` and ``outputs``.
-        :param env: Variables of the environment, for these calls alone.
+        :param input: See :class:`muster.Task`, which also describes ``output`` and the aliases
+            ``inputs`` and ``outputs``.
+        :param env: Environment variables for these calls only.
         """
         same = Executor.__new__(Executor)
         same.__dict__.update(self.__dict__)
@@ -256,10 +272,12 @@ class Executor(concurrent.futures.Executor):
         chunksize: int = 1,
         buffersize: int | None = None,
     ) -> Iterator[Value]:
-        """As the built-in ``map``, at the workers; ``chunksize`` items go together in a call.
+        """Like the built-in ``map``, but runs on workers, with ``chunksize`` items per call.
 
-        :param buffersize: Calls that are submitted before their values are asked for; by default all.
-        :raises TimeoutError: by the iterator, if a value is not there ``timeout`` seconds after the call of this.
+        :param buffersize: Maximum number of calls submitted ahead of the results that you have
+            read. By default, all calls are submitted at once.
+        :raises TimeoutError: from the iterator, if a result is not available ``timeout`` seconds
+        after ``map`` was called.
         """
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
@@ -305,9 +323,9 @@ class Executor(concurrent.futures.Executor):
         return values()
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls; waits for those that there are, unless told not to.
+        """Stops accepting calls, and waits for pending calls unless ``wait`` is false.
 
-        :param cancel_futures: Cancels calls that do not run yet.
+        :param cancel_futures: Cancel the calls that have not started.
         """
         self._calls.is_closing = True
         self._end.detach()
@@ -316,7 +334,7 @@ class Executor(concurrent.futures.Executor):
         self._calls.close(wait)
 
     def kill_workers(self) -> None:
-        """Ends at once: calls that run are killed, others cancelled."""
+        """Shuts down immediately, killing running calls and cancelling waiting calls."""
         self._calls.is_closing = True
         self._end.detach()
         self._calls.cancel_waiting()

@@ -11,10 +11,11 @@ from ._queue import Queue, _name, start_master
 
 
 class Federation(Queue):
-    """A queue with foremen and workers of its own, on this host: made by :meth:`Federation.local`.
+    """A queue with its own foremen and workers on this host. Create it with
+    :meth:`Federation.local`.
 
-    Its foremen and workers are child processes. They end with the queue, and with this process, however that ends; one
-    that dies is started again.
+    The foremen and workers are child processes, and are restarted if they die. They stop when the
+    queue is closed or this process exits, even if this process is killed.
     """
 
     def __init__(self) -> None:
@@ -30,13 +31,15 @@ class Federation(Queue):
         memory: Size | None = None,
         project: str | None = None,
     ) -> Federation:
-        """Starts a master in this process, and foremen and workers beside it.
+        """Starts a master in this process, and foremen and workers as child processes.
 
-        :param sites: Foremen, each with a site of its own; with 0 the workers are under the master.
-        :param workers: Workers in all; by default one for each core, and at least one for each site.
-        :param cores: Cores of each worker; by default the host's, shared out.
-        :param memory: Memory of each worker; by default all there is.
-        :param project: As for :class:`Queue`: a name under which the queue is taken up again.
+        :param sites: Number of sites, each with one foreman. With 0, the workers connect directly
+            to the master.
+        :param workers: Total number of workers. Defaults to one per CPU core, and at least one per
+            site.
+        :param cores: CPU cores per worker. By default, the workers divide the host's cores.
+        :param memory: Memory per worker. Defaults to all available memory.
+        :param project: A name under which you can reopen the queue; see :class:`Queue`.
         """
         host = os.cpu_count() or 1
         sites = _amounts.whole(sites, "sites", 0, 1000)

@@ -43,26 +43,34 @@ _notices: set[str] = set()
 
 
 class Ensemble:
-    """The tasks of one ``map``: iterate over it for results as they come, or take :meth:`results` in order.
+    """The tasks of one ``map`` call. Iterate over the ensemble to get results as tasks end, or call
+    :meth:`results` to get them in task order.
 
     >>> with muster.Federation.local() as federation:
     ...     for result in federation.map("sha256sum {file} > sum", file=glob("*.dat"), output="sum"):
     ...         print(result.tag["file"], result.outputs["sum"])
 
-    :param queue: Where the tasks run.
-    :param command: A text for the shell or a list of words. In both, ``{name}`` stands for the value of a parameter,
-        ``{name.}`` for it without its extension, ``{name/}`` for its base name, ``{name//}`` for its directory,
-        ``{name/.}`` for its base name without extension, ``{}`` for all values and ``{#}`` for the number of the task, from
-        1 on: the placeholders of the command line. ``{name:.2f}`` formats a value as :func:`format` does. Other braces stay as they
-        are. In a text, each value stays one word. Files that the command names go along, as with ``muster run``.
-    :param fields: Parameters, each a list of values or a single one, and the fields of :class:`muster.Task`, in which
-        texts may hold placeholders as well. There is a
-        task for each combination of values, also of parameters that the command does not name, such as ``run=[1, 2, 3]``; with ``link=True`` for the first values of all, the second ones and so on.
-        ``cases`` is a list of mappings (or a data frame) to be used instead. A value that is the path of a file goes
-        along as an input. Outputs go below ``output_dir``: by default where their names say if they hold a
-        placeholder or are ``"."``. Otherwise each call has its own directory in ``muster-results``, to which its results point, and
-        ``muster-run/{#}`` has hard links to the newest files. With ``after_each``, each task waits for the task with the same place in
-        another ensemble or list.
+    :param queue: The queue that runs the tasks.
+    :param command: A shell command or a list of arguments, with the same placeholders as on the
+        command line. ``{name}`` is the value of a parameter, ``{name.}`` the value without its
+        extension, ``{name/}`` its base name, ``{name//}`` its directory, and ``{name/.}`` its base
+        name without the extension. ``{}`` is all values, and ``{#}`` is the task number, starting
+        at 1. ``{name:.2f}`` formats a value like :func:`format`. Other braces are left unchanged.
+        In a shell command, values are quoted for you. Files named in the command are uploaded
+        automatically, as with ``muster run``.
+    :param fields: Parameters, each a list or a single value, and options of :class:`muster.Task`,
+        whose strings may also contain placeholders.
+
+    Muster creates one task per combination of values. This includes parameters that the command
+    does not use, for example ``run=[1, 2, 3]``. With ``link=True``, the values are paired as by
+    ``zip`` instead. You can also pass ``cases``, a list of mappings or a data frame with one row
+    per task. If a value is the path of a file, the file is uploaded. With ``after_each``, each task
+    waits for the task at the same position in another ensemble or list.
+
+    Outputs are downloaded to ``output_dir``. Without that option, outputs that contain a
+    placeholder or are ``"."`` are downloaded under their own names. Otherwise, each ``map`` call
+    gets its own directory in ``muster-results``, which its results point to, and ``muster-run/{#}``
+    holds hard links to the newest files.
 
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``output_to``, ``allocation``, ``jobs``, ``delay``, ``feature``,
@@ -71,7 +79,8 @@ class Ensemble:
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
 
-    When the results are taken, warnings name files that tasks have lacked, and files that they wrote and no output names.
+    When you collect the results, Muster warns about files that tasks could not find, and about
+    files that tasks wrote but you did not declare as outputs.
     """
 
     def __init__(self, queue: Queue, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
@@ -128,13 +137,13 @@ class Ensemble:
         self._warn_of_results()
 
     def progress(self, label: str = "tasks") -> Iterator[Result]:
-        """Iterates as usual, and shows in the terminal or notebook how far it is."""
+        """Iterates over the results while showing progress in the terminal or notebook."""
         return track(iter(self), len(self.tasks), label)
 
     def results(self, timeout: float | None = None) -> list[Result]:
-        """All results, in the order of the tasks.
+        """Waits for all results, and returns them in task order.
 
-        :raises TimeoutError: if some are missing after ``timeout`` seconds.
+        :raises TimeoutError: if results are still missing after ``timeout`` seconds.
         """
         by_number = {result.id: result for result in self._queue.as_completed(self.tasks, timeout)}
         self._warn_of_results()
@@ -147,18 +156,18 @@ class Ensemble:
         return [_known(task) for task in self.tasks]
 
     def check(self) -> list[Result]:
-        """All results, in the order of the tasks.
+        """Waits for all results, and returns them in task order.
 
-        :raises TaskFailed: for the first task that did not do what it should.
+        :raises TaskFailed: for the first task that failed.
         """
         return [result.check() for result in self.results()]
 
     def cancel(self) -> int:
-        """Cancels those that have not ended; returns how many."""
+        """Cancels the unfinished tasks, and returns how many there were."""
         return self._queue.cancel(*self.tasks)
 
     def to_pandas(self) -> Any:
-        """All results as a data frame, a row for each task, with a column for each parameter."""
+        """Returns a data frame with one row per task, including a column per parameter."""
         return to_pandas(self.results())
 
     def _warn_of_results(self) -> None:
@@ -193,11 +202,13 @@ class Ensemble:
 def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = None, **fields: Any) -> list[Result]:
     """Runs ``command`` for every value of its parameters and returns the results in order.
 
-    The tasks run on a federation of their own on this host. With ``on="lab"`` or ``project="lab"`` they run at the master of that
-    project instead, unless the command has a placeholder of that name. A terminal or notebook shows the progress.
+    By default, the tasks run in a temporary federation on this host. Pass ``on="lab"`` or
+    ``project="lab"`` to submit them to a running project instead. If the command has a placeholder
+    named ``on`` or ``project``, that keyword is an ordinary parameter. Progress is shown in a
+    terminal or notebook.
 
-    :param sites: As for :meth:`muster.Federation.local`, like ``workers``.
-    :param fields: As for :class:`muster.Ensemble`.
+    :param sites: See :meth:`muster.Federation.local`, which also describes ``workers``.
+    :param fields: See :class:`muster.Ensemble`.
     """
     from ._federation import Federation
     from ._queue import connect
@@ -224,7 +235,7 @@ def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = N
 
 
 def to_pandas(results: Iterable[Result]) -> Any:
-    """Results as a data frame of pandas, a row for each.
+    """Returns a pandas data frame with one row per result.
 
     :raises ImportError: if pandas is not installed.
     """

@@ -39,7 +39,7 @@ def project(name: str) -> Path:
 
 
 def catalog(given: str | Sequence[str] | None) -> list[str]:
-    """Addresses of the catalog's replicas: those given, or those of ``MUSTER_CATALOG``."""
+    """Returns the given catalog addresses, falling back to ``MUSTER_CATALOG``."""
     if given is None:
         given = os.environ.get("MUSTER_CATALOG", "")
     parts = given.split(",") if isinstance(given, str) else [str(part) for part in given]

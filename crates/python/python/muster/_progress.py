@@ -16,7 +16,8 @@ _BAR = 30
 
 
 def track(items: Iterable[Item], total: int | None = None, label: str = "tasks") -> Iterator[Item]:
-    """Yields ``items``, and shows how many have come: a line in a terminal, a bar in a notebook, else nothing.
+    """Yields ``items`` while showing progress, as a line in a terminal or a bar in a notebook.
+    Elsewhere, nothing is shown.
 
     >>> for result in muster.track(queue.as_completed(), len(queue)):
     ...     print(result)

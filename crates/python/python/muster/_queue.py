@@ -42,17 +42,18 @@ _queues: weakref.WeakKeyDictionary[Queue, None] = weakref.WeakKeyDictionary()
 class Queue:
     """A queue of tasks, each of which returns exactly one result.
 
-    The master of a queue lives in this process, on threads of its own: the queue goes on while your code computes. Many
-    queues may live in one process, and many threads may use one queue. A queue does not survive ``os.fork()``: the
-    child gets a clear error and makes its own.
+    The queue's master runs on background threads of this process, so tasks make progress while your
+    code is busy. A process may have many queues, and a queue is thread-safe. After ``os.fork()``,
+    the child must create its own queue; using the parent's queue raises an error.
 
-    :param project: A name under which the queue can be found, and opened again. A queue with a project keeps a
-        journal, and a program that opens it again gets all results that were not taken. Without a project the queue is
-        deleted when it is closed.
-    :param port: The port workers connect to; 0 for any. ``None``: the queue is for this host alone.
-    :param keys: The directory with the keys of the federation; by default your own.
-    :param catalog: Addresses of the catalog's replicas, where a queue of a project is to be found; by default those of
-        the environment's ``MUSTER_CATALOG``.
+    :param project: A name under which the queue can be found and reopened. A queue with a project
+        keeps a journal, so a script that reopens it gets all uncollected results. Without a
+        project, the queue is deleted when it is closed.
+    :param port: The port that workers connect to. 0 picks a free port, and ``None`` restricts the
+        queue to this host.
+    :param keys: The directory of the federation's keys. Defaults to your own key directory.
+    :param catalog: Addresses of the catalog replicas with which the project registers. Defaults to
+        ``MUSTER_CATALOG``.
     """
 
     def __init__(
@@ -90,11 +91,11 @@ class Queue:
     # -- putting tasks in
 
     def submit(self, task: Task | str | Sequence[str], **fields: Any) -> Task:
-        """Submits a task and returns it; ``fields`` are those of :class:`Task`.
+        """Submits a task and returns it. ``fields`` are the options of :class:`Task`.
 
-        It is on disk when :meth:`flush` returns, or shortly afterwards.
+        The master writes the task to disk shortly afterwards. Call :meth:`flush` to wait for that.
 
-        :raises FileNotFoundError: if an input is not there.
+        :raises FileNotFoundError: if an input does not exist.
         """
         if not isinstance(task, Task):
             task = Task(task, **fields)
@@ -113,21 +114,22 @@ class Queue:
         return task
 
     def submit_all(self, tasks: Iterable[Task]) -> list[Task]:
-        """Submits tasks; they are durable when it returns."""
+        """Submits several tasks, and waits until the master has stored them durably."""
         submitted = [self.submit(task) for task in tasks]
         self.flush()
         return submitted
 
     def flush(self) -> None:
-        """Waits until all that was submitted is durable."""
+        """Waits until the master has stored all submitted tasks durably."""
         self._core.flush()
 
     # -- getting results out
 
     def wait(self, timeout: float | None = None) -> Result | None:
-        """Waits for the next result; ``None`` when ``timeout`` seconds are over, or there is nothing to wait for.
+        """Returns the next result, or ``None`` after ``timeout`` seconds or if there is no task to
+        wait for.
 
-        ``wait(0)`` returns at once. Ctrl-C ends the wait at once.
+        ``wait(0)`` does not block. Ctrl-C interrupts the wait immediately.
         """
         return self._mailbox.wait(None, timeout)
 
@@ -143,9 +145,10 @@ class Queue:
     def as_completed(
         self, tasks: Iterable[Task] | None = None, timeout: float | None = None
     ) -> Iterator[Result]:
-        """Yields results as tasks end: those of ``tasks``, even if they were taken before, or all results.
+        """Yields results as tasks end. If you pass ``tasks``, yields only their results, including
+        results that you have already collected.
 
-        :raises TimeoutError: if some are missing after ``timeout`` seconds.
+        :raises TimeoutError: if results are still missing after ``timeout`` seconds.
         """
         until = None if timeout is None else time.monotonic() + timeout
         given = None if tasks is None else {task.id: task for task in tasks if task.id is not None}
@@ -250,10 +253,12 @@ class Queue:
     def all_pairs(
         self, func: Callable[[Any, Any], Any], a: Iterable[Any], b: Iterable[Any] | None = None, *, symmetric: bool = False
     ) -> Any:
-        """Returns a table of ``func(x, y)`` for each ``x`` of ``a`` and ``y`` of ``b``, which is ``a`` if it is left out.
+        """Returns a table of ``func(x, y)`` for each ``x`` in ``a`` and ``y`` in ``b``. ``b``
+        defaults to ``a``.
 
-        Numbers come as an array of NumPy if it is installed. With ``symmetric``, each pair is computed once. For programs that compare
-        files there is ``muster allpairs``.
+        Numeric results are returned as a NumPy array if NumPy is installed. With ``symmetric``,
+        each pair is computed only once. To compare files with an external program, use
+        ``muster allpairs``.
         """
         from ._workflows import all_pairs
 
@@ -264,17 +269,20 @@ class Queue:
     def wavefront(self, func: Callable[..., Any], x: int, y: int, border: Border) -> Any:
         """Returns a table with ``x`` columns and ``y`` rows in which each cell depends on its neighbours.
 
-        :param func: Called as ``func(x, y, left, below, diagonal)`` with the place and the neighbours' values.
-        :param border: The values at places where ``x`` or ``y`` is 0: a function of both, or a mapping of pairs.
+        :param func: Called as ``func(x, y, left, below, diagonal)`` with the cell's coordinates and
+            its neighbours' values.
+        :param border: The values of the cells where ``x`` or ``y`` is 0, as a function of the
+            coordinates or a mapping keyed by ``(x, y)``.
         """
         from ._workflows import wavefront
 
         return wavefront(self, func, (x, y), border)
 
     def cancel(self, *tasks: Task, tag: Any = None) -> int:
-        """Cancels tasks, those of a tag, or without arguments all; returns how many had not ended.
+        """Cancels the given tasks, the tasks with a tag, or all tasks if called without arguments.
+        Returns how many were unfinished.
 
-        Each still comes back, with the status ``cancelled``.
+        Each cancelled task still produces a result, with the status ``cancelled``.
         """
         if tasks:
             numbers = [task.id for task in tasks if task.id is not None and task.result is None]
@@ -283,12 +291,12 @@ class Queue:
         return self._core.cancel(numbers) if numbers else 0
 
     def running(self) -> list[Task]:
-        """Returns the tasks of this process that a worker has."""
+        """Returns the tasks submitted by this process that are assigned to a worker."""
         tasks = dict(self._mailbox.tasks)
         return [tasks[number] for number in self._core.find_running(list(tasks))] if tasks else []
 
     def empty(self) -> bool:
-        """Whether every task has come back."""
+        """Whether the results of all tasks have been returned."""
         return len(self._mailbox) == 0
 
     def __len__(self) -> int:
@@ -317,12 +325,12 @@ class Queue:
             yield from (json.loads(line) for line in text.split("\n") if line)
 
     def explain(self, task: Task) -> list[str]:
-        """Why a task is not running, or all that happened to it."""
+        """Explains why a task is not running, or returns its history."""
         return [] if task.id is None else self._core.explain(task.id)
 
     @property
     def address(self) -> str:
-        """Where workers and foremen connect to."""
+        """The address that workers and foremen connect to."""
         host, port = self._core.address
         return f"{host}:{port}"
 
@@ -332,9 +340,11 @@ class Queue:
         return self._core.address[1]
 
     def close(self) -> None:
-        """Ends the queue. Tasks of a project are kept for the next program; others are cancelled.
+        """Closes the queue. If it has a project, its tasks are kept for the next script that opens
+        it. Otherwise they are cancelled.
 
-        The keys of results that were taken end here, unless an exception is ending the program.
+        Closing also releases the task keys of collected results, unless the script is exiting
+        because of an exception.
         """
         # At the end of a program a finalizer can be taken back, but does nothing any more.
         if self._end.detach() is not None:
@@ -362,13 +372,13 @@ def connect(
 ) -> Queue:
     """Connects to a running master and returns its queue.
 
-    :param project: The name of a project that the catalog knows or that runs under your name on this host, or the
-        master's address, ``HOST:PORT``.
-    :param keys: The directory with the keys of the federation; by default your own.
-    :param catalog: Addresses of the catalog's replicas; by default those of the environment's ``MUSTER_CATALOG``.
-    :param patience: Seconds after which the connection to an unreachable master fails. By default a master may
-        be away for 15 minutes, as for a command, and has one minute for its first answer. A given time also
-        applies to the first answer of the catalog.
+    :param project: The master's ``HOST:PORT``, or the name of a project that is in the catalog or
+        that you run on this host.
+    :param keys: The directory of the federation's keys. Defaults to your own key directory.
+    :param catalog: Addresses of the catalog replicas. Defaults to ``MUSTER_CATALOG``.
+    :param patience: Seconds to wait for an unreachable master before failing. The default is one
+        minute for the first connection and 15 minutes afterwards, as on the command line. An
+        explicit value also limits the wait for the catalog's first answer.
     :raises ConnectionError: if the master cannot be reached or refuses the connection.
     """
     keys = str(keys or _places.keys())

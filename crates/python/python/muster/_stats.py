@@ -34,14 +34,14 @@ class Stats:
 
     @property
     def workers(self) -> int:
-        """Workers connected, to the master or to foremen at any depth."""
+        """The number of workers connected to the master or to any foreman below it."""
         direct = sum(1 for link in self.raw["links"] if link["below"] and link["role"] == "worker")
         below = sum(int(site["subordinates"]) for site in self.raw["sites"])
         return direct + below - self._foremen_below()
 
     @property
     def slots(self) -> int:
-        """Tasks of one core that can run side by side."""
+        """The number of single-core tasks that can run at once."""
         return sum(int(link["slots"]) for link in self.raw["links"] if link["below"])
 
     def _foremen_below(self) -> int:

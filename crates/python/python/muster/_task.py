@@ -69,77 +69,98 @@ def _known_fields(init: Call) -> Call:
 
 
 class Task(_files.Maker):
-    """One run of an external program.
+    """A command to run, with its files and options.
 
-    The options are those of ``muster submit``, with underscores for dashes. A size is a number of bytes or a text such as
-    ``"4G"``; a time is a number of seconds or a text such as ``"1h30m"``. Texts mean what they mean on the command line, so
-    ``"4096"`` is 4 GiB of memory. An option that may be repeated there takes one value or a list.
+    The options match ``muster submit``, with underscores instead of dashes. A size is a number of
+    bytes or a string such as ``"4G"``. A time is a number of seconds or a string such as
+    ``"1h30m"``. Strings are parsed as on the command line, so ``"4096"`` means 4 GiB of memory.
+    Repeatable options take one value or a list.
 
-    :param command: A list of words, which is executed as it is, or a command line for bash. Where a worker has no bash, the line
-        runs in ``sh``, with a warning.
-    :param shell: Another shell for a command line, such as ``"sh"`` or ``"bash -o pipefail"``.
-    :param input: Files and directories that go along, also tasks and their outputs (:meth:`output`): paths (a relative one keeps its name, an absolute one is known
-        by its base name), pairs ``(path, name)``, or a mapping of names to paths or bytes. In place of a path a URL will do;
-        it is fetched once, by ``curl``. ``"."`` sends the current directory.
-    :param exclude_input: Patterns such as ``".git"`` or ``"*.tmp"``, whose matches input directories and ``output="."`` leave out.
-    :param unpack: Archives, tar or tar.gz, that are unpacked in the sandbox: paths, or a mapping of directories to paths.
-    :param software: What the program runs in: an environment packed by conda-pack or venv-pack, or an image of Apptainer. Each worker
-        unpacks it once.
-    :param url: A mapping of names to URLs, each fetched once by ``curl``.
-    :param piece: Parts of files, such as ``"data:0-1023"``, or a mapping of names to such texts. Both ends are included.
-    :param output: Files, directories or patterns that come back: names, which are placed under the same name below the
-        working directory, or a mapping of names to paths. :data:`AT_SITE` in place of a path is ``output_at_site``.
-        ``"."`` brings back every new or changed file.
-    :param output_on_success: Names of outputs that come back only if the task succeeds.
-    :param output_on_failure: Names of outputs that come back only if it fails, such as a log.
-    :param output_to: A mapping of names of outputs to places in sites' storage, such as ``{"out.bam": "nd:results/s1.bam"}``.
-        They are not returned. Later tasks take such a place as an input.
-    :param output_at_site: Names of outputs that stay at the site that made them. :attr:`Result.staying` has the input for later
-        tasks, which preferably run there.
-    :param output_dir: The directory below which the relative paths of outputs begin.
-    :param checkpoint: Names or patterns of files by which the program goes on after an interruption. They are saved when it is
-        told to stop, and when it ends with code 85. The next attempt finds them, with the other outputs.
-    :param allow_unchanged: Accept outputs that were there before and were not written.
-    :param in_place: Run in the current directory instead of a sandbox, with the whole environment of this process. Workers that
-        do not see the directory run no such task. Inputs are there already, and ``output`` only checks that they were written.
-    :param cores: What the task occupies; also ``memory``, ``disk`` and ``gpus``. With a fraction such as ``gpus=0.25``, tasks share
-        one device.
-    :param resource: Counted resources that it occupies at its worker or of its project, such as ``{"matlab": 1}``. The workers of a
-        local federation take every task.
-    :param allocation: ``fixed``, or resources by what its category has used: ``max``, ``min-waste`` or ``max-throughput``.
-    :param time_limit: The time after which a running attempt is ended as failed.
-    :param checkpoint_every: The run time after which a task with a ``checkpoint`` is stopped, saved and continued.
-    :param grace: The time that the program has to save and exit after SIGTERM; 10 seconds by default.
-    :param jobs: How many tasks run at once, among those of the queue with the same category and options. Their commands and
-        files may differ.
-    :param delay: The least time between the starts of two tasks, counted as for ``jobs``.
-    :param feature: Features that its worker must have. The workers of a local federation take every task.
-    :param keep_failed: The time for which the sandbox of a failed task is kept, for ``muster shell``.
-    :param priority: Greater goes first.
-    :param retries: How often a failed attempt is followed by another. Losing a worker is never charged.
-    :param category: Tasks of one category are alike and share run-time statistics; else it is the program's name.
-    :param fast_abort: Give up an attempt that runs longer than this multiple of its category's mean; try elsewhere.
-    :param speculate: Start a second attempt elsewhere after this multiple of the mean; ``True`` is 2. The first result counts.
-    :param side_effects: It changes more than its outputs. A site starts neither it nor its successors without the master.
-    :param algorithm: How a worker is chosen: ``fcfs``, ``files``, ``time``, ``hosts``, ``random`` or ``worst``.
-    :param prefer: Hosts or sites to run at, best first.
-    :param exclude: Hosts or sites not to run at. A text may be a list such as ``node[01-04],login2``.
-    :param env: Variables of the task's environment, beyond what each worker gives: a mapping, or names and patterns such as
-        ``"PYTHON*"`` of variables of this process.
-    :param env_all: Pass on all variables of this process.
-    :param after: Tasks that must have succeeded before. If one fails, this one fails as well, with the status ``dependency``.
-    :param after_end: Tasks that must have ended before, in any way.
-    :param after_failure: Tasks that must have failed before.
-    :param input_from: Outputs of other tasks, as ``(task, output)``, ``(task, output, new_name)`` or from :meth:`output`. This
-        task waits for them.
-    :param tag: Anything that helps you to recognise the task.
-    :param key: A unique name for this work, so that a program that is started again does not repeat it. If the master has your task of
-        the same key and category, this task continues that one and gets its result. A key holds until you have taken its result, or that
-        of a successor, and closed the queue without an exception. The earlier task is replaced instead if it has failed, if its command,
-        variables, outputs, software or the contents of its inputs differ, or if a task that this one waits for runs again. One that
-        has not ended is also replaced if its options differ. Files that a task reads in place are not compared: put their version into
-        the key.
-    :param inputs: Another name of ``input``, as ``outputs`` is of ``output``.
+    :param command: A list of arguments, which is executed without a shell, or a command for bash. A
+        worker without bash uses ``sh``, with a warning.
+    :param shell: The shell to use instead of bash, for example ``"sh"`` or ``"bash -o pipefail"``.
+    :param input: Files and directories to upload: paths, ``(path, name)`` pairs, or a mapping of
+        names to paths or bytes. A relative path stays the same in the sandbox, and an absolute path
+        is placed under its base name. ``"."`` uploads the current directory. You can also pass
+        other tasks, their outputs (:meth:`output`), or URLs, which are downloaded once with
+        ``curl``.
+    :param exclude_input: Patterns to exclude from input directories and from ``output="."``, for
+        example ``".git"`` or ``"*.tmp"``.
+    :param unpack: tar or tar.gz archives to unpack in the sandbox: paths, or a mapping of
+        directories to paths.
+    :param software: The environment to run the program in: a conda-pack or venv-pack archive, or an
+        Apptainer image. Each worker unpacks it once.
+    :param url: A mapping of input names to URLs, each downloaded once with ``curl``.
+    :param piece: Byte ranges of files, for example ``"data:0-1023"``, or a mapping of names to
+        ranges. Both ends are included.
+    :param output: Files, directories or patterns to download. Give names, which are downloaded to
+        the same relative path in your working directory, or a mapping of names to paths. Using
+        :data:`AT_SITE` as a path is the same as ``output_at_site``. ``"."`` downloads every new or
+        changed file.
+    :param output_on_success: Outputs to download only if the task succeeds.
+    :param output_on_failure: Outputs to download only if the task fails, for example a log.
+    :param output_to: Outputs to write to a site's storage instead of downloading them, for example
+        ``{"out.bam": "nd:results/s1.bam"}``. Later tasks can use the location as an input.
+    :param output_at_site: Outputs to keep at the site that produced them. Pass entries of
+        :attr:`Result.staying` as inputs to later tasks, which then prefer that site.
+    :param output_dir: The base directory for relative output paths.
+    :param checkpoint: Names or patterns of the files that the program needs to resume after an
+        interruption. They are saved when the program is asked to stop, and when it exits with
+        status 85. The next attempt gets these files and the other outputs.
+    :param allow_unchanged: Accept outputs that already existed and that the task did not write.
+    :param in_place: Run in the current directory instead of a sandbox, with the whole environment
+        of this process. Only workers that can access the directory run the task. No files are
+        transferred, and ``output`` only checks that the outputs were written.
+    :param cores: CPU cores that the task needs. Request other resources with ``memory``, ``disk``
+        and ``gpus``. A fraction such as ``gpus=0.25`` lets tasks share a GPU.
+    :param resource: Counted resources that the task needs from its worker or project, for example
+        ``{"matlab": 1}``. A local federation ignores this requirement.
+    :param allocation: ``fixed`` uses the resources that you request. ``max``, ``min-waste`` and
+        ``max-throughput`` choose resources from the measured usage of the task's category.
+    :param time_limit: Fail an attempt that runs longer than this.
+    :param checkpoint_every: Stop the task at this interval, save its ``checkpoint`` and restart it.
+    :param grace: How long the program may take to save its state and exit after SIGTERM. Defaults
+        to 10 seconds.
+    :param jobs: Maximum number of tasks running at once. The limit applies to the queue's tasks
+        that have the same category and options, even if their commands and files differ.
+    :param delay: Minimum time between task starts. It applies to the same tasks as ``jobs``.
+    :param feature: Features that the worker must have. A local federation ignores this requirement.
+    :param keep_failed: How long to keep the sandbox of a failed task for ``muster shell``.
+    :param priority: Tasks with higher numbers run first.
+    :param retries: Number of times to retry after a failure. Losing a worker does not use up a
+        retry.
+    :param category: A name for similar tasks, which share run time statistics. Defaults to the
+        program's name.
+    :param fast_abort: Abort an attempt that exceeds this multiple of the category's mean run time,
+        and retry on another worker.
+    :param speculate: Start a second attempt on another worker after this multiple of the mean run
+        time; ``True`` means 2. The first result is accepted.
+    :param side_effects: Declare that the task changes something besides its outputs. A site then
+        waits for the master before starting the task or its successors.
+    :param algorithm: How a worker is chosen: ``fcfs``, ``files``, ``time``, ``hosts``, ``random``
+        or ``worst``.
+    :param prefer: Preferred hosts or sites, best first.
+    :param exclude: Hosts or sites on which the task must not run. A string may be a host list such
+        as ``node[01-04],login2``.
+    :param env: Additional environment variables. Give a mapping, or names and patterns such as
+        ``"PYTHON*"`` to copy variables from this process.
+    :param env_all: Copy all environment variables from this process.
+    :param after: Tasks that must succeed first. If any of them fails, this task fails with the
+        status ``dependency``.
+    :param after_end: Tasks that must end first, whatever their outcome.
+    :param after_failure: Tasks that must fail before this task runs.
+    :param input_from: Outputs of other tasks to wait for and use as inputs: ``(task, output)``,
+        ``(task, output, new_name)`` or a value from :meth:`output`.
+    :param tag: Any object that helps you identify the task.
+    :param key: A unique name for this work, so that a restarted script does not repeat it. If the
+        master already has a task of yours with the same key and category, you get that task's
+        result. The earlier task is replaced instead if it failed, if its command, environment
+        variables, outputs, software or input contents differ, or if a predecessor runs again. An
+        unfinished task is also replaced if its options differ. Files that a task reads in place are
+        not compared, so include their version in the key. The key stays valid until you have
+        collected the result of the task or of a successor, and have closed the queue without an
+        exception.
+    :param inputs: An alias of ``input``. Likewise, ``outputs`` is an alias of ``output``.
     """
 
     #: Tasks that an earlier release has pickled have none.
@@ -262,7 +283,9 @@ class Task(_files.Maker):
         return f"<Task {state} {self.command!r}>"
 
     def output(self, name: str) -> _files.TaskOutput:
-        """An output of this task as an input of another, which then waits for this one and gets the file under the same name."""
+        """Returns a reference to an output of this task, for use as another task's input. The other
+        task waits for this task, and gets the file under the same name.
+        """
         return _files.TaskOutput(self, name)
 
     def _options(self) -> Options:
@@ -301,14 +324,14 @@ def protect_earlier_results(tasks: Iterable[Task]) -> None:
 
 
 class Result:
-    """The result of a task, which has exactly one."""
+    """The result of a task. Every task has exactly one result."""
 
     __slots__ = ("task", "id", "_outcome", "outputs", "staying", "_replaced", "_aside", "__weakref__")
 
     def __init__(self, task: Task | None, outcome: Outcome) -> None:
         #: The task, if it was submitted by this process.
         self.task = task
-        #: Its number.
+        #: The task's number.
         self.id: int = outcome.number
         self._outcome = outcome
         if outcome.warning:
@@ -319,7 +342,7 @@ class Result:
                 "or the worker, its foreman or the master runs an earlier release"
             )
             warnings.warn(message, stacklevel=2)
-        #: The outputs that came back, by their names in the sandbox, with their paths.
+        #: The local paths of the downloaded outputs, keyed by their names in the sandbox.
         self.outputs: dict[str, Path] = {
             name: Path(path) for name, path, _ in outcome.outputs if path is not None
         }
@@ -340,8 +363,8 @@ class Result:
             task._newest_dir.show()
         if task is not None and task.in_place and self.ok:
             self.outputs = {name: Path(name) for name in task.outputs if not _files.is_pattern(name)}
-        #: The outputs that stay at their site, by their names in the sandbox: each is an input of other tasks,
-        #: ``inputs={"name": result.staying["name"]}``, for a day after the last that needed it.
+        #: Outputs kept at their site, keyed by their names in the sandbox. Use them as in
+        #: ``inputs={"name": result.staying["name"]}``. A file is kept for a day after its last use.
         self.staying: dict[str, str] = dict(outcome.staying)
 
     @property
@@ -353,17 +376,19 @@ class Result:
 
     @property
     def ok(self) -> bool:
-        """Whether the task succeeded: exit code 0, and all declared outputs."""
+        """Whether the task exited with status 0 and wrote all declared outputs."""
         return self._outcome.kind == "done"
 
     @property
     def status(self) -> str:
-        """In one word: ``done``, ``exit``, ``signal``, ``time_limit``, ``cancelled``, ``output_missing``, ..."""
+        """How the task ended: ``done``, ``exit``, ``signal``, ``time_limit``, ``cancelled``,
+        ``output_missing``, ...
+        """
         return self._outcome.kind
 
     @property
     def exit_code(self) -> int | None:
-        """The exit code, if the program ended by itself."""
+        """The exit status, if the program exited by itself."""
         kind = self._outcome.kind
         if kind in ("done", "exit", "not_found", "not_executable"):
             return self._outcome.code
@@ -371,27 +396,27 @@ class Result:
 
     @property
     def signal(self) -> int | None:
-        """The signal that ended the program, if one did."""
+        """The signal that killed the program, if any."""
         return self._outcome.code if self._outcome.kind == "signal" else None
 
     @property
     def error(self) -> str | None:
-        """A sentence about the error, if there was one."""
+        """The error message, if the task failed."""
         return self._outcome.error
 
     @property
     def stdout(self) -> str:
-        """All that the program wrote to standard output."""
+        """The program's complete standard output, as text."""
         return self._outcome.stdout.decode(errors="replace")
 
     @property
     def stderr(self) -> str:
-        """All that the program wrote to standard error."""
+        """The program's complete standard error, as text."""
         return self._outcome.stderr.decode(errors="replace")
 
     @property
     def stdout_bytes(self) -> bytes:
-        """Standard output as it was written."""
+        """The program's standard output, as raw bytes."""
         return self._outcome.stdout
 
     @property
@@ -401,17 +426,17 @@ class Result:
 
     @property
     def task_number(self) -> int:
-        """The master's number of the task; 0 if it never had it."""
+        """The task's number at the master, or 0 if the task never reached the master."""
         return self._outcome.task
 
     @property
     def site(self) -> str:
-        """The site where it ran."""
+        """The site that ran the task."""
         return self._outcome.site
 
     @property
     def worker(self) -> str:
-        """The worker that ran it."""
+        """The worker that ran the task."""
         return self._outcome.worker
 
     @property
@@ -421,23 +446,23 @@ class Result:
 
     @property
     def seconds(self) -> float:
-        """How long the attempt that counts ran."""
+        """The run time of the accepted attempt, in seconds."""
         return self._outcome.seconds
 
     @property
     def cpu_seconds(self) -> float:
-        """Processor time, user and system."""
+        """User plus system CPU time, in seconds."""
         return self._outcome.cpu_seconds
 
     @property
     def rss_bytes(self) -> int:
-        """The greatest resident size of one of its processes."""
+        """The peak resident memory of the task's largest process."""
         return self._outcome.rss_bytes
 
     def check(self) -> Result:
         """Returns the result if the task succeeded.
 
-        :raises TaskFailed: if it did not.
+        :raises TaskFailed: if the task failed.
         """
         if not self.ok:
             raise TaskFailed(self)

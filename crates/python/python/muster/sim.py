@@ -28,8 +28,9 @@ def run(
 ) -> list[dict[str, Any]]:
     """Simulates each combination of settings with each seed, on all cores, and returns a row for each run.
 
-    A row has the settings, and the single values of ``muster sim run --json``, such as ``makespan_s``, ``efficiency``,
-    ``bottleneck`` and ``core_days.lost``. A setting that has the name of a result, such as ``machines``, is ``set.machines``.
+    Each row contains the settings and the scalar values of ``muster sim run --json``, for example
+    ``makespan_s``, ``efficiency``, ``bottleneck`` and ``core_days.lost``. A setting with the same
+    name as a result gets a prefix, so ``machines`` becomes ``set.machines``.
 
     >>> import muster.sim
     >>> [row["received"] for row in muster.sim.run("replica-exchange", tasks=[10, 20])]

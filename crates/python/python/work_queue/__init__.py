@@ -1,7 +1,8 @@
-"""A drop-in for the module ``work_queue`` of the Cooperative Computing Tools (CCTools), on Muster.
+"""A drop-in replacement for the ``work_queue`` module of the Cooperative Computing Tools (CCTools),
+built on Muster.
 
-Its classes, methods and constants are here under their names. What Muster cannot offer raises
-:class:`Unsupported` with the reason; what it does in another way says so by a warning, once.
+Classes, methods and constants keep their original names. A feature that Muster lacks raises
+:class:`Unsupported` with the reason. A feature that behaves differently issues a warning once.
 """
 
 from __future__ import annotations

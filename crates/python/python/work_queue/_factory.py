@@ -42,13 +42,15 @@ Self = TypeVar("Self", bound="Factory")
 
 
 class Factory:
-    """Keeps between ``min_workers`` and ``max_workers`` workers alive, as many as there are tasks for.
+    """Keeps between ``min_workers`` and ``max_workers`` workers running, depending on the number of
+    tasks.
 
-    :param batch_type: ``"local"``, for this host; ``"slurm"``, ``"sge"`` or ``"condor"``, for jobs of these systems.
-    :param manager: The :class:`WorkQueue` that they work for; or
-    :param manager_host_port: its address, ``HOST:PORT``; or
-    :param manager_name: its name.
-    :param log_file: Where the workers' messages go.
+    :param batch_type: ``"local"`` to run workers on this host, or ``"slurm"``, ``"sge"`` or
+        ``"condor"`` to submit them as batch jobs.
+    :param manager: The :class:`WorkQueue` that the workers connect to.
+    :param manager_host_port: The manager's ``HOST:PORT``, as an alternative to ``manager``.
+    :param manager_name: The manager's name, as an alternative to ``manager``.
+    :param log_file: Log file for the workers.
     """
 
     def __init__(
@@ -103,7 +105,7 @@ class Factory:
             self._muster_write_config()
 
     def specify_environment(self, env: str) -> None:
-        """Refused: workers use the host's own programs."""
+        """Not supported: workers use the programs installed on their host."""
         raise refuse("specify_environment of a factory", "set the environment on each task with PythonTask.specify_environment")
 
     def specify_package(self, env: str) -> None:
@@ -111,7 +113,7 @@ class Factory:
         self.specify_environment(env)
 
     def start(self) -> None:
-        """Begins to keep workers."""
+        """Starts the factory."""
         if self._muster_process is not None:
             raise RuntimeError("Factory was already started")
         self._muster_scratch = tempfile.TemporaryDirectory(prefix="muster-factory-", dir=self.scratch_dir)
@@ -139,7 +141,7 @@ class Factory:
             )
 
     def stop(self) -> None:
-        """Ends the workers."""
+        """Stops the factory and its workers."""
         process = self._muster_process
         if process is None:
             raise RuntimeError("Factory not yet started")

@@ -22,8 +22,9 @@ class PythonTaskNoResult(Exception):
 class PythonTask(Task):
     """A call of a Python function, pickled by cloudpickle and run by the workers' ``python3``.
 
-    The version of that Python must be this one's; ``MUSTER_PYTHON`` names another interpreter at the workers.
-    :attr:`output` is what the function returns, or the exception that it raises.
+    The workers must have the same Python version as your script. Set ``MUSTER_PYTHON`` to use
+    another interpreter on the workers. :attr:`output` holds the function's return value or
+    exception.
     """
 
     def __init__(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
@@ -35,7 +36,7 @@ class PythonTask(Task):
         self._muster_software: list[Any] = []
 
     def specify_environment(self, env_file: str) -> None:
-        """Runs the function by the Python of an environment that conda-pack or venv-pack has packed."""
+        """Runs the function with the Python of a conda-pack or venv-pack environment."""
         self._muster_software = [_files.software(env_file)]
 
     def specify_package(self, env_file: str) -> None:
@@ -43,11 +44,13 @@ class PythonTask(Task):
         self.specify_environment(env_file)
 
     def specify_command(self, command: str) -> None:
-        """Refused: the task is a function."""
+        """Not supported, because this task runs a function."""
         raise refuse("specify_command of a PythonTask", "a PythonTask runs a function; use a Task for a command")
 
     def specify_file_command(self, cmd: str, remote_name: str, *others: Any, **more: Any) -> bool:
-        """Refused: a function runs in a process that is there already; let it run the command."""
+        """Not supported, because the function runs in an existing process. Run the command from the
+        function instead.
+        """
         raise refuse("a file command of a PythonTask", "let the function run the command")
 
     def specify_url(self, url: str, remote_name: str, *others: Any, **more: Any) -> bool:
@@ -56,7 +59,9 @@ class PythonTask(Task):
 
     @property
     def output(self) -> Any:
-        """What the function returned or raised, or :class:`PythonTaskNoResult`; ``None`` before it has come back."""
+        """The function's return value or exception, or :class:`PythonTaskNoResult`. ``None`` until
+        the task has been returned.
+        """
         return self._muster_value
 
     @property

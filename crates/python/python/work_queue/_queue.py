@@ -40,15 +40,16 @@ Self = TypeVar("Self", bound="WorkQueue")
 class WorkQueue(Settings):
     """A queue of tasks whose master lives in this process.
 
-    :param port: Where workers connect to: a port, 0 for any, or a range ``(low, high)``.
-    :param name: A name by which workers find it, on this host or in the catalog of ``MUSTER_CATALOG``; with a name
-        the queue keeps nothing either, and its tasks are gone with it.
-    :param shutdown: As :meth:`shutdown_workers` when the queue is deleted.
-    :param stats_log: A file for the statistics, a line a second.
-    :param transactions_log: A file for what happens to tasks.
-    :param debug_log: A file for messages of the master.
-    :param ssl: Anything: every link has mutual TLS here, with keys of its own.
-    :param status_display_interval: Seconds between lines on standard error that say how things stand.
+    :param port: The port that workers connect to, 0 for any free port, or a range ``(low, high)``.
+    :param name: A name that workers use to find the queue, on this host or through the catalog in
+        ``MUSTER_CATALOG``. A name does not make the queue persistent: its tasks are deleted with
+        it.
+    :param shutdown: Call :meth:`shutdown_workers` when the queue is deleted.
+    :param stats_log: Log file for statistics, with one line per second.
+    :param transactions_log: Log file for task events.
+    :param debug_log: Log file for the master's messages.
+    :param ssl: Ignored, because every connection uses mutual TLS with Muster's own keys.
+    :param status_display_interval: Seconds between status lines on standard error.
     """
 
     def __init__(
@@ -101,7 +102,7 @@ class WorkQueue(Settings):
 
     @property
     def name(self) -> str | None:
-        """The name by which workers find it."""
+        """The name that workers use to find the queue."""
         return self._muster_rules.name()
 
     @property
@@ -111,7 +112,7 @@ class WorkQueue(Settings):
 
     @property
     def using_ssl(self) -> bool:
-        """True: every link has mutual TLS."""
+        """Always true, because every connection uses mutual TLS."""
         return True
 
     # -- tasks
@@ -119,7 +120,7 @@ class WorkQueue(Settings):
     def submit(self, task: Task) -> int:
         """Submits a task; returns its number.
 
-        One that has come back may be submitted again.
+        A task that has been returned may be submitted again.
         """
         if not isinstance(task, Task):
             raise TypeError(f"submit takes a Task, not {type(task).__name__}")
@@ -135,13 +136,13 @@ class WorkQueue(Settings):
         return number
 
     def wait(self, timeout: float = wq.WORK_QUEUE_WAITFORTASK) -> Task | None:
-        """Waits for a task to come back, at most ``timeout`` seconds, below 0 for ever; ``None`` if none has, or there
-        is none to wait for. ``wait(0)`` returns at once.
+        """Returns a finished task, or ``None`` if the queue is empty or no task ends within
+        ``timeout`` seconds. A negative timeout waits indefinitely, and ``wait(0)`` does not block.
         """
         return self._muster_wait(None, timeout)
 
     def wait_for_tag(self, tag: str | None, timeout: float = wq.WORK_QUEUE_WAITFORTASK) -> Task | None:
-        """The same for tasks of a tag; without one, for all."""
+        """Like :meth:`wait`, but only for tasks with this tag. ``None`` matches all tasks."""
         return self._muster_wait(tag, timeout)
 
     def _muster_wait(self, tag: str | None, timeout: float) -> Task | None:
@@ -179,7 +180,7 @@ class WorkQueue(Settings):
         return None
 
     def empty(self) -> bool:
-        """Whether every task has come back."""
+        """Whether all submitted tasks have been returned."""
         return not self._muster_tasks
 
     def hungry(self) -> int:
@@ -197,16 +198,18 @@ class WorkQueue(Settings):
         return task
 
     def cancel_by_tasktag(self, tag: str) -> Task | None:
-        """The same for one task of a tag."""
+        """Cancels and returns one task with this tag."""
         return next((self.cancel_by_taskid(task.id) for task in list(self._muster_tasks.values()) if task.tag == tag), None)
 
     def cancel_by_category(self, category: str) -> list[Task]:
-        """The same for all tasks of a category."""
+        """Cancels and returns all tasks in a category."""
         wanted = [task.id for task in self._muster_tasks.values() if task.category == category]
         return [task for task in map_(self.cancel_by_taskid, wanted) if task is not None]
 
     def task_state(self, taskid: int) -> int:
-        """One of ``WORK_QUEUE_TASK_*``; those that have been waited for are not known any more."""
+        """Returns one of ``WORK_QUEUE_TASK_*``. A task that was already returned is reported as
+        unknown.
+        """
         return self._muster_rules.task_state(max(0, taskid))
 
     # -- status
@@ -230,25 +233,25 @@ class WorkQueue(Settings):
         return list(json.loads(self._muster_rules.status(request)))
 
     def workers_summary(self) -> list[dict[str, Any]]:
-        """Workers and foremen, by how many cores they have."""
+        """Workers and foremen, grouped by their number of CPU cores."""
         return [{"cores": cores, "workers": count} for cores, count in self._muster_rules.workers_by_cores().items()]
 
     def estimate_capacity(self) -> int:
-        """Tasks that the workers can run side by side."""
+        """The number of tasks that the workers can run at once."""
         return int(self.stats.capacity_tasks)
 
     def application_info(self) -> Any:
-        """For a program to override; nothing reads it here."""
+        """Exists so that subclasses can override it. Muster does not use the value."""
         return None
 
     def shutdown_workers(self, n: int) -> None:
-        """Accepted with a warning: workers end by themselves, when there has been nothing for them to do for long."""
+        """Only issues a warning, because workers exit by themselves after their idle timeout."""
         tell("shutdown_workers")
 
     # -- functions
 
     def map(self, fn: Callable[..., Any], seq: Iterable[Any], chunksize: int = 1) -> list[Any]:
-        """``[fn(x) for x in seq]``, at the workers, ``chunksize`` items together."""
+        """Computes ``[fn(x) for x in seq]`` on workers, with ``chunksize`` items per task."""
         return list(self._muster_functions().map(fn, seq, chunksize=chunksize))
 
     def pair(
@@ -259,9 +262,10 @@ class WorkQueue(Settings):
         chunksize: int = 1,
         env: str | None = None,
     ) -> list[Any]:
-        """``[fn((x, y)) for x in seq1 for y in seq2]``, at the workers, ``chunksize`` pairs together.
+        """Computes ``[fn((x, y)) for x in seq1 for y in seq2]`` on workers, with ``chunksize``
+        pairs per task.
 
-        A function that needs two arguments gets two.
+        A function that requires two arguments is called as ``fn(x, y)``.
         """
         if env is not None:
             raise refuse("an environment file", "the workers' own python3 is used, or the program in their MUSTER_PYTHON")
@@ -284,9 +288,10 @@ class WorkQueue(Settings):
         return values[0]
 
     def remote_map(self, fn: str, seq: Iterable[Any], coprocess: str, name: str, chunksize: int = 1) -> list[Any]:
-        """Has a coprocess call its function ``fn`` for ``chunksize`` items at once, which are its argument ``name``.
+        """Calls the coprocess function ``fn`` with ``chunksize`` items at a time, passed as the
+        argument ``name``.
 
-        The function returns a list of as many values.
+        The function must return a list with one value per item.
         """
         return list(itertools.chain.from_iterable(self._muster_ask(fn, list(seq), coprocess, name, chunksize)))
 
@@ -342,7 +347,7 @@ class WorkQueue(Settings):
     # -- closing
 
     def delete(self) -> None:
-        """Closes the queue and cancels its tasks; also at the end of a ``with`` block."""
+        """Closes the queue and cancels its tasks. Leaving a ``with`` block does the same."""
         if self._muster_ended:
             return
         self._muster_ended = True

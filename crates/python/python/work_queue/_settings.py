@@ -26,16 +26,16 @@ class Settings:
     # -- name, keys and logs
 
     def specify_name(self, name: str) -> None:
-        """Gives it a name, before the first task."""
+        """Sets the queue's name. Call this before submitting any task."""
         self._muster_rules.set_name(str(name))
         self._muster_check_name()
 
     def specify_password(self, password: str | bytes) -> None:
-        """Serves the workers that have the same password, before the first task."""
+        """Sets the password that workers must have. Call this before submitting any task."""
         self._muster_rules.set_password(password.encode() if isinstance(password, str) else bytes(password))
 
     def specify_password_file(self, filename: str) -> bool:
-        """Serves the workers that have the same password file, before the first task."""
+        """Reads the workers' password from a file. Call this before submitting any task."""
         with open(filename, "rb") as file:
             self.specify_password(file.read())
         return True
@@ -46,12 +46,13 @@ class Settings:
             tell("specify_priority of a queue")
 
     def specify_catalog_server(self, hostname: str, port: int) -> None:
-        """The catalog in which its name is registered, before the first task."""
+        """Sets the catalog to register with. Call this before submitting any task."""
         os.environ["MUSTER_CATALOG"] = f"{hostname}:{port}"
         self._muster_rules.set_catalog(f"{hostname}:{port}")
 
     def specify_manager_mode(self, mode: int) -> None:
-        """Accepted: a queue with a name is in the catalog, if there is one."""
+        """Does nothing, because a named queue always registers with the catalog, if there is one.
+        """
         if mode not in (wq.WORK_QUEUE_MANAGER_MODE_STANDALONE, wq.WORK_QUEUE_MANAGER_MODE_CATALOG):
             raise ValueError(f"{mode!r} is not one of WORK_QUEUE_MANAGER_MODE_*")
         if mode == wq.WORK_QUEUE_MANAGER_MODE_CATALOG and not _places.catalog(None):
@@ -72,7 +73,7 @@ class Settings:
         self.specify_manager_preferred_connection(mode)
 
     def specify_min_taskid(self, minid: int) -> int:
-        """The number of the next task is at least this."""
+        """Sets the minimum id of the next task."""
         return self._muster_rules.raise_next_id(int(minid))
 
     def specify_num_tasks_left(self, count: int) -> None:
@@ -80,7 +81,7 @@ class Settings:
         tell("specify_num_tasks_left")
 
     def specify_log(self, logfile: str) -> bool:
-        """Writes the statistics to a file, a line a second."""
+        """Writes statistics to a file, one line per second."""
         self._muster_rules.open_stats_log(logfile)
         return True
 
@@ -103,64 +104,76 @@ class Settings:
     # -- scheduling
 
     def specify_algorithm(self, algorithm: int) -> None:
-        """The algorithm for tasks without one of their own: one of ``WORK_QUEUE_SCHEDULE_*``."""
+        """Sets the default scheduling algorithm: one of ``WORK_QUEUE_SCHEDULE_*``."""
         self._muster_rules.set_algorithm(algorithm)
 
     def specify_task_order(self, order: int) -> None:
-        """Among tasks of one priority, whether the first submitted goes first (``FIFO``) or the last (``LIFO``)."""
+        """Sets whether tasks of equal priority run oldest first (``FIFO``) or newest first
+        (``LIFO``).
+        """
         self._muster_rules.set_task_order(order)
 
     def activate_fast_abort(self, multiplier: float) -> int:
-        """Gives up attempts that run longer than this multiple of their category's mean; below or at 0: none."""
+        """Aborts attempts that exceed this multiple of their category's mean run time. A value of 0
+        or less disables fast abort.
+        """
         self._muster_rules.set_fast_abort(None, float(multiplier))
         return 0
 
     def activate_fast_abort_category(self, name: str, multiplier: float) -> int:
-        """The same for one category; below 0: as for all."""
+        """Sets the fast abort multiple for one category. A negative value selects the queue's
+        setting.
+        """
         self._muster_rules.set_fast_abort(str(name), float(multiplier))
         return 0
 
     def specify_category_mode(self, category: str, mode: int) -> int:
-        """How much tasks of the category get: what they ask for (``FIXED``), or what others of it have used."""
+        """Sets whether the category's tasks get the resources that they request (``FIXED``), or
+        resources based on the category's measured usage.
+        """
         self._muster_rules.set_mode(str(category), mode)
         if mode > wq.WORK_QUEUE_ALLOCATION_MODE_MAX_THROUGHPUT:
             tell("specify_category_mode with a bucketing mode", "MAX_THROUGHPUT is used instead")
         return 1
 
     def specify_category_autolabel_resource(self, category: str, resource: str, autolabel: bool) -> int:
-        """Refused: resources are as they are asked for."""
+        """Not supported: tasks get the resources that they request."""
         raise refuse("specify_category_autolabel_resource")
 
     def initialize_categories(self, filename: str, rm: Any) -> None:
-        """Refused: there are no summaries of a resource monitor."""
+        """Not supported, because Muster has no resource monitor summaries."""
         raise refuse("initialize_categories")
 
     def specify_max_resources(self, rmd: Mapping[str, float]) -> None:
-        """The resources of a task without its own, and the greatest that a task may request."""
+        """Sets the maximum resources per task. A task that requests nothing gets this maximum."""
         self._muster_rules.set_bound(None, "max", amounts(rmd))
 
     def specify_min_resources(self, rmd: Mapping[str, float]) -> None:
-        """The least resources of a task."""
+        """Sets the minimum resources per task."""
         self._muster_rules.set_bound(None, "min", amounts(rmd))
 
     def specify_category_max_resources(self, category: str, rmd: Mapping[str, float]) -> None:
-        """The same for the tasks of a category."""
+        """Like :meth:`specify_max_resources`, for the tasks in one category."""
         self._muster_rules.set_bound(category, "max", amounts(rmd))
 
     def specify_category_min_resources(self, category: str, rmd: Mapping[str, float]) -> None:
-        """The least resources of a task of the category."""
+        """Sets the minimum resources per task in a category."""
         self._muster_rules.set_bound(category, "min", amounts(rmd))
 
     def specify_category_first_allocation_guess(self, category: str, rmd: Mapping[str, float]) -> None:
-        """The resources of a task of the category without its own."""
+        """Sets the resources for tasks in a category that request none."""
         self._muster_rules.set_bound(category, "first", amounts(rmd))
 
     def specify_category_max_concurrent(self, category: str, max_concurrent: int) -> None:
-        """Tasks of the category that are with workers or wait for one; others wait here. Below 0: any number."""
+        """Limits how many tasks of a category are running or waiting for a worker. Further tasks
+        are held in this process. A negative value means no limit.
+        """
         self._muster_rules.set_max_concurrent(str(category), int(max_concurrent))
 
     def specify_draining_by_hostname(self, hostname: str, drain_mode: bool = True) -> int:
-        """Starts no more tasks at a host, or starts them again; returns how many workers it has. They stay."""
+        """Stops or resumes starting tasks on a host, and returns its number of workers. The workers
+        stay connected.
+        """
         if drain_mode:
             tell("specify_draining_by_hostname", "the workers get no more tasks; they end after their --timeout")
             self.block_host(hostname)
@@ -169,7 +182,7 @@ class Settings:
         return self._muster_rules.workers_named(hostname)
 
     def block_host(self, host: str) -> None:
-        """Starts no more tasks at a host until :meth:`unblock_host`. A name of a worker or site does as well."""
+        """Stops starting tasks on a host, worker or site until :meth:`unblock_host` is called."""
         self.block_host_with_timeout(host, 0)
 
     def blacklist(self, host: str) -> None:
@@ -177,7 +190,9 @@ class Settings:
         self.block_host(host)
 
     def block_host_with_timeout(self, host: str, timeout: float) -> None:
-        """The same for ``timeout`` seconds; below 1: until :meth:`unblock_host`."""
+        """Blocks a host for ``timeout`` seconds. A value below 1 blocks it until
+        :meth:`unblock_host` is called.
+        """
         self._muster_rules.block(host, timeout)
 
     def blacklist_with_timeout(self, host: str, timeout: float) -> None:
@@ -185,7 +200,7 @@ class Settings:
         self.block_host_with_timeout(host, timeout)
 
     def unblock_host(self, host: str | None = None) -> None:
-        """Starts tasks again at a host; without one, at all hosts."""
+        """Unblocks a host, or all hosts if no host is given."""
         self._muster_rules.unblock(host)
 
     def blacklist_clear(self, host: str | None = None) -> None:
@@ -193,18 +208,18 @@ class Settings:
         self.unblock_host(host)
 
     def invalidate_cache_file(self, local_name: str) -> None:
-        """Does nothing: a changed file is another file in every cache."""
+        """Does nothing, because caches identify files by their contents."""
 
     def specify_keepalive_interval(self, interval: float) -> None:
-        """Accepted with a warning: links are watched by QUIC."""
+        """Only issues a warning, because QUIC already monitors the connections."""
         tell("specify_keepalive_interval")
 
     def specify_keepalive_timeout(self, timeout: float) -> None:
-        """Accepted with a warning: links are watched by QUIC."""
+        """Only issues a warning, because QUIC already monitors the connections."""
         tell("specify_keepalive_timeout")
 
     def tune(self, name: str, value: float) -> int:
-        """Changes a parameter; -1 if there is not one of this name."""
+        """Changes a parameter. Returns -1 if the name is unknown."""
         if not self._muster_rules.tune(name, float(value)):
             return -1
         if limitation(name):

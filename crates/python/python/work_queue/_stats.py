@@ -11,8 +11,9 @@ _EMPTY = json.loads(empty_stats())
 
 
 class Stats:
-    """The fields of Work Queue's statistics. Those that Muster does not measure are 0: times of sending and receiving,
-    bandwidth, memory, disk and gpus of workers."""
+    """Work Queue's statistics. Fields that Muster does not measure are 0: send and receive times,
+    bandwidth, and the workers' memory, disk and GPUs.
+    """
 
     def __init__(self, known: Mapping[str, float]) -> None:
         self.__dict__.update(_EMPTY, **known)

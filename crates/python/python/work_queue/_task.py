@@ -72,8 +72,8 @@ _era = {"cache": os.environ.get("WORK_QUEUE_ERA", "") in ("3", "4", "talk")}
 def compat(era: str | int) -> None:
     """Chooses the defaults of a version of Work Queue: 3 or 4 (files are cached by default), or ``"current"``.
 
-    Muster names files by what is in them, so a file crosses to a site once either way and is never out of date; the
-    flag decides nothing else.
+    Muster identifies files by their contents. With either default, a file is transferred to each
+    site once and is never out of date. The cache flag has no other effect.
     """
     if str(era) not in ("talk", "3", "4", "7", "current"):
         raise ValueError(f"unknown version {era!r}: use 3, 4, 7 or current")
@@ -140,7 +140,7 @@ class Task:
         self._muster_algorithm = algorithm
 
     def specify_tag(self, tag: str | None) -> None:
-        """Sets a text by which the program recognises the task."""
+        """Sets a string that your script can use to identify the task."""
         self._muster_tag = None if tag is None else str(tag)
 
     def specify_category(self, name: str) -> None:
@@ -256,7 +256,9 @@ class Task:
         cache: bool | None = None,
         failure_only: bool | None = None,
     ) -> bool:
-        """Adds an input file that another command writes at the worker first; ``%%`` is its name in that command."""
+        """Adds an input file that another command first creates on the worker. In that command,
+        ``%%`` is the file's name.
+        """
         if _is_output(type):
             raise refuse("a file command for an output", "let the task's own command do it")
         _flags(flags, cache, failure_only)
@@ -298,12 +300,12 @@ class Task:
     # -- resources and limits
 
     def specify_max_retries(self, max_retries: int) -> None:
-        """Accepted with a warning: Muster never charges the loss of a worker to a task."""
+        """Only issues a warning, because losing a worker never uses up a retry in Muster."""
         if max_retries:
             tell("specify_max_retries")
 
     def specify_cores(self, cores: float) -> None:
-        """Sets the cores of the task."""
+        """Sets the number of CPU cores that the task needs."""
         self._muster_resources["cores"] = _amount(cores, "cores")
 
     def specify_memory(self, memory: float) -> None:
@@ -311,7 +313,7 @@ class Task:
         self._muster_resources["memory"] = _amount(memory, "memory")
 
     def specify_disk(self, disk: float) -> None:
-        """Sets the disk space of the task in MB. A task that uses more is ended."""
+        """Sets the task's disk space in MB. A task that uses more is killed."""
         self._muster_resources["disk"] = _amount(disk, "disk")
 
     def specify_gpus(self, gpus: int) -> None:
@@ -341,7 +343,8 @@ class Task:
         self._muster_end_time = float(useconds) / (1e6 if useconds > 1e12 else 1.0) if useconds else None
 
     def specify_start_time_min(self, useconds: float) -> None:
-        """Refused, unless it is past: a master starts what it can."""
+        """Not supported for times in the future, because a master starts tasks as soon as it can.
+        """
         if useconds / 1e6 > time.time():
             raise refuse("specify_start_time_min")
 
@@ -442,7 +445,7 @@ class Task:
 
     @property
     def submit_time(self) -> int:
-        """The time of its submission in microseconds since 1970. All these times have that unit."""
+        """The submission time. Like all task timestamps, it is in microseconds since 1970."""
         return self._muster_submitted_us
 
     @property
@@ -457,12 +460,12 @@ class Task:
 
     @property
     def execute_cmd_finish(self) -> int:
-        """The time at which the command ended; at the latest that of its outcome."""
+        """The time at which the command ended, which is never later than :attr:`finish_time`."""
         return self.finish_time
 
     @property
     def app_delay(self) -> int:
-        """0: a finished task does not wait for the program here."""
+        """Always 0, because a finished task does not wait for your script in Muster."""
         return 0
 
     @property
@@ -482,7 +485,9 @@ class Task:
 
     @property
     def resources_allocated(self) -> Resources:
-        """The allocated resources after the submit: those requested, within the bounds of its category, or else one core."""
+        """The resources allocated at submission: the requested resources within the category's
+        limits, or one CPU core by default.
+        """
         return Resources(**self._muster_allocated)
 
     @property
@@ -502,7 +507,7 @@ class Task:
 
     @property
     def limits_exceeded(self) -> Resources | None:
-        """The limit that ended it, if one did."""
+        """The limit that the task was killed for exceeding, if any."""
         limits = self._muster_report.limits_exceeded if self._muster_report else None
         return None if limits is None else Resources(**limits)
 
@@ -522,7 +527,7 @@ class Task:
 
     @property
     def total_bytes_sent(self) -> int:
-        """Bytes of its inputs that are known here."""
+        """The total size of the inputs whose size is known locally."""
         return sum(len(value) for kind, _, value in self._muster_files if kind == "buffer")
 
     @property
@@ -532,7 +537,7 @@ class Task:
 
     @property
     def total_transfer_time(self) -> int:
-        """0: it is not known of one task how long its files took."""
+        """Always 0, because transfer time is not measured per task."""
         return 0
 
     # -- used by the queue

@@ -1,4 +1,4 @@
-//! The value of an option that each row of the arguments may fill.
+//! An option value with placeholders, which are expanded for each row of arguments.
 
 use std::fmt::Display;
 

@@ -1,8 +1,8 @@
 //! `muster bench dispatch`: measures tasks per second, beside the limit of this host.
 //!
-//! Tasks go from a client through a master, a foreman and a worker, each its own process, with journals and TLS. The
-//! limit is measured in the same run, half of it before the tasks and half behind them: two threads that start and await
-//! the same program in a loop.
+//! Tasks go from a client through a master, a foreman and a worker, each in its own process, with
+//! journals and TLS. The host's limit is the rate at which two threads can start and wait for the
+//! same program. Half of that baseline is measured before the tasks, and half afterwards.
 
 use std::collections::BTreeMap;
 use std::env;

@@ -1,6 +1,6 @@
 //! `muster bench files`: measures what the files of tasks cost in time and disk space.
 //!
-//! Each figure comes from commands of this program, as a user would type them.
+//! Each measurement runs `muster` commands as a user would type them.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The reference of commands in the book, made from their help.
+//! Generates the book's command reference from the help texts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,4 +1,4 @@
-//! The standard streams of a command that runs elsewhere as if it ran here.
+//! Connects a remote command's standard streams to the local streams.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _};

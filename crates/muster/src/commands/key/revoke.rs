@@ -1,4 +1,4 @@
-//! `muster key revoke`: shuts hosts and people out, and cancels their tasks on request.
+//! `muster key revoke`: revokes hosts and people, and optionally cancels their tasks.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! The options of `muster makeflow`, which are those of the original.
+//! The options of `muster makeflow`, which match the original Makeflow.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! The options of Makeflow that have no function here.
+//! Makeflow options that Muster ignores or rejects.
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use muster_engine::Unsupported;

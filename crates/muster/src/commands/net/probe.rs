@@ -1,4 +1,4 @@
-//! Connects once to a daemon, and judges its version, its clock and the way there.
+//! Connects to a daemon once, and checks its version, its clock and the network path.
 
 use std::net::SocketAddr;
 use std::time::Duration;

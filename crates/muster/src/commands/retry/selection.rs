@@ -1,5 +1,5 @@
-//! Selects the tasks of a retry. The master's journal says which there are, whatever its event log
-//! has dropped.
+//! Selects the tasks to retry. The selection uses the master's journal, because the event log may
+//! have dropped old tasks.
 
 use muster_frontend::records::superseded::find_superseded;
 use muster_proto::task_set::tasks_of;

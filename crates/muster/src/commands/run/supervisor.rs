@@ -1,4 +1,5 @@
-//! Watches over a `muster run`: shows its progress, and ends it at Ctrl-C or after too many failures.
+//! Supervises a `muster run`: shows progress, and stops the run on Ctrl-C or after too many
+//! failures.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! `muster sim replay`: reports a real run from its master's journal, and simulates it under other policies.
 //!
-//! The scenario is that of `sim from`, with the tasks that only the journal has.
+//! The scenario is built as for `sim from`, plus the tasks that appear only in the journal.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Options for the files of a report, and their writing.
+//! Selects and writes the files of a report.
 
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `muster site forget`: ends the warnings about a site that is gone for good.
+//! `muster site forget`: stops the warnings about a site that is permanently gone.
 
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};

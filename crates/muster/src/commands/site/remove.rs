@@ -1,8 +1,8 @@
 //! `muster site remove`: takes a site out of the federation without losing anything.
 //!
-//! All refusals come first. Then the steps follow the order in which the parts depend on each other:
-//! results need the foreman and the tunnel, a primary needs the catalog to drop its standby, and a
-//! replica must vote on its own removal. Each step can be repeated.
+//! All checks run before anything is changed. The steps then run in dependency order: collecting
+//! results needs the foreman and the tunnel, a primary needs the catalog to drop its standby, and a
+//! replica must vote on its own removal. Each step is idempotent.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! The text of `muster status`: progress, failures, why tasks wait, workers, and notes.
 //!
-//! Scripts read the lines `tasks`, `total` and `failed`, the words `in sync`, and the only number
-//! that stands before ` attempts`.
+//! Keep the parts that scripts parse: the lines `tasks`, `total` and `failed`, the words `in sync`,
+//! and the number before ` attempts`, which must appear only once.
 
 use muster_frontend::connect::status_json;
 use muster_proto::outcome::Failure;

@@ -1,4 +1,4 @@
-//! `work_queue_factory`: keeps workers running, as many as there are tasks for: on this host, or in jobs of a batch system.
+//! `work_queue_factory`: starts workers on demand, on this host or as batch jobs.
 
 use std::fs::{self};
 use std::io;

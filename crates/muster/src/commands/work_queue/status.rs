@@ -1,4 +1,4 @@
-//! `work_queue_status`: shows how managers stand, in the tables of that system.
+//! `work_queue_status`: prints the status of managers in Work Queue's table format.
 
 use std::time::Duration;
 

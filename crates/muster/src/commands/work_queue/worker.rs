@@ -1,4 +1,4 @@
-//! `work_queue_worker`: becomes `muster worker`.
+//! `work_queue_worker`: translates its options and runs `muster worker`.
 
 use std::env;
 use std::fs::File;

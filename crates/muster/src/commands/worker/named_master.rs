@@ -1,4 +1,5 @@
-//! Follows a master by its name. Each run of a Work Queue program may listen on another port.
+//! Tracks a master by name, because a Work Queue application may use a new port each time it
+//! starts.
 
 use std::path::PathBuf;
 use std::thread;

@@ -1,4 +1,4 @@
-//! Ends a worker that has had no task or no parent for some time, or whose own time is over.
+//! Stops a worker at its idle timeout, parent timeout or time limit.
 
 use std::fs;
 use std::thread;
