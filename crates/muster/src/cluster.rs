@@ -46,8 +46,7 @@ pub enum ClusterError {
         holder: String,
     },
     #[error(
-        "the service {0} has options of your own, which `muster up` does not change: give the \
-         data to `muster service install`, or remove the service first"
+        "the service {0} has options of your own, which `muster up` does not change: pass the data options to `muster service install`, or remove the service first"
     )]
     OwnService(String),
     #[error(

@@ -147,7 +147,7 @@ pub fn remove_pools(site: &Site, pools: &[PoolDir]) -> Result<Vec<String>, Comma
 /// Waits until a pool that is marked as removed is gone. Without a foreman, cancels its jobs itself.
 pub fn wait_for_removal(site: &Site, dir: &PoolDir) -> Result<(), CommandError> {
     let _waiting =
-        Waiting::for_event("the pool's jobs to end; the foreman goes on if you interrupt this");
+        Waiting::for_event("the pool's jobs to end; the foreman continues if you interrupt this");
     while dir.exists() {
         match site.lock() {
             None => thread::park_timeout(INTERVAL),

@@ -129,7 +129,7 @@ pub fn converge(manager: Manager, wanted: &ServiceDefinition) -> Result<String, 
             None => remove(wanted),
         };
         if let Err(error) = undone {
-            eprintln!("muster: what was there before is not restored: {error}");
+            eprintln!("muster: the previous service is not restored: {error}");
         }
     }
     ready

@@ -13,7 +13,7 @@ pub fn advice(command: &str, option: &str) -> Option<&'static str> {
 const ADVICE: [(&[&str], &str); 11] = [
     (
         &["--files"],
-        "bring files with --output and --output-dir {#}; --tag marks what each task prints",
+        "download files with --output and --output-dir {#}; --tag marks what each task prints",
     ),
     (
         &["--wd", "--workdir", "--chdir", "-D"],

@@ -41,7 +41,7 @@ impl JobDir {
         }
         let base = dirs::state()?;
         tracing::warn!(
-            "this node has no disk with room for temporary files, so the worker uses {}; name \
+            "this node has no disk with free space for temporary files, so the worker uses {}; name \
              another directory with `pool add --scratch` or MUSTER_SCRATCH",
             base.display()
         );
@@ -118,7 +118,7 @@ fn take_over(former: &Path, dir: &Path) {
 
 /// Running workers hold every state directory.
 #[derive(Debug, thiserror::Error)]
-#[error("too many workers of yours run on this host; give this one a --state-dir")]
+#[error("too many workers of yours run on this host; give this worker a --state-dir")]
 struct TooManyWorkers;
 
 impl Diagnostic for TooManyWorkers {

@@ -142,7 +142,7 @@ pub extern "C" fn work_queue_manager_preferred_connection(_queue: Option<&work_q
 pub extern "C" fn work_queue_specify_debug_path(_queue: Option<&work_queue>, _path: Text) {
     refuse(
         "specify_debug_path",
-        "no log is announced to a server of logs",
+        "Muster does not register logs with a log server",
     );
 }
 
@@ -152,7 +152,7 @@ pub extern "C" fn work_queue_specify_tlq_port(_queue: Option<&work_queue>, port:
     if port != 0 {
         refuse(
             "specify_tlq_port",
-            "no log is announced to a server of logs",
+            "Muster does not register logs with a log server",
         );
     }
 }

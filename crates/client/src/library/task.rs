@@ -429,7 +429,7 @@ impl Task {
     pub fn add_word(&mut self, word: String) -> Result<(), CallError> {
         if self.line.is_some() {
             return Err(CallError::invalid(
-                "a shell command line takes no separate arguments; put them into the line",
+                "a shell command line takes no separate arguments; include them in the command string",
             ));
         }
         self.body.command.push(word);

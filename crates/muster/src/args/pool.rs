@@ -206,7 +206,7 @@ fn node_size(definition: &Definition) -> Option<Resources> {
     let size = ran.result().ok().and_then(Definition::smallest_node);
     if size.is_none() {
         eprintln!(
-            "muster: warning: `pbsnodes -a` names no node's size, so jobs may get one core of each \
+            "muster: warning: `pbsnodes -a` does not report node sizes, so jobs may get one core of each \
              node; give --cores and --memory"
         );
     }

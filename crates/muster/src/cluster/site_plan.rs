@@ -211,7 +211,7 @@ impl SitePlan {
             let name = dir.definition()?.name;
             if self.pool().is_none_or(|own| own.name != name) {
                 text += &format!(
-                    "pool     {name} goes on as before; `muster pool remove {name}` at the site removes it\n"
+                    "pool     {name} is unchanged; `muster pool remove {name}` at the site removes it\n"
                 );
             }
         }
@@ -296,7 +296,7 @@ impl SitePlan {
             " (found no batch system)"
         };
         Ok(format!(
-            "pool     none added{reason}; `muster pool add` or `muster worker` gives the site workers\n"
+            "pool     none added{reason}; `muster pool add` or `muster worker` adds workers to the site\n"
         ))
     }
 }

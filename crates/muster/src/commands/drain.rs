@@ -106,7 +106,7 @@ fn change(
             let name = escape_control(name);
             eprintln!(
                 "muster: the site {site} has drained {name} for all projects; `muster undrain --site {site} \
-                 {name}` on the host of its foreman ends that"
+                 {name}` on the host of its foreman ends the drain"
             );
         }
     }

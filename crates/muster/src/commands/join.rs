@@ -55,7 +55,7 @@ enum CannotJoin {
     #[error(
         "others on this host can see a command's arguments, and the shell's history keeps them: \
          run `muster join` without the token and paste it when asked, or use --token-file. Anyone \
-         who has seen this token can use it, so ask for another"
+         who has seen this token can use it, so ask for a new token"
     )]
     Visible,
 }

@@ -142,7 +142,7 @@ fn print_recorded(
     let Some(kept) = place.read(&dirs::state()?) else {
         return Err(no_output(format!(
             "its output was delivered on {delivered}, and the copy in the record of run {run} \
-             was removed to make room for later tasks"
+             was removed to free space for later tasks"
         )));
     };
     let errors = Some(&kept[1]).filter(|_| stream == 0 && end.failure.is_some());
@@ -278,7 +278,7 @@ impl Reader<'_> {
         };
         let OutcomeKind::Ran { attempt_no, ran } = &outcome.kind else {
             return Err(self.no_output(
-                "it was cancelled or given up before a worker returned any; `muster explain` \
+                "it was cancelled or given up before a worker returned any output; `muster explain` \
                  shows why",
             ));
         };

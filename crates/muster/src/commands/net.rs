@@ -194,7 +194,7 @@ async fn check_way(
         Err(error) => {
             explain_dial_error(address, &error, steps);
             if proxy.is_some() && matches!(error, DialError::Handshake { .. }) {
-                let text = "if the keys are right, the proxy opens TLS connections: ask those who run it for an exception";
+                let text = "if the keys are right, the proxy opens TLS connections: ask its administrators for an exception";
                 steps.add("proxy", false, text);
             }
             return Ok(());
@@ -315,7 +315,7 @@ fn explain_dial_error(address: SocketAddr, error: &DialError, steps: &mut Steps)
 fn request_for(address: SocketAddr) -> String {
     let (ip, port) = (address.ip(), address.port());
     format!(
-        "Text for those who run the network: \"Please let UDP packets pass to {ip}, port {port}, and the answers back. They carry QUIC \
+        "Text for your network administrators: \"Please let UDP packets pass to {ip}, port {port}, and the answers back. They carry QUIC \
          (RFC 9000), encrypted by TLS 1.3, for computations of our group.\""
     )
 }

@@ -119,8 +119,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
         )
     };
     if manager == Manager::SystemdUntilLogout {
-        text +=
-            "This host ends your services when you log out. To keep them: loginctl enable-linger\n";
+        text += "This host stops your services when you log out. To keep them: loginctl enable-linger\n";
     }
     match parsed.subcommand_name() {
         Some("web") => text += &format!("{address}\n"),

@@ -97,7 +97,7 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
             print(if args.now {
                 "The site stops within seconds. Its tasks run elsewhere, or when it starts again.\n"
             } else {
-                "No more tasks start at this site. Those that run go on; --now ends them.\n"
+                "No more tasks start at this site. Running tasks continue; --now stops them.\n"
             })
         }
         SiteCommand::Start(args) => {

@@ -105,7 +105,7 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
         let names = list(names, notes.left_out.len());
         let _ = writeln!(
             text,
-            " not sent, because they are sockets, pipes, devices or links that lead elsewhere: {names}"
+            " not sent, because they are sockets, pipes, devices or symbolic links that lead elsewhere: {names}"
         );
     }
     text

@@ -373,7 +373,7 @@ impl Diagnostic for UnknownService {
 /// A service belongs to another host that shares the home directory.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the service {name} belongs to {host}: give this command there; if that host is gone, use `muster service remove --force`"
+    "the service {name} belongs to {host}: run this command on that host; if that host is gone, use `muster service remove --force`"
 )]
 pub struct OtherHost {
     /// The service.

@@ -93,7 +93,7 @@ class OwnModules:
         if reasons:
             remedy = f"{reasons[0]}: {install}"
         else:
-            remedy = f"If it is a package, {install}. If it is a module of your own, import it in the program before the call"
+            remedy = f"If it is a package, {install}. If it is a module of your own, import it in your script before the call"
         error.msg = f"{error} in the worker's {interpreter}. {remedy}."
         error.args = (error.msg,)
 

@@ -48,8 +48,7 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
         "Only certificates of the new key are trusted.\n"
     } else {
         "There is a new key. Hosts that have joined get new certificates within seconds if a \
-         daemon runs there, and otherwise with their next command; `muster key list` shows which \
-         have. Then `muster key rotate --finish` revokes every certificate of the old key. Make a \
+         daemon runs there, and otherwise with their next command; `muster key list` shows which hosts have them. Then `muster key rotate --finish` revokes every certificate of the old key. Make a \
          new `muster key backup` now.\n"
     })
 }

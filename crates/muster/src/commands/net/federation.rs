@@ -44,7 +44,7 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
     let mut listed = None;
     match replicas {
         Some(replicas) => listed = read_catalog(replicas, &credentials, steps).await,
-        None => steps.warn("catalog", "this account knows none, so no master can have a standby; `muster service install catalog start` starts one"),
+        None => steps.warn("catalog", "this account knows no catalog, so no master can have a standby; `muster service install catalog start` starts one"),
     }
     if let Some(listed) = &listed {
         check_replicas(&listed.members, &credentials, steps).await;
@@ -312,7 +312,7 @@ fn check_sites(
                     .is_some_and(|it| !it.contains(name.as_str()))
             {
                 let text = format!(
-                    "the foreman of {name} is not in it, and would not follow a standby: run this check there, and upgrade an earlier release"
+                    "the foreman of {name} is not in the catalog, and would not follow a standby: run this check there, and upgrade an earlier release"
                 );
                 steps.warn("catalog", text);
             }

@@ -55,7 +55,7 @@ impl Ec2Args {
             return Err(PoolError::BadOption(
                 "the signature of --program-url expires, and later instances could not fetch the \
                  program: give s3://BUCKET/KEY, for which the pool signs a URL for each instance, \
-                 or a URL that lasts"
+                 or a URL that does not expire"
                     .to_owned(),
             )
             .into());

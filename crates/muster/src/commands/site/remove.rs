@@ -62,7 +62,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let mut members = authority.members()?;
     members.retain(|member| belongs_to_site(&member.peer, site) && member.revoked.is_none());
     if members.is_empty() && record.ssh.is_none() {
-        return Err(SiteError::Usage(format!("no site {site} is a member; `muster key list` shows who is. `muster down` stops the site of `muster up`")).into());
+        return Err(SiteError::Usage(format!("no site {site} is a member; `muster key list` lists the members. `muster down` stops the site of `muster up`")).into());
     }
     let replicas = Replicas::read(master)?;
     let voters_left = replicas.check_removal(site)?;
@@ -221,7 +221,7 @@ fn forget(site: &str, projects: &[MasterAddressArgs]) {
         });
         if let Err(error) = forgotten {
             eprintln!(
-                "muster: warning: a project still lists the site ({error}); `muster site forget {site}` ends that"
+                "muster: warning: a project still lists the site ({error}); `muster site forget {site}` removes it"
             );
         }
     }
