@@ -151,21 +151,21 @@ pub enum DaemonError {
     /// A new storage would found a second catalog.
     #[error(
         "this replica has no data, and no other replica in MUSTER_CATALOG ({0}) answers. Start \
-         the other replicas first, so that this one can copy their data, or give --new to create a \
+         the other replicas first, so that this one can copy their data, or pass --new to create a \
          new, empty catalog"
     )]
     CatalogUnreachable(String),
     /// Another process runs with a copy of the state.
     #[error(
         "the catalog names another master at {0}, which runs with a copy of this state. Stop that \
-         master, give --take-over to replace it, or give --standby to become its standby"
+         master, pass --take-over to replace it, or pass --standby to become its standby"
     )]
     OtherCopy(String),
     /// Another project has the name.
     #[error(
         "the name {project} is in use: the catalog names another master at {address}. Choose \
          another name, or stop that master (the name of a killed master is free within 30 s). If \
-         this state directory is a copy of that master's, give --take-over to replace it, or \
+         this state directory is a copy of that master's, pass --take-over to replace it, or \
          --standby to become its standby"
     )]
     NameInUse {
@@ -176,21 +176,21 @@ pub enum DaemonError {
     },
     /// Another process has taken the place of this master, now or before its start.
     #[error(
-        "this master is replaced: {0}. Give --standby to follow the new master. --take-over \
+        "this master is replaced: {0}. Pass --standby to follow the new master. --take-over \
          replaces the new master instead, and loses the tasks and results that only the new master \
          has"
     )]
     Replaced(String),
     /// A process that is not the primary by itself has no catalog to ask.
     #[error(
-        "a standby, and a master that had one in sync, need the catalog: give --catalog or set MUSTER_CATALOG. If the other master is \
-         gone for good, --take-over starts without it"
+        "a standby, and a master that had one in sync, need the catalog: pass --catalog or set MUSTER_CATALOG. If the other master is \
+         permanently lost, --take-over starts without it"
     )]
     NeedsCatalog,
     /// A new project would take the name of one that a standby has.
     #[error(
         "the project {0} has a standby in sync, and this state directory is empty: start that \
-         standby, and give --standby here. If the standby is gone for good, --take-over starts a \
+         standby, and pass --standby here. If the standby is permanently lost, --take-over starts a \
          new, empty project"
     )]
     HasStandby(String),

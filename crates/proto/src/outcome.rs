@@ -374,7 +374,7 @@ pub enum Failure {
 /// The reason why an archive is not unpacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ArchiveFault {
-    /// It is no tar archive, compressed by gzip or not, or is cut short, or contradicts itself.
+    /// It is not a tar archive, compressed by gzip or not, or is cut short, or contradicts itself.
     Malformed,
     /// A name or a link in it leads out of the directory it is unpacked in.
     LeadsOut,

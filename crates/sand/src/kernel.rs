@@ -67,7 +67,7 @@ pub enum KernelError {
     #[error(transparent)]
     Reads(#[from] ReadsError),
     /// Nothing says where the reads have something in common.
-    #[error("the read {0} has no place of a common piece; a banded alignment needs it")]
+    #[error("the read {0} lacks the position of a shared k-mer; a banded alignment needs it")]
     Place(String),
 }
 

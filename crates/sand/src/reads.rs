@@ -27,13 +27,13 @@ pub enum ReadsError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The file has another format.
-    #[error("a read begins with `>`, and not with `{0}`")]
+    #[error("a read must begin with `>`, not with `{0}`")]
     Start(String),
     /// A packed read is not whole.
     #[error("the read {0} is damaged, or not packed: `muster sand compress` packs reads")]
     Damaged(String),
     /// A read has a letter that stands for no base.
-    #[error("the read {0} has `{1}`, which is no base of DNA or RNA")]
+    #[error("the read {0} has `{1}`, which is not a DNA or RNA base")]
     Letter(String, String),
 }
 

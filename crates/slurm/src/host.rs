@@ -60,9 +60,8 @@ pub fn format_date(at_s: u64) -> String {
 /// Reads a local time: a date, a time of today, both, `today`, `now`, or such as `now-2hours`.
 pub fn parse_date(text: &str) -> Result<u64> {
     let found = parse_date_at(text, &local_now());
-    found.context(
-        "give YYYY-MM-DD[THH:MM[:SS]], HH:MM, today, or a relative time such as now-2hours",
-    )
+    found
+        .context("use YYYY-MM-DD[THH:MM[:SS]], HH:MM, today, or a relative time such as now-2hours")
 }
 
 /// Returns seconds since 1970. Earlier times count as 0.

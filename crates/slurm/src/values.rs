@@ -37,7 +37,7 @@ pub fn parse_minutes(text: &str) -> Result<u64> {
         (true, 2..=4) => &[86_400, 3_600, 60, 1],
         (false, 1 | 2) => &[60, 1],
         (false, 3) => &[3_600, 60, 1],
-        _ => bail!("give MINUTES, HOURS:MINUTES:SECONDS or DAYS-HOURS"),
+        _ => bail!("use MINUTES, HOURS:MINUTES:SECONDS or DAYS-HOURS"),
     };
     let seconds: u64 = parts
         .iter()
@@ -59,7 +59,7 @@ pub fn parse_mebibytes(text: &str) -> Result<u64> {
         "" | "M" | "MB" => 10,
         "G" | "GB" => 20,
         "T" | "TB" => 30,
-        _ => bail!("give a whole number with K, M, G or T"),
+        _ => bail!("use a whole number with K, M, G or T"),
     };
     Ok((u64::from(number.parse::<u32>()?) << shift).div_ceil(1 << 10))
 }

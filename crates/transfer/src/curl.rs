@@ -68,7 +68,7 @@ impl Curl {
         }
         let message = String::from_utf8_lossy(&message).trim().to_owned();
         Err(io::Error::other(match message.as_str() {
-            "" => format!("curl ended with {status}"),
+            "" => format!("curl failed with {status}"),
             _ => message,
         }))
     }

@@ -71,7 +71,8 @@ impl FileLog {
         }
         let text = String::from_utf8_lossy(&bytes);
         if !log::is_log(&text) {
-            let reason = "this is no log of a workflow in UTF-8; without it, all rules run again";
+            let reason =
+                "this is not a workflow log in UTF-8; if you remove it, all rules run again";
             return Err(super::invalid(path, &reason).into());
         }
         let mut logged = log::read(&text);

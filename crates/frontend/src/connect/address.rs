@@ -44,13 +44,13 @@ pub fn given_address(text: &str) -> Result<GivenAddress, BadAddress> {
 #[derive(Debug, thiserror::Error)]
 pub enum BadAddress {
     /// It has another form.
-    #[error("{text:?} is not an address: give HOST:PORT, such as campus.example.org:9123")]
+    #[error("{text:?} is not an address: use HOST:PORT, such as campus.example.org:9123")]
     Form {
         /// The text.
         text: String,
     },
     /// No name server or file of this computer knows the host.
-    #[error("cannot resolve host {host:?}: check its name, or give its IP address")]
+    #[error("cannot resolve host {host:?}: check its name, or use its IP address")]
     UnknownHost {
         /// Its name.
         host: String,

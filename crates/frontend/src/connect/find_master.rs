@@ -340,7 +340,7 @@ fn resolve_registered(
 pub enum NoMaster {
     /// No master of this project runs on this host.
     #[error(
-        "no master of project {} runs under your name on this host: start one with muster up {name} or muster master --project {name}, or give --master ADDR:PORT or --catalog ADDR:PORT",
+        "no master of project {} runs under your name on this host: start one with muster up {name} or muster master --project {name}, or pass --master ADDR:PORT or --catalog ADDR:PORT",
         with_waiting_tasks(name)
     )]
     NotRunning {
@@ -360,7 +360,7 @@ pub enum NoMaster {
     },
     /// No project was named, and not exactly one master runs on this host.
     #[error(
-        "no project is specified: give --project NAME or --master ADDR:PORT{}",
+        "no project is specified: pass --project NAME or --master ADDR:PORT{}",
         known_projects(known)
     )]
     Ambiguous {
@@ -370,7 +370,7 @@ pub enum NoMaster {
     /// Neither the catalog nor the masters of this host's token have this project.
     #[error(
         "no master of project {name} runs on this host, and the token with which this host joined \
-         names none: give --master ADDR:PORT or --catalog ADDR:PORT"
+         names none: pass --master ADDR:PORT or --catalog ADDR:PORT"
     )]
     NotInFederation {
         /// The project.

@@ -308,7 +308,7 @@ impl Search<'_, '_> {
         if self.lacks_any(&paths) {
             self.files.warn(
                 "no shell expands the * in a command of several words, and the files that it \
-                 matches are not sent: quote the whole command as one word, or send them as inputs"
+                 matches are not sent: quote the whole command as one argument, or send them as inputs"
                     .to_owned(),
             );
         }

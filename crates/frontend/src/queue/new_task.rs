@@ -207,7 +207,7 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
         .any(|(name, value)| is_long(name) || is_long(value))
     {
         return Err(CallError::invalid(format!(
-            "a variable may have at most {TEXT_BYTES_MAX} bytes; give longer texts as files"
+            "a variable may have at most {TEXT_BYTES_MAX} bytes; pass longer values in files"
         )));
     }
     for (name, value) in pairs {
@@ -243,7 +243,7 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
         > BODY_BYTES_MAX / 2
     {
         return Err(CallError::invalid(
-            "the environment is too large; give it as a file",
+            "the environment is too large; pass the data in a file",
         ));
     }
     Ok(())

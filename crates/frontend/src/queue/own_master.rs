@@ -200,5 +200,5 @@ pub(super) fn check_project(project: &str) -> Result<(), CallError> {
 
 pub(super) fn resolve(text: &str) -> Result<SocketAddr, CallError> {
     resolve_address(text)
-        .map_err(|_| CallError::invalid(format!("{text:?} is not an address: give HOST:PORT")))
+        .map_err(|_| CallError::invalid(format!("{text:?} is not an address: use HOST:PORT")))
 }

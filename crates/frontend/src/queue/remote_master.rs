@@ -90,7 +90,7 @@ fn look_up(
     found.ok_or_else(|| {
         CallError::NotFound(format!(
             "{not_listed}no master of project {project} runs under your name on this host: \
-             start one with muster master --project {project}, or give HOST:PORT"
+             start one with muster master --project {project}, or pass HOST:PORT"
         ))
     })
 }

@@ -140,7 +140,7 @@ fn detail_of(failure: &Failure) -> String {
         }
         Failure::OutlastsJobs(job) => format!("the {} of a whole job", job.time),
         Failure::NoRoom(bytes) => {
-            format!("at least {bytes} disk bytes, for which no worker has room")
+            format!("at least {bytes} disk bytes, more than any worker has free")
         }
         Failure::DirectoryFull => {
             "all of the disk or quota of its directory, so its files may be cut short".to_owned()
@@ -159,9 +159,11 @@ fn detail_of(failure: &Failure) -> String {
             format!("{measured} of {limit} {resource}")
         }
         Failure::BadArchive { name, fault } => match fault {
-            ArchiveFault::Malformed => format!("{name} is no tar archive"),
+            ArchiveFault::Malformed => format!("{name} is not a tar archive"),
             ArchiveFault::LeadsOut => format!("{name} leads out of its directory"),
-            ArchiveFault::Irregular => format!("{name} holds what is no file, directory or link"),
+            ArchiveFault::Irregular => {
+                format!("{name} contains an entry that is not a file, directory or link")
+            }
         },
         Failure::Exit(_)
         | Failure::Signal(_)

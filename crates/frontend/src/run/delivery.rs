@@ -298,7 +298,7 @@ impl<'a> Delivery<'a> {
             return Ok(dir.join(path_of(&result.file.target.name)));
         }
         let cause = format!(
-            "{}. When there is room, --resume-failed runs the task again",
+            "{}. After you free disk space, --resume-failed runs the task again",
             result.error
         );
         Err(FileError::new(&result.path, std::io::Error::other(cause)).into())

@@ -52,7 +52,7 @@ pub(super) fn of_parameter(name: &str) -> Option<&'static str> {
         "min-transfer-timeout"
         | "foreman-transfer-timeout"
         | "transfer-outlier-factor"
-        | "default-transfer-rate" => "a transfer goes on as long as its link lives",
+        | "default-transfer-rate" => "a transfer continues while its connection is open",
         "keepalive-interval" | "keepalive-timeout" | "short-timeout" | "long-timeout" => {
             "links are watched by QUIC"
         }

@@ -9,7 +9,9 @@ use crate::records::dirs;
 
 /// A password cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("the password is empty: write a long random one, as openssl rand -hex 32 makes it")]
+#[error(
+    "the password is empty: generate a long random password, for example with openssl rand -hex 32"
+)]
 pub struct InvalidPassword;
 
 impl Diagnostic for InvalidPassword {

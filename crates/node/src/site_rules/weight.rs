@@ -12,7 +12,7 @@ pub struct Weight(pub u32);
 
 /// A text or number is not a weight.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} is not a valid weight: give a number from 0.001 to 1000000")]
+#[error("{0} is not a valid weight: use a number from 0.001 to 1000000")]
 pub struct BadWeight(String);
 
 impl Diagnostic for BadWeight {

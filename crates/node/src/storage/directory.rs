@@ -79,7 +79,7 @@ impl Backend for Directory {
     fn read(&self, path: &Path, out: &mut dyn io::Write, _: &AtomicBool) -> io::Result<()> {
         let file = self.resolve(path).filter(|it| it.is_file());
         let file = file.ok_or_else(|| {
-            io::Error::other(format!("{path:?} is no file of the offered directory"))
+            io::Error::other(format!("{path:?} is not a file in the offered directory"))
         })?;
         io::copy(&mut File::open(file)?, out).map(drop)
     }

@@ -361,7 +361,7 @@ fn lacks_resources(errno: i32) -> bool {
     let lacks = host_errors.any(|error| error.raw_os_error() == errno);
     if lacks {
         let error = std::io::Error::from_raw_os_error(errno);
-        tracing::warn!(%error, "cannot start a task's program because of a fault of this host");
+        tracing::warn!(%error, "cannot start a task's program because of a problem on this host");
     }
     lacks
 }

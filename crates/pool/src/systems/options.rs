@@ -28,7 +28,7 @@ impl Definition {
             && nodes != chunks.count
         {
             return Err(format!(
-                "--nodes is {nodes}, but the options for qsub ask for {}: give only one of them",
+                "--nodes is {nodes}, but the options for qsub ask for {}: use only one of them",
                 chunks.count
             ));
         }
@@ -68,7 +68,7 @@ impl Definition {
             .any(|nodes| self.nodes.is_some() || !matches!(nodes, "1" | "1-1"))
         {
             return Err(
-                "only one node of such a job would get a worker: give --nodes before `--`"
+                "only one node of such a job would get a worker: put --nodes before `--`"
                     .to_owned(),
             );
         }

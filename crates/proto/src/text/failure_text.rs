@@ -45,7 +45,7 @@ pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     if ran.failed_in_user_namespace && lacks_privileges(&ran.stderr.tail) {
         return format!(
             "{text}; it ran in a user namespace, where setuid programs fail, as do `chgrp` and a \
-             rename from TMPDIR: give its worker or pool --overlay never"
+             rename from TMPDIR: start its worker or pool with --overlay never"
         );
     }
     text
@@ -123,7 +123,7 @@ pub fn describe_cause(failure: &Failure) -> String {
             describe_archive(*fault)
         ),
         Failure::NoRoom(bytes) => format!(
-            "needs at least {} of disk space, and no worker or site that was tried has room for that",
+            "needs at least {} of disk space, and no worker or site that was tried has that much free",
             binary_bytes(*bytes)
         ),
         Failure::DirectoryFull => String::from(
@@ -191,7 +191,7 @@ pub(super) fn describe_used_job(job: &JobEnd) -> String {
 /// Returns the remedies for a task that has used up a job.
 pub(super) fn advice_for_job(job: &JobEnd) -> &'static str {
     if job.cause == JobEndCause::Memory {
-        "give the task a --memory, and its pool jobs with that much (`pool add --memory`)"
+        "set --memory for the task, and request as much for the pool's jobs (`pool add --memory`)"
     } else {
         "give its pool longer jobs (`pool add --time-limit`), or save the task's state with --checkpoint"
     }

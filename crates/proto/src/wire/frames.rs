@@ -568,7 +568,7 @@ pub enum SubmitRefusal {
     #[error("task numbers would exceed the limit of {TASK_NUMBER_MAX}: start a new project")]
     NoNumbers,
     /// A person who may take only their own results names an output of this task. Since version 10.
-    #[error("{0} is another person's task, and its output files are theirs alone")]
+    #[error("{0} is another person's task, and only that person may use its output files")]
     OutputOfOthers(TaskId),
 }
 

@@ -207,10 +207,7 @@ impl Comparison {
     }
 
     fn bottlenecks(&self) -> Table {
-        let mut table = Table::new(
-            "Bottlenecks",
-            ["side", "bottleneck", "costs of processors and disks"],
-        );
+        let mut table = Table::new("Bottlenecks", ["side", "bottleneck", "CPU and disk costs"]);
         for side in &self.sides {
             let costs = if side.report()["has_costs"] == true {
                 "counted"

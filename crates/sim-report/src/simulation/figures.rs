@@ -43,7 +43,7 @@ pub fn workers(report: &RunReport) -> Panels {
     Panels {
         title: "Workers by pool over time.".to_owned(),
         description: format!(
-            "Workers that are there, stacked by pool ({}); at most {} at once.{}",
+            "Available workers, stacked by pool ({}); at most {} at once.{}",
             series
                 .iter()
                 .map(|series| series.name.as_str())

@@ -210,12 +210,12 @@ impl JournaledRun {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReplayable {
     /// It belongs to a foreman.
-    #[error("it is a foreman's journal, and only a master knows what tasks are")]
+    #[error("it is a foreman's journal, and only a master's journal describes the tasks")]
     Foreman,
     /// No task was submitted.
     #[error("no tasks were submitted")]
     Empty,
     /// No task has run to its end.
-    #[error("no task has run to its end, so nothing is known of how long they take")]
+    #[error("no task has run to its end, so the run times are unknown")]
     Unmeasured,
 }

@@ -99,7 +99,7 @@ pub enum InvalidJobs {
     #[error("lets job {0} wait for a job of another `submitter`, which cannot be simulated")]
     OtherSubmitter(usize),
     /// A JSON document is no workflow.
-    #[error("is no workflow in WfFormat 1.4 to 1.6: {0}")]
+    #[error("is not a workflow in WfFormat 1.4 to 1.6: {0}")]
     Workflow(String),
 }
 

@@ -34,7 +34,7 @@ pub enum CertificateError {
     )]
     BadUri,
     /// It belongs to another federation.
-    #[error("the peer's certificate is of another federation")]
+    #[error("the peer's certificate belongs to another federation")]
     OtherFederation,
     /// The role is unknown.
     #[error("the peer's certificate has an unknown role")]

@@ -89,7 +89,7 @@ impl Ensemble {
             let (named, tasks): (u64, u64) = (ranges.iter().map(|(first, last)| last.0 - first.0 + 1).sum(), self.task_count());
             (named > tasks).then(|| format!(
                 "--after-each names {named} tasks, and this step has {tasks}; give both steps the same \
-                 list, because a wildcard finds no file that is still to be written"
+                 list, because a wildcard cannot match files that do not exist yet"
             ))
         })
     }

@@ -165,7 +165,7 @@ impl FilledOption {
             text: PlaceholderText::new(written, sources),
         };
         let reason = if sources.is_empty() {
-            "the command has no arguments; give a table with --from-csv".to_owned()
+            "the command has no arguments; pass a table with --from-csv".to_owned()
         } else if filled.text.has_slot() {
             "a task gets its slot only when it starts".to_owned()
         } else if !filled.text.has_placeholders() {

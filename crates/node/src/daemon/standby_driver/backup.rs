@@ -86,7 +86,7 @@ pub enum BackupError {
     #[error("this is a backup of the project {0}")]
     OtherProject(String),
     /// A restore would replace a state.
-    #[error("{} is not empty: move it away, or give another --state-dir", .0.display())]
+    #[error("{} is not empty: move it away, or choose another --state-dir", .0.display())]
     NotEmpty(PathBuf),
 }
 

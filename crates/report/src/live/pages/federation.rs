@@ -26,7 +26,7 @@ pub fn federation(federation: &Federation<'_>) -> Markup {
     };
     let no_catalog = federation.catalog.is_none().then(|| {
         tag("p")
-            .text("No catalog is known, so only this project is shown: give --catalog ADDR:PORT.")
+            .text("No catalog is known, so only this project is shown: pass --catalog ADDR:PORT.")
     });
     let figure = diagram(federation, &warnings);
     all([
