@@ -6,6 +6,7 @@ Needs matplotlib. The directory keeps each result, so that an interrupted study 
 from __future__ import annotations
 
 import json
+import math
 import re
 import subprocess
 import sys
@@ -22,6 +23,8 @@ WORKERS = [100, 300, 1_000, 3_000, 10_000, 20_000, 100_000]
 #: One parent takes no more workers.
 FLAT_MAX = 20_000
 SHAPES = {0: "flat", 8: "8 foremen", 64: "64 foremen"}
+#: How often the intervals beside a maximum are halved.
+REFINEMENTS = 3
 CAMPUS_FOREMEN = [0, 1, 2, 4, 8, 16]
 
 
@@ -73,6 +76,22 @@ class Study:
                 break
         return reports
 
+    def peak(self, work: Work, foremen: int) -> tuple[int, float]:
+        """Returns the workers and the rate at a curve's maximum. A maximum between two points is found on a finer grid."""
+        rates = {workers: report["throughput_per_s"] for workers, report in self.curve(work, foremen).items()}
+        for _ in range(REFINEMENTS):
+            best = max(rates, key=rates.__getitem__)
+            # The curve still rises at its end, or it is flat.
+            if rates[max(rates)] > 0.98 * rates[best]:
+                break
+            below, above = max((count for count in rates if count < best), default=best), min(count for count in rates if count > best)
+            for neighbour in below, above:
+                workers = round(math.isqrt(best * neighbour), -2)
+                # Fewer workers cannot beat the maximum, even if they are always busy.
+                if workers / work.seconds > rates[best]:
+                    rates[workers] = self.simulated(work, foremen, workers)["throughput_per_s"]
+        return max(rates.items(), key=lambda point: point[1])
+
     def real(self, work: Work, foremen: int, workers: int) -> dict[str, float]:
         words = ["bench", "scale", f"--workers={workers}", f"--foremen={foremen}", f"--seconds={work.seconds}"]
         found = self.result(f"real-{work.seconds}-{foremen}-{workers}", *words)
@@ -105,8 +124,9 @@ def tables(study: Study) -> list[list[list[str]]]:
     for work in KINDS:
         for foremen, label in SHAPES.items():
             curve = study.curve(work, foremen)
-            workers, best = max(curve.items(), key=lambda it: it[1]["throughput_per_s"])
-            limits.append([work.title, label, f"{best['throughput_per_s']:.0f}", str(workers), curve[max(curve)]["bottleneck"]])
+            workers, rate = study.peak(work, foremen)
+            bottleneck = curve[max(curve)]["bottleneck"].replace("processor", "CPU")
+            limits.append([work.title, label, f"{rate:.0f}", str(workers), bottleneck])
     campus = [["foremen", *map(str, CAMPUS_FOREMEN)]]
     campus += [[work.title, *(f"{study.simulated(work, it, 10_000)['efficiency']:.2f}" for it in CAMPUS_FOREMEN)] for work in KINDS[:2]]
     return [limits, campus]
