@@ -54,7 +54,7 @@ pub struct Streams {
 
 impl Streams {
     /// Uses only a QUIC stream.
-    pub fn quic((sending, receiving): (SendStream, RecvStream)) -> Streams {
+    pub fn quic(sending: SendStream, receiving: RecvStream) -> Streams {
         Streams {
             sending: Direction {
                 quic: sending,
@@ -69,11 +69,11 @@ impl Streams {
 
     /// Sends a request whose contents use QUIC.
     pub async fn request(link: &Link, request: &BulkRequest) -> Result<Streams, TransferError> {
-        let mut streams = Streams::quic(
-            link.open()
-                .await
-                .map_err(|_| TransferError::ConnectionLost)?,
-        );
+        let (sending, receiving) = link
+            .open()
+            .await
+            .map_err(|_| TransferError::ConnectionLost)?;
+        let mut streams = Streams::quic(sending, receiving);
         if !is_upload(request) {
             streams
                 .sending

@@ -46,7 +46,7 @@ pub fn serve(
             number: NEXT_SENDER.fetch_add(1, Ordering::Relaxed),
             was_refused: AtomicBool::new(false),
         });
-        while let Ok(accepted) = link.accept().await {
+        while let Ok((sending, receiving)) = link.accept().await {
             let handler = RequestHandler {
                 sender: Arc::clone(&sender),
                 link: link.clone(),
@@ -54,7 +54,10 @@ pub fn serve(
                 store: store.clone(),
                 pushes: pushes.clone(),
             };
-            streams.spawn("bulk stream", handler.handle(Streams::quic(accepted)));
+            streams.spawn(
+                "bulk stream",
+                handler.handle(Streams::quic(sending, receiving)),
+            );
         }
         if link.peer().role.may_submit() {
             let has_closed = matches!(link.closed().await, CloseReason::Closed(_));

@@ -18,7 +18,7 @@ use muster_proto::{RelPath, Role};
 use muster_transfer::carrier::Streams;
 use muster_transfer::netbench::UdpProxy;
 use muster_transfer::{RefusalReason, TransferError, stream};
-use muster_transport::endpoint::{LinkKind, RateLimiter};
+use muster_transport::endpoint::{LinkKind, RateLimiter, dial};
 use muster_transport::tasks::Tasks;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -31,6 +31,8 @@ use super::toy::{Plan, World, digest_of, hold, pattern};
 enum Rule {
     Open,
     NoUdp,
+    /// Stalls a TCP connection at its first jumbo frame.
+    SmallTcpPackets,
     /// Closes each TCP connection after so many bytes.
     CutTcp(usize),
     /// Changes a byte of each TCP connection after so many.
@@ -63,6 +65,21 @@ async fn users_download_through_any_firewall() {
 #[tokio::test]
 async fn users_upload_through_any_firewall() {
     check_route(Route::FromUser).await;
+}
+
+#[tokio::test]
+async fn a_path_that_loses_full_size_packets_gets_no_tcp_stream() {
+    let world = World::new();
+    let master = world.master();
+    let firewall = Firewall::start(master.address.unwrap(), Rule::SmallTcpPackets);
+    let user = world.credentials(Role::User, "u");
+    let link = dial(firewall.address, &user, LinkKind::Bulk, &[Role::Master])
+        .await
+        .unwrap();
+
+    let streams = Streams::request_over_tcp(&link, &BulkRequest::Get(vec![digest_of(b"x")])).await;
+
+    assert!(streams.is_none() && !link.prefers_tcp(u64::MAX));
 }
 
 #[tokio::test]
@@ -122,8 +139,8 @@ async fn check_route(route: Route) {
     ] {
         let contents = pattern(1, (4 << 20) + rng.below(100_000) as usize);
         let expected = match rule {
-            Rule::Open | Rule::NoUdp => contents.len(),
             Rule::CutTcp(at) | Rule::CorruptTcp(at) => at,
+            _ => contents.len(),
         };
         // On a busy host a new link may seem distant, and then it rightly uses QUIC.
         let mut attempts = 0..30;
@@ -137,7 +154,7 @@ async fn check_route(route: Route) {
 async fn transfer(route: Route, rule: Rule, contents: &[u8]) -> usize {
     let world = World::new();
     let mut master = world.master();
-    let firewall = Firewall::start(master.address.unwrap(), rule);
+    let firewall = Firewall::start(master.address.expect("it listens"), rule);
     let (digest, dir) = (digest_of(contents), world.dir.path());
     let worker = || {
         world.node(
@@ -169,7 +186,7 @@ async fn transfer(route: Route, rule: Rule, contents: &[u8]) -> usize {
                 bytes: contents.len() as u64,
             };
             let target = DownloadTarget {
-                name: RelPath::new("file").unwrap(),
+                name: RelPath::new("file").expect("a valid name"),
                 file,
                 executable: false,
             };
@@ -177,20 +194,23 @@ async fn transfer(route: Route, rule: Rule, contents: &[u8]) -> usize {
                 .await
                 .get_files(dir, &[target])
                 .await
-                .unwrap();
+                .expect("downloaded");
             dir.join("file")
         }
         Route::FromUser => {
-            fs::write(dir.join("file"), contents).unwrap();
+            fs::write(dir.join("file"), contents).expect("written");
             connect(&world, firewall.address)
                 .await
                 .put_files(&[(digest, dir.join("file"))])
                 .await
-                .unwrap();
+                .expect("uploaded");
             master.store.path(digest)
         }
     };
-    assert!(fs::read(received).unwrap() == contents, "{rule:?}");
+    assert!(
+        fs::read(received).expect("the file exists") == contents,
+        "{rule:?}"
+    );
     firewall.stream_bytes.load(Relaxed)
 }
 
@@ -205,7 +225,7 @@ async fn connect(world: &World, address: SocketAddr) -> Client {
         reconnect_timeout: Duration::from_secs(60),
         share_dir: ShareDir::PerUser,
     };
-    Client::connect(options).await.unwrap()
+    Client::connect(options).await.expect("a client")
 }
 
 struct Firewall {
@@ -219,13 +239,13 @@ impl Firewall {
     fn start(target: SocketAddr, rule: Rule) -> Firewall {
         let (udp, listener) = (0..100)
             .find_map(|_| {
-                let udp = UdpProxy::start(target, 1).unwrap();
+                let udp = UdpProxy::start(target, 1).expect("a proxy");
                 let listener = std::net::TcpListener::bind(udp.address()).ok()?;
                 Some((udp, listener))
             })
             .expect("a port is free for both UDP and TCP");
-        listener.set_nonblocking(true).unwrap();
-        let listener = TcpListener::from_std(listener).unwrap();
+        listener.set_nonblocking(true).expect("a socket");
+        let listener = TcpListener::from_std(listener).expect("a runtime");
         let (mut tcp, stream_bytes) = (Tasks::new(), Arc::default());
         let count = Arc::clone(&stream_bytes);
         tcp.spawn("firewall", async move {
@@ -282,6 +302,7 @@ async fn pass(
         match rule {
             Rule::CutTcp(at) if passed > at => break,
             Rule::CorruptTcp(at) if passed > at => buffer[length / 2] ^= 1,
+            Rule::SmallTcpPackets if length > 8_000 => std::future::pending().await,
             _ => {}
         }
         to.write_all(&buffer[..length]).await?;

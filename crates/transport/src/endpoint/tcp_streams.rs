@@ -7,7 +7,7 @@
 //! ```text
 //! listener -> dialer   QUIC   1 if it expects the TCP stream
 //! dialer -> listener   TCP    TLS handshake, then a token that both derive from the QUIC session
-//! listener -> dialer   TCP    1 if the token and the certificate's key are those of the link
+//! listener -> dialer   TCP    the token again, if it and the certificate's key belong to the link
 //! dialer -> listener   QUIC   1 if the TCP stream is connected
 //! ```
 
@@ -138,19 +138,27 @@ impl Link {
             ),
         };
         let socket = connect_tcp(address, proxy, connect_timeout).await?;
-        let secure = async {
-            let connecting = tls::connect(credentials, LinkKind::Bulk, ALPN, socket)
-                .map_err(io::Error::other)?;
-            let mut stream = Box::new(connecting.await?.into());
-            if !has_key(&stream, &self.keys) {
-                return Err(io::Error::other("another process listens at the TCP port"));
-            }
-            stream.write_all(&token).await?;
+        let (connecting, began) = (
+            tls::connect(credentials, LinkKind::Bulk, ALPN, socket),
+            Instant::now(),
+        );
+        let mut stream = Box::new(
+            timeout(tls_timeout, connecting.map_err(io::Error::other)?)
+                .await??
+                .into(),
+        );
+        if !has_key(&stream, &self.keys) {
+            return Err(io::Error::other("another process listens at the TCP port"));
+        }
+        let mut greeting = token.to_vec();
+        greeting.resize(GREETING_BYTES, 0);
+        let greet = async {
+            stream.write_all(&greeting).await?;
             stream.flush().await?;
-            stream.read_u8().await?;
-            Ok(stream)
+            stream.read_exact(&mut greeting).await
         };
-        timeout(tls_timeout, secure).await?
+        timeout(tls_timeout / 4 + 4 * began.elapsed(), greet).await??;
+        Ok(stream)
     }
 }
 
@@ -202,13 +210,13 @@ impl TcpPath {
 /// # Errors
 /// Fails if no transfer of this peer expects it.
 pub(super) async fn deliver(mut stream: TlsOverTcp) -> io::Result<()> {
-    let mut token = Token::default();
-    stream.read_exact(&mut token).await?;
-    let expected = lock(&EXPECTED).remove(&token);
+    let mut greeting = vec![0; GREETING_BYTES];
+    stream.read_exact(&mut greeting).await?;
+    let expected = lock(&EXPECTED).remove(&greeting[..size_of::<Token>()]);
     let Some(waiter) = expected.filter(|waiter| has_key(&stream, &waiter.keys)) else {
         return Err(io::Error::other("no transfer expects this TCP stream"));
     };
-    stream.write_u8(1).await?;
+    stream.write_all(&greeting).await?;
     stream.flush().await?;
     // If the transfer has ended meanwhile, the stream is closed.
     waiter.sender.send(Box::new(stream)).ok();
@@ -284,6 +292,9 @@ static OPEN_STREAMS: Semaphore = Semaphore::const_new(64);
 
 /// The ALPN name of these streams.
 pub(super) const ALPN: &[u8] = b"muster-stream/1";
+/// The token is padded to more than a jumbo frame. If the path loses full-size packets because of
+/// an MTU mismatch, the set-up then fails quickly, and no transfer stalls.
+const GREETING_BYTES: usize = 12 << 10;
 /// The smallest transfer that saves more CPU time than a TLS handshake costs.
 const NEAR_BYTES_MIN: u64 = 4 << 20;
 /// The smallest transfer that is worth the five round trips of the set-up on a long path.
