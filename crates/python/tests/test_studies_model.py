@@ -316,3 +316,36 @@ def test_a_resume_names_an_undeclared_result_that_is_lost(project, front_end, mi
     said = shell(f"{mishap}; {line}").stderr
 
     assert "result-a: written while the tasks ran" in said and "all tasks are done" not in said
+
+
+CASES = "--resume-changed --in-place 'cd {} && ../solve > out' ::: c?"
+
+
+@pytest.fixture
+def cases(project):
+    shell("mkdir c1 c2; echo 1 > c1/in; echo 2 > c2/in; echo 'cat in' > helper; echo '. ../helper' > solve; chmod +x solve")
+
+
+@pytest.mark.parametrize(
+    "mishap, results",
+    [
+        ("muster wait here; echo 'echo 3' > solve", "3 3"),
+        ("muster wait here; : > c1/out", "1 2"),
+        ("muster wait here; cp -r c1 c3; echo 3 > c3/in", "1 2 3"),
+        # The clocks of workers and files may differ a little, so the deletion comes clearly later.
+        ("muster logs --follow 1; sleep 0.1; rm c1/out; muster wait here", "1 2"),
+    ],
+)
+def test_one_resume_repairs_cases_that_enter_their_directories(cases, mishap, results):
+    shell(f"muster submit {CASES}; {mishap}; muster run {CASES}")
+
+    assert shell("cat c?/out").stdout.split() == results.split()
+    assert shell(f"muster run {CASES}").stderr == " all tasks are done\n"
+
+
+def test_a_resume_names_a_file_that_was_edited_before_a_retry(cases):
+    shell(f"rm c2/in; muster submit --wait {CASES}", 1)
+
+    shell("sleep 0.1; echo 'echo 3' > helper; muster retry; muster wait here")
+
+    assert "helper: changed since" in shell(f"muster run {CASES}").stderr

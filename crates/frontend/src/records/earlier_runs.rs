@@ -41,6 +41,8 @@ pub struct EarlierRun {
     pub is_running: bool,
     /// The end of its last task, in milliseconds since 1970.
     pub ended_ms: u64,
+    /// The same for its own submit and for each retry, by the time at which that began.
+    pub periods: BTreeMap<FileTime, u64>,
     /// The files that its tasks share, by the time at which a retry has read them.
     pub shared: HashMap<Option<FileTime>, FileSet>,
     /// See [`RunEntry::Undeclared`].
@@ -100,6 +102,15 @@ struct Reading {
     before_kill: Option<InputsByPath>,
 }
 
+impl EarlierRun {
+    /// Returns whether its tasks may have written a file at this time. The pause before a retry does not count.
+    pub fn was_active_at(&self, time: FileTime) -> bool {
+        self.periods
+            .range(..time)
+            .any(|(_, ended_ms)| self.start.is_during(time, *ended_ms))
+    }
+}
+
 impl EarlierRuns {
     /// Reads the records, below `state`, of the runs in `directory`.
     ///
@@ -131,6 +142,7 @@ impl EarlierRuns {
             path: record.path().to_owned(),
             is_running: record.is_running,
             ended_ms: 0,
+            periods: BTreeMap::new(),
             shared: HashMap::new(),
             undeclared: Vec::new(),
             start,
@@ -249,6 +261,9 @@ impl EarlierRuns {
         let first = *reading.first_ends.entry(end.number).or_insert(end.task);
         self.add_writes(run, Some(end.identity), [end.task, first], &end.touched);
         self.runs[run].ended_ms = self.runs[run].ended_ms.max(end.ended_ms);
+        let began = end.read_at.unwrap_or(self.runs[run].start.file_time);
+        let period_end = self.runs[run].periods.entry(began).or_default();
+        *period_end = end.ended_ms.max(*period_end);
         let command = short_digest(&std::mem::take(&mut end.command));
         if !end.is_cancelled {
             self.commands.insert(command, end.failure.is_none());

@@ -231,9 +231,7 @@ impl<'a> Comparison<'a> {
                     || self.is_own_file(&path)
                     || !self.earlier.writes_to(&path).is_empty()
                     || self.open_since.is_some_and(|since| time > since)
-                    || runs
-                        .iter()
-                        .any(|run| run.start.is_during(time, run.ended_ms))
+                    || runs.iter().any(|run| run.was_active_at(time))
             };
             if found.is_file() && is_after(time, self.start.by_file_clock(ended_ms)) && !is_known()
             {
@@ -269,9 +267,7 @@ impl<'a> Comparison<'a> {
             self.start.locate(path).metadata().is_ok_and(|found| {
                 let time = (found.mtime(), found.mtime_nsec());
                 self.open_since.is_some_and(|since| time > since)
-                    || runs
-                        .iter()
-                        .any(|run| run.start.is_during(time, run.ended_ms))
+                    || runs.iter().any(|run| run.was_active_at(time))
             })
         };
         let is_checked_elsewhere = |path: &str| {
@@ -348,6 +344,7 @@ impl<'a> Comparison<'a> {
             }
             // It is no declared output, so the user may have added it while the task ran.
             None if is_by_product => EarlierTask::OlderInput,
+            None if path.metadata().is_ok_and(|found| found.len() == 0) => EarlierTask::LostOutput,
             None => return None,
         })
     }

@@ -406,7 +406,11 @@ impl Decision<'_> {
         if let Some((_, submitted)) = end.filter(|_| state != EarlierTask::Failed) {
             kept.unrepeated +=
                 u64::from(history.is_some_and(|history| history.wanted_by.is_some()));
-            let ended_ms = resume.earlier.runs[submitted.run].ended_ms;
+            let run = &resume.earlier.runs[submitted.run];
+            let ended_ms = *run
+                .periods
+                .get(&resume.earlier.time_of(submitted))
+                .unwrap_or(&run.ended_ms);
             self.first_end_ms = Some(self.first_end_ms.unwrap_or(ended_ms).min(ended_ms));
         }
         self.adoption

@@ -141,9 +141,13 @@ impl TouchFinder {
         for path in paths {
             match start.locate(&path).metadata() {
                 Ok(found) if found.is_dir() => {
-                    for (name, found) in
-                        fingerprint::files_below(&start.locate(&path), usize::MAX, &|_| false).files
-                    {
+                    let files =
+                        fingerprint::files_below(&start.locate(&path), usize::MAX, &|_| false)
+                            .files;
+                    if is_own {
+                        search.add_if_cleared(&path, &found, &files);
+                    }
+                    for (name, found) in files {
                         self.add_once(search, fingerprint::join(&path, &name), &found);
                     }
                     let listing = search
@@ -235,6 +239,25 @@ impl<'a> Search<'a> {
             touch,
         });
         true
+    }
+
+    /// Records a directory as a lost result if it has changed after the task's end and has no file
+    /// that is newer than the submit. The results were then deleted before they could be recorded.
+    fn add_if_cleared(&mut self, path: &str, directory: &Metadata, files: &[(String, Metadata)]) {
+        let submitted = self.task.read_at.unwrap_or(self.task.run.start.file_time);
+        if is_after(
+            (directory.mtime(), directory.mtime_nsec()),
+            self.until_ms + CLOCK_SKEW_MS,
+        ) && files
+            .iter()
+            .all(|(_, file)| (file.ctime(), file.ctime_nsec()) <= submitted)
+        {
+            self.found.push(TouchedFile {
+                path: path.to_owned(),
+                fingerprint: MISSING,
+                touch: Touch::Written,
+            });
+        }
     }
 
     fn add_if_removed(&mut self, path: String) {

@@ -27,11 +27,30 @@ impl Ensemble {
             .skip(1)
             .map(|rest| rest.trim_start().trim_start_matches("./"));
         let is_in_name = |next: char| next.is_alphanumeric() || "._-/".contains(next);
+        let entered = self.entered_directory(at);
+        let inside = entered.and_then(|(directory, _)| {
+            path.strip_prefix(directory.trim_start_matches("./").trim_end_matches('/'))?
+                .strip_prefix('/')
+        });
         targets.any(|target| {
-            target
-                .strip_prefix(path)
-                .is_some_and(|rest| !rest.starts_with(is_in_name))
+            [path]
+                .into_iter()
+                .chain(inside)
+                .filter_map(|path| target.strip_prefix(path))
+                .any(|rest| !rest.starts_with(is_in_name))
         })
+    }
+
+    /// Returns the directory of the first `cd` in a task's command, and the arguments after it.
+    pub(crate) fn entered_directory(&self, at: u64) -> Option<(String, Vec<String>)> {
+        let line = self.given_command_of(at).join(" ").replace(['\'', '"'], "");
+        let words = line.split(|letter: char| letter.is_whitespace() || ";&|<>()".contains(letter));
+        let mut rest = words
+            .filter(|word| !word.is_empty())
+            .skip_while(|word| *word != "cd")
+            .skip(1)
+            .map(str::to_owned);
+        Some((rest.next()?, rest.take_while(|word| word != "cd").collect()))
     }
 
     /// Returns whether a file is a program, or the script that the command gives to an interpreter.

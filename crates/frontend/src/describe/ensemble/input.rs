@@ -206,7 +206,9 @@ impl InputOption {
         let elsewhere = || {
             paths.iter().skip(1).find(|(_, path)| {
                 FileRef::of_reference(path).is_some()
-                    || matches!(input_files.site_data(path), Some(Ok(_)))
+                    || input_files
+                        .site_data(path)
+                        .is_some_and(|found| !found.is_err_and(|error| is_missing_at_site(&error)))
             })
         };
         let matching = || {
@@ -219,6 +221,15 @@ impl InputOption {
             .or(paths.first())
             .map_or(&self.splits[0], |(split, _)| split)
     }
+}
+
+/// Returns whether a site has no such file. Any other error must reach the user, and is no reason to
+/// read `PATH=NAME` as one path.
+fn is_missing_at_site(error: &std::io::Error) -> bool {
+    matches!(
+        error.get_ref().and_then(|cause| cause.downcast_ref()),
+        Some(muster_proto::wire::DataUnavailable::NoFile)
+    )
 }
 
 impl SplitInput {

@@ -18,7 +18,7 @@ use crate::describe::command_files::{
 use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::receive::notes::Syntax;
 use crate::records::fingerprint::{self, Directories, FileSet, InputState, Listing};
-use crate::records::run_record::RunStart;
+use crate::records::run_record::{RunStart, text_of};
 
 /// Takes the fingerprints of an ensemble's inputs. It reads each file once.
 #[derive(Debug)]
@@ -63,7 +63,14 @@ impl TaskVersions {
                 },
             );
         };
-        for word in ensemble.words_used_in_place(row.as_ref()) {
+        let after_cd = at
+            .and_then(|at| ensemble.files_above_entered_directory(at))
+            .unwrap_or_default();
+        for word in ensemble
+            .words_used_in_place(row.as_ref())
+            .into_iter()
+            .chain(after_cd)
+        {
             if !local_path(&word).exists() {
                 set.named.push(self.start.recorded_text(&word));
             } else if !self.is_surrounding(&word) {
@@ -279,6 +286,24 @@ impl Ensemble {
                 .map_or_else(|| text.clone(), |(_, path)| format!("/{path}"))
         });
         paths.filter(|path| path.starts_with('/') && !is_of_kernel(path))
+    }
+
+    /// Returns the absolute paths of files such as `../solve` in `cd case && ../solve`, in place.
+    fn files_above_entered_directory(&self, at: u64) -> Option<Vec<String>> {
+        self.in_place()?;
+        let (directory, words) = self.entered_directory(at)?;
+        let resolve = |word: &str| {
+            let path = local_path(&directory).join(local_path(word));
+            let path = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
+            (!path.is_dir()).then(|| text_of(path))
+        };
+        let above = words
+            .iter()
+            .filter_map(|word| word.rsplit('=').next())
+            .filter(|word| {
+                word.starts_with("../") && !is_pattern(word) && !self.redirects(at, ">>", word)
+            });
+        Some(above.filter_map(resolve).collect())
     }
 
     /// Returns the words that can be paths of this host for the task itself.
