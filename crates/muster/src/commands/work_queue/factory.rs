@@ -253,6 +253,7 @@ async fn follow(
         told = problems;
         tokio::time::sleep(INTERVAL).await;
     }
+    eprintln!("muster: the factory exits, because there were no tasks within --factory-timeout");
     Ok(())
 }
 

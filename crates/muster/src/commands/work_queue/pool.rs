@@ -172,6 +172,9 @@ fn adapt_to_host(
     if pool.system != BatchSystem::Local {
         return pool;
     }
+    if args.sizes.cores == 0 {
+        pool.cores_milli = Some(muster_node::host::cores().saturating_mul(1_000));
+    }
     if let Some(each) = args.sizes.tasks_per_worker.filter(|each| *each > 0) {
         let wanted = u32::try_from(tasks.div_ceil(each)).unwrap_or(u32::MAX);
         pool.max_workers = wanted.clamp(pool.min_workers, pool.max_workers);

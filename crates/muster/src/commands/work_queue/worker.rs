@@ -65,7 +65,7 @@ pub struct WorkQueueWorkerArgs {
         short = 'f',
         long,
         alias = "foreman-name",
-        value_name = "NAME",
+        value_name = "NAME", num_args = 0..=1, default_missing_value = "",
         hide = true
     )]
     foreman: Option<String>,
