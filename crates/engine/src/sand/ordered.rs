@@ -181,7 +181,10 @@ pub fn run_blocks(
     writer.write(output.end)?;
     // It has no further use.
     fs::remove_file(&writer.progress_path).ok();
-    reporter.message(&format!("{} blocks computed", writer.written));
+    reporter.message(&format!(
+        "{} computed",
+        muster_proto::text::quantity::counted(writer.written, "block")
+    ));
     Ok(ExitCode::Success)
 }
 

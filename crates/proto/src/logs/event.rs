@@ -12,7 +12,7 @@ use crate::wire::PoolSize;
 #[serde(tag = "event", rename_all = "snake_case")]
 #[allow(
     missing_docs,
-    reason = "docs/guides/monitoring.md describes each event"
+    reason = "docs/reference/monitoring.md describes each event"
 )]
 pub enum Event {
     TasksSubmitted {

@@ -1,4 +1,4 @@
-//! The limits of workflows. They leave room for a million rules; `docs/guides/makeflow.md` lists
+//! The limits of workflows. They leave room for a million rules; `docs/reference/makeflow.md` lists
 //! them.
 
 use super::error::Problem;
