@@ -136,7 +136,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("down", "Stop a project and its jobs; the queue is kept"),
             (
                 "master",
-                "Run the master of a project; backup, restore, standby",
+                "Run, back up or restore a project's master, or run a standby",
             ),
             ("foreman", "Run the foreman of a site"),
             ("worker", "Run a worker on this host"),
@@ -172,7 +172,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("makeflow", "Run a Makeflow workflow"),
             (
                 "allpairs",
-                "Compare each file of one set with each of another",
+                "Compare every file in one set with every file in another",
             ),
             (
                 "wavefront",

@@ -13,7 +13,8 @@ use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks};
 /// Options that make tasks wait for others.
 #[derive(Args, Debug)]
 pub struct AfterArgs {
-    /// Run after these tasks have succeeded, such as last or 1-10; if one fails, the new ones fail as well
+    /// Run after these tasks (for example last or 1-10) have succeeded. If any of them fails, the
+    /// new tasks also fail
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after: Option<String>,
     /// Run each new task after the matching task in this list has succeeded: the first new task

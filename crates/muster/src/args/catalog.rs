@@ -129,7 +129,7 @@ impl CatalogClientArgs {
 /// The way in which a command reads from the catalog.
 #[derive(Args, Debug)]
 pub struct CatalogReadArgs {
-    /// Accept an outdated answer from any replica, also without a quorum
+    /// Accept an outdated answer from any replica, even if most replicas are unreachable
     #[arg(long)]
     stale: bool,
     /// Print JSON

@@ -21,7 +21,7 @@ use crate::task_list::TaskFilter;
 #[derive(Args, Clone, Debug)]
 pub struct EventSource {
     /// A project name, a master's state directory, or `last` for the latest `muster run` on this
-    /// host [default: your only project on this host, otherwise `last`]
+    /// host [default: your project on this host if there is exactly one, otherwise `last`]
     #[arg(value_name = "PROJECT|last|DIR")]
     of: Option<String>,
     #[command(flatten)]

@@ -39,7 +39,8 @@ pub struct ManagerListenArgs {
         value_name = "FACTOR"
     )]
     pub fast_abort: Option<f64>,
-    /// How workers are chosen: fcfs, files, time
+    /// How to choose a worker: fcfs (first available), files (most input data cached) or time
+    /// (shortest mean run time)
     #[arg(
         short = 'W',
         long = "wq-schedule",

@@ -16,7 +16,7 @@ use crate::runtime::runtime;
 /// Options that name a running master.
 #[derive(Args, Clone, Debug)]
 pub struct MasterAddressArgs {
-    /// Project to connect to [default: your only project on this host]
+    /// Project to connect to; optional if you have only one project on this host
     #[arg(
         long,
         visible_alias = "on",

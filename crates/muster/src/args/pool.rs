@@ -19,8 +19,9 @@ use crate::task_protection::ProtectionArgs;
 /// Options that describe the jobs and workers of a pool.
 #[derive(Args, Debug)]
 pub struct PoolOptions {
-    /// Maximum number of workers, including workers waiting in the batch queue [default: 10; one
-    /// per host for a pool of hosts; one job with --nodes]
+    /// Maximum number of workers, including workers waiting in the batch queue. A local or ssh pool
+    /// defaults to one worker per host. A pool of multi-node jobs defaults to the value of --nodes.
+    /// Other pools default to 10
     #[arg(long, value_name = "N")]
     max_workers: Option<u32>,
     /// Number of nodes per Slurm or PBS job. Each node runs a worker, and the job ends when all its
@@ -30,7 +31,7 @@ pub struct PoolOptions {
     /// Minimum number of workers, kept running even when no tasks are waiting
     #[arg(long, value_name = "N", default_value_t = 0)]
     min_workers: u32,
-    /// Maximum number of jobs in the batch queue before the first worker has connected
+    /// Until the first worker has connected, keep at most this many jobs in the batch queue
     #[arg(long, value_name = "N", default_value_t = 2)]
     backlog: u32,
     /// Cancel a job that has not started within this time, so that other pools can be tried
@@ -42,15 +43,16 @@ pub struct PoolOptions {
     /// Stop a worker after it has been idle for this long
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_span)]
     idle_timeout: Span,
-    /// CPU cores per worker [default: as many as a waiting task needs; all cores for a pool of
-    /// hosts or with --nodes]
+    /// CPU cores per worker [default: as many as a waiting task needs; all cores in a local, ssh or
+    /// ec2 pool, or with --nodes]
     #[arg(long, value_parser = parse_cores)]
     cores: Option<u32>,
-    /// Memory per worker [default: as much as waiting tasks request; all memory for a pool of
-    /// hosts]
+    /// Memory per worker [default: as much as waiting tasks request; all memory in a local, ssh or
+    /// ec2 pool]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
-    /// GPUs per worker [default: as many as a waiting task needs; all GPUs for a pool of hosts]
+    /// GPUs per worker [default: as many as a waiting task needs; all GPUs in a local, ssh or ec2
+    /// pool]
     #[arg(long, value_name = "N")]
     gpus: Option<u32>,
     /// Feature that the workers offer to tasks, for example a licence; may be repeated
@@ -89,7 +91,7 @@ pub struct PoolOptions {
     #[arg(long, value_name = "HOST[:PORT]")]
     address: Option<String>,
     /// When to let tasks share one copy of large inputs. Sharing uses a user namespace, in which
-    /// setuid programs fail [default: auto; always for `muster up`]
+    /// setuid programs fail [default: `always` with `muster up`, otherwise `auto`]
     #[arg(long, value_name = "WHEN", value_enum)]
     overlay: Option<OverlayName>,
     #[command(flatten)]

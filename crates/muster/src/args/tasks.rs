@@ -281,7 +281,8 @@ pub struct TaskArgs {
     /// site then waits for the master before starting these tasks or tasks that depend on them
     #[arg(long, help_heading = "Scheduling")]
     side_effects: bool,
-    /// Algorithm that chooses workers: fcfs, files, time, hosts, random or worst
+    /// How to choose a worker: fcfs (first available), files (most input data cached), time
+    /// (shortest mean run time), hosts (order of --prefer), random, or worst (most free resources)
     #[arg(long, value_parser = parse_algorithm, help_heading = "Scheduling")]
     algorithm: Option<Algorithm>,
     /// Preferred host or site; may be repeated, best first

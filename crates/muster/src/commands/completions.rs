@@ -25,7 +25,7 @@ pub struct CompletionsArgs {
 pub struct ManArgs {
     /// Directory for the pages; it is created if it is missing
     dir: PathBuf,
-    /// Write Markdown instead, as in the book
+    /// Write Markdown files instead of man pages
     #[arg(long)]
     markdown: bool,
 }

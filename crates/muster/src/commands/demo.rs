@@ -19,7 +19,7 @@ use crate::runtime::{Interrupt, runtime};
 /// Run an example project on this computer, and write a report
 #[derive(Args, Debug)]
 pub struct DemoArgs {
-    /// Name of the ensemble, or `list`
+    /// Name of the example, or `list`
     #[arg(default_value = "replica-exchange")]
     name: Name,
     /// Number of sites, each with a foreman
@@ -41,7 +41,7 @@ pub struct DemoArgs {
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 enum Name {
-    /// List the ensembles
+    /// List the examples
     List,
     /// Ubiquitin at eight temperatures that exchange replicas
     ReplicaExchange,

@@ -29,7 +29,7 @@ use crate::services::{self, Manager, own_catalog};
 /// restarts the project.
 #[derive(Args, Debug)]
 pub struct DownArgs {
-    /// Name of the project, or of a site without a master [default: the only one that is up]
+    /// Name of the project, or of a site without a master; optional if only one is running
     #[arg(value_parser = parse_name)]
     name: Option<String>,
 }

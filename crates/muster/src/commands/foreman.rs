@@ -47,8 +47,8 @@ pub struct ForemanArgs {
     /// server; less if free space is low]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     cache: Option<u64>,
-    /// Where to download large files from: `url` uses curl for files that a task names by URL and
-    /// the foreman's parent for all others; `parent` always uses the parent
+    /// Where to download large files from: `parent` gets all files from the master or foreman that
+    /// sent the task. `url` does the same, but uses curl for inputs that have a URL
     #[arg(
         long,
         alias = "files-from",

@@ -18,7 +18,7 @@ use crate::args::journal_dir;
 use crate::error::RecordError;
 use crate::output::stdout_error;
 
-/// Check or print the journal of a master, a foreman or a replica of the catalog
+/// Check or print a journal, in which a master, foreman or catalog replica saves its state
 #[derive(Subcommand, Debug)]
 pub enum JournalArgs {
     /// Check every record; exit with status 4 if the journal is damaged

@@ -43,7 +43,7 @@ pub enum PoolCommand {
 /// The site whose foreman keeps a pool.
 #[derive(Args, Clone, Debug)]
 pub struct SiteArgs {
-    /// Site of the foreman that manages the pool [default: the only site on this host]
+    /// Site of the foreman that manages the pool; optional if this host has only one site
     #[arg(long, value_name = "NAME", value_parser = crate::args::values::parse_name)]
     site: Option<String>,
     /// The foreman's state directory, if it is not the default

@@ -61,7 +61,7 @@ pub struct RulesArgs {
 /// Which foreman is meant.
 #[derive(Args, Debug)]
 struct SiteArgs {
-    /// Name of the site [default: the site of your only foreman on this host]
+    /// Name of the site; optional if you have only one foreman on this host
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     site: Option<String>,
     /// The foreman's state directory, if it is not the default

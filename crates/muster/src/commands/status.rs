@@ -34,15 +34,17 @@ use crate::task_list::{ListFormat, print_tasks};
 pub struct StatusArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
-    /// List tasks instead of the summary. List all tasks, or select them by number (1-10, last), by
-    /// state (waiting, running, done, failed, cancelled) or by phase (phase=running)
+    /// List tasks instead of the summary. List all tasks, or select them by number (1-10, last) or
+    /// by state (waiting, running, done, failed, cancelled). `here` selects the tasks last
+    /// submitted from this directory. `running` includes tasks that are assigned but have not
+    /// started; use `phase=running` to leave them out
     #[arg(long, value_name = "TASKS", num_args = 0..=1, default_missing_value = "all")]
     tasks: Option<String>,
     /// Print the status again every two seconds, until interrupted
     #[arg(short, long, conflicts_with = "tasks")]
     watch: bool,
-    /// Also show the master's epoch and memory use, network links, caches, and how workers protect
-    /// keys
+    /// Also show the master's epoch (a number that increases at each start), its memory use,
+    /// network links, caches, and how workers protect keys
     #[arg(short, long, conflicts_with = "tasks")]
     verbose: bool,
     /// Print JSON; a task list has one line per task

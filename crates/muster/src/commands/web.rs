@@ -19,7 +19,8 @@ use crate::args::{MasterAddressArgs, exit_with_parent};
 use crate::output::print;
 use crate::runtime::{Interrupt, runtime};
 
-/// Show a project and its federation in the browser: progress, workers, sites, and why tasks wait or failed
+/// Show a project and its federation in the browser: progress, workers, sites, failures, and why
+/// tasks are waiting
 ///
 /// With a catalog, the dashboard shows all projects, so you do not need to name one. The printed
 /// URL contains an access token, which the browser stores as a cookie. The dashboard is read-only.

@@ -87,7 +87,7 @@ pub struct WorkerArgs {
     /// Memory to use [default: the batch job's memory, or all]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
-    /// Disk space to use [default: 100 GB]
+    /// Disk space to use [default: 100 GiB]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     disk: Option<u64>,
     /// GPUs to use [default: the batch job's GPUs, or all]
@@ -110,7 +110,7 @@ pub struct WorkerArgs {
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     cache: Option<u64>,
     /// Where to download large files from: `site` shares files among the site's workers and falls
-    /// back to the parent; `parent` always uses the parent
+    /// back to the foreman or master; `parent` always uses the foreman or master
     #[arg(
         long,
         alias = "files-from",
@@ -132,8 +132,8 @@ pub struct WorkerArgs {
     /// the job
     #[arg(long, hide = true, requires = "idle_timeout")]
     stay_while_connected: bool,
-    /// Exit after this long without a connection to the parent, even if tasks are running [default:
-    /// never]
+    /// Exit after this long without a connection to the foreman or master, even if tasks are
+    /// running [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     parent_timeout: Option<Span>,
     /// Exit within this time, for example 4h, and accept no task that would run longer [default:

@@ -25,10 +25,11 @@ pub struct StartArgs {
     /// Join the catalog that has these replicas
     #[arg(long, value_name = "ADDR:PORT", value_delimiter = ',')]
     join: Vec<String>,
-    /// Wait until muster catalog add adds this replica to a catalog
+    /// Wait until you add this replica to a catalog with `muster catalog add`
     #[arg(long, conflicts_with = "join")]
     wait: bool,
-    /// Create a new catalog even if MUSTER_CATALOG or this host's token names other replicas
+    /// Create a new catalog even if other replicas are listed in MUSTER_CATALOG or in this host's
+    /// invitation token
     #[arg(long, conflicts_with_all = ["join", "wait"])]
     new: bool,
     /// Addresses that other hosts use to reach this replica [default: this host's addresses]

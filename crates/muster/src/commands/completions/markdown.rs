@@ -12,7 +12,7 @@ pub fn pages(command: Command) -> BTreeMap<String, String> {
     let mut command = command.term_width(100);
     command.build();
     let mut pages = BTreeMap::new();
-    let mut index = "# Commands\n\nThese pages are what `muster COMMAND --help` prints. \
+    let mut index = "# Commands\n\nThese pages show the output of `muster COMMAND --help`. \
         `muster man --markdown DIR` writes them.\n"
         .to_owned();
     for (group, commands) in GROUPS {

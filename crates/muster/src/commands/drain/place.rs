@@ -25,8 +25,8 @@ use crate::runtime::runtime;
 /// The master or foreman that has the drains.
 #[derive(Args, Debug)]
 pub struct PlaceArgs {
-    /// Drain for all projects, through the foreman that you run for this site on this host
-    /// [default: your only foreman, if you own no project]
+    /// Apply the command to all projects at this site. You must run the site's foreman on this
+    /// host. Optional if you joined the federation only as a foreman and have one site
     #[arg(long, value_name = "NAME", value_parser = parse_name, conflicts_with = "master")]
     site: Option<String>,
     #[command(flatten)]
