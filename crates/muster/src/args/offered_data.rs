@@ -13,7 +13,8 @@ use crate::task_protection::register_hidden;
 /// The data of a site.
 #[derive(Args, Debug)]
 pub struct OfferedDataArgs {
-    /// Make a directory on this host available to tasks, which refer to its files as SITE:NAME/PATH
+    /// Make a directory on the foreman's host available to tasks, which refer to its files as
+    /// SITE:NAME/PATH
     #[arg(long, value_name = "NAME=DIR", value_parser = parse_directory)]
     data: Vec<(String, PathBuf)>,
     /// Like --data, but tasks may also write outputs there with --output-to. Give only NAME to make

@@ -86,8 +86,8 @@ pub struct PoolOptions {
     /// node's local disk]
     #[arg(long, value_name = "DIR", value_parser = parse_scratch)]
     scratch: Option<String>,
-    /// Comma-separated addresses that workers use to reach the foreman [default: this host's
-    /// addresses]
+    /// Comma-separated addresses that workers use to reach the foreman [default: the addresses of
+    /// the foreman's host]
     #[arg(long, value_name = "HOST[:PORT]")]
     address: Option<String>,
     /// When to let tasks share one copy of large inputs. Sharing uses a user namespace, in which

@@ -56,7 +56,7 @@ impl RunName {
 #[derive(Args, Debug)]
 pub struct RecordedRunArgs {
     /// Look up the task by its number within this recorded run. Give a run number from
-    /// `muster runs`, or last
+    /// `muster runs`, or `last` for the most recent run
     #[arg(long, value_name = "RUN", value_parser = RunName::parse)]
     run: Option<RunName>,
 }

@@ -26,7 +26,7 @@ pub struct SubmitArgs {
     /// ended, even if some failed
     #[arg(long, value_name = "COMMAND")]
     pub on_done: Option<String>,
-    /// Wait for the tasks to end, as muster wait does
+    /// Wait for the tasks to end, as `muster wait` does
     #[arg(long)]
     pub wait: bool,
     #[command(flatten)]

@@ -83,7 +83,7 @@ pub struct TaskArgs {
     #[arg(short = 'C', long = "colsep", value_name = "PATTERN", value_parser = ColumnSeparator::parse, help_heading = "Sources of arguments")]
     separator: Option<ColumnSeparator>,
     /// With `--header :`, use the first entry of each list as its placeholder name. For a table,
-    /// give the line number of the header, or none
+    /// give the line number of the header, or `none`
     #[arg(long, value_name = ":|LINE|none", value_parser = parse_header, help_heading = "Sources of arguments")]
     header: Option<HeaderPlace>,
     /// Use a table's rows and values unchanged: do not convert decimal commas or print warnings

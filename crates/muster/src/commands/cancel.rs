@@ -16,7 +16,9 @@ use crate::task_list::TaskFilter;
 /// Cancel waiting or running tasks
 #[derive(Args, Debug)]
 pub struct CancelArgs {
-    /// Tasks: 5, 1-10, 1-10:2, 1,3, all, last, waiting, running, or a category such as @fold
+    /// Tasks to cancel: numbers (`5`, `1,3`, `1-10`, or `1-10:2` for every second task), `all`,
+    /// `here` (the latest submission from this directory), `last` (the latest submission from this
+    /// computer), `waiting`, `running`, or a category such as `@fold`
     #[arg(required = true, value_name = "TASKS")]
     selector: Vec<String>,
     #[command(flatten)]

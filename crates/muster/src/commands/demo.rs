@@ -31,7 +31,7 @@ pub struct DemoArgs {
     /// Number of rounds; each round runs one task per temperature
     #[arg(long, default_value_t = ensemble::ROUNDS, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seed of all random numbers
+    /// Seed for the random number generator
     #[arg(long, default_value_t = ensemble::SEED)]
     seed: u64,
     /// Directory for the report and the final states

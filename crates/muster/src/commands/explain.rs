@@ -30,8 +30,8 @@ static ERROR_PAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/error
 /// or an error code
 #[derive(Args, Debug)]
 pub struct ExplainArgs {
-    /// What to explain: tasks (17, 1-10 or last), a file (identified by its contents), a digest of
-    /// 64 hexadecimal digits, or an error code such as MU0504
+    /// What to explain: tasks (`17`, `1-10` or `last`), a file (identified by its contents), a
+    /// digest of 64 hexadecimal digits, or an error code such as MU0504
     #[arg(value_name = "TASKS|FILE|DIGEST|ERROR")]
     subject: String,
     #[command(flatten)]

@@ -31,8 +31,8 @@ pub enum KeyCommand {
 /// Invite a host or person: print a token to use with `muster join` on the other host
 #[derive(Args, Debug)]
 pub struct InviteArgs {
-    /// Role to grant. A host can run a foreman, worker, master or catalog replica. A person can be
-    /// an owner, submit tasks, or observe
+    /// Role to grant: `foreman`, `worker`, `master` or `catalog` for a host; `owner`, `submitter`
+    /// or `observer` for a person
     #[arg(long, value_parser = parse_role)]
     role: Role,
     /// Site of the host [default: home]

@@ -36,7 +36,7 @@ use crate::task_list::TaskFilter;
 /// been downloaded, this computer keeps the last 64 KiB of each stream.
 #[derive(Args, Debug)]
 pub struct LogsArgs {
-    /// Task number, such as 17 or t17; or last, if you last submitted a single task
+    /// Task number, such as 17 or t17; or `last`, if your latest submission was a single task
     task: String,
     #[command(flatten)]
     master: MasterAddressArgs,

@@ -37,7 +37,7 @@ pub enum NetCommand {
 /// Diagnose the connection to a master, foreman or catalog replica step by step
 #[derive(Args, Debug)]
 pub struct CheckArgs {
-    /// HOST:PORT [default: the master of the project]
+    /// Address to check, as HOST:PORT [default: the project's master]
     address: Option<String>,
     /// Check the whole federation: replicas, masters, standbys and sites, their versions, clocks and certificates
     #[arg(long, conflicts_with = "address")]

@@ -58,8 +58,8 @@ use selection::{RetrySelection, prevented_by};
 /// later run has already completed the same command or produced its output.
 #[derive(Args, Debug)]
 pub struct RetryArgs {
-    /// Tasks to retry: failed (except tasks already being retried), cancelled, or a selection such
-    /// as 17, 1-10, here or @fold
+    /// Tasks to retry: `failed` (except tasks already being retried), `cancelled`, or a selection
+    /// such as `17`, `1-10`, `here` or `@fold`
     #[arg(default_value = "failed", value_name = "TASKS")]
     tasks: Vec<String>,
     #[command(flatten)]

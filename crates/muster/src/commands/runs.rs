@@ -21,7 +21,7 @@ use crate::output::{local_time, print, shell_quote};
 /// tasks
 #[derive(Args, Debug)]
 pub struct RunsArgs {
-    /// Number of a run, or last
+    /// Run to show: its number in the list, or `last` for the most recent run
     #[arg(value_name = "RUN", value_parser = RunName::parse)]
     run: Option<RunName>,
     /// Print JSON

@@ -20,7 +20,9 @@ use crate::task_list::TaskFilter;
 /// Wait for tasks and download their outputs
 #[derive(Args, Debug)]
 pub struct WaitArgs {
-    /// Tasks: 5, 1-10, 1-10:2, 1,3, all, here, last, a state such as failed, or a category such as @fold
+    /// Tasks to wait for: numbers (`5`, `1,3`, `1-10`, or `1-10:2` for every second task), `all`,
+    /// `here` (the latest submission from this directory), `last` (the latest submission from this
+    /// computer), a state such as `failed`, or a category such as `@fold`
     #[arg(default_value = "all", value_name = "TASKS")]
     selector: Vec<String>,
     #[command(flatten)]

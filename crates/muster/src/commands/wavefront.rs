@@ -21,8 +21,9 @@ pub struct WavefrontArgs {
     width: usize,
     /// The number of rows
     height: usize,
-    /// File of border values, as lines `X Y VALUE` where X or Y is 0. If omitted, each value is
-    /// stored in a file named R.X.Y
+    /// File of border values, as lines `X Y VALUE` where X or Y is 0. If omitted, every cell has
+    /// its own file named R.X.Y: you provide the files for the border, and Muster writes the other
+    /// files
     input: Option<PathBuf>,
     /// File for the results, in the same format as INPUT
     results: Option<PathBuf>,

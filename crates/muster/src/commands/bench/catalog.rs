@@ -39,7 +39,7 @@ pub struct CatalogArgs {
     /// Number of clients, each with its own connection
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
     clients: u32,
-    /// Number of concurrent requests of each client
+    /// Number of concurrent requests per client
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     depth: u32,
     /// Print JSON

@@ -46,7 +46,7 @@ pub struct DispatchArgs {
     /// Number of workers
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     workers: u32,
-    /// Concurrent tasks of each worker [default: the host's cores, divided by the workers]
+    /// Concurrent tasks per worker [default: the host's cores, divided by the workers]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     cores: Option<u32>,
     /// Print JSON

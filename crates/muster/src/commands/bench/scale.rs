@@ -18,7 +18,7 @@ use crate::simulation::role_costs::{CostMeter, RoleCosts};
 /// Options of `bench scale`.
 #[derive(Args, Debug)]
 pub struct ScaleArgs {
-    /// Number of workers, of one core each
+    /// Number of workers, each with one CPU core
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=12_000))]
     workers: u32,
     /// Numbers of foremen to measure; with 0, the workers connect directly to the master

@@ -40,7 +40,7 @@ pub struct AddArgs {
 /// Remove a replica, whether it runs or not
 #[derive(Args, Debug)]
 pub struct RemoveArgs {
-    /// Name, address or id of the replica, as muster catalog members prints them
+    /// Name, address or id of the replica, as shown by `muster catalog members`
     member: String,
     #[command(flatten)]
     client: CatalogClientArgs,

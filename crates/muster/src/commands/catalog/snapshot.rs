@@ -32,7 +32,7 @@ pub struct SnapshotArgs {
 /// Restore the contents of a snapshot
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// File that muster catalog snapshot wrote
+    /// File written by `muster catalog snapshot`
     file: PathBuf,
     #[command(flatten)]
     client: CatalogClientArgs,

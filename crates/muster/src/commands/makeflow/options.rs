@@ -39,7 +39,8 @@ pub struct MakeflowArgs {
     /// Remove the log and the files created by rules: all, outputs or intermediates
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
     pub clean: Option<CleanArg>,
-    /// Remove files that no rule needs any more: ref_cnt, or none
+    /// Whether to delete intermediate files: `ref_cnt` deletes a file when no remaining rule needs
+    /// it, and `none` keeps all files
     #[arg(short = 'g', long, value_name = "TYPE", value_parser = ["none", "ref_cnt", "on_demand", "all"])]
     pub gc: Option<String>,
     /// Remove unneeded files as soon as there are this many

@@ -27,7 +27,7 @@ pub struct Ec2Args {
     /// Start spot instances
     #[arg(long)]
     spot: bool,
-    /// Tag of the instances and their volumes; may be repeated
+    /// Tag to put on the instances and their volumes; may be repeated
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
 }

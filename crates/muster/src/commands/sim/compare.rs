@@ -21,7 +21,7 @@ pub struct CompareArgs {
     /// Names from `muster sim list`, TOML files, or files with the output of `muster sim run --json`
     #[arg(required = true)]
     scenarios: Vec<String>,
-    /// Seed of all random numbers
+    /// Seed for the random number generator
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Number of seeds; with several seeds, the comparison shows which differences are

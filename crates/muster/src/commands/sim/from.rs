@@ -13,7 +13,7 @@ use crate::args::EventSource;
 use crate::output::print;
 use crate::simulation::SimError;
 
-/// Print the scenario of a real run: its tasks, files, dependencies and workers
+/// Print a scenario that simulates the tasks, files, dependencies and workers of a real run
 #[derive(Args, Debug)]
 pub struct FromArgs {
     #[command(flatten)]

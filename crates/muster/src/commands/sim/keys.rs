@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::output::print;
 
-/// List the keys of a scenario, with their units, bounds and defaults
+/// List the settings that a scenario can contain, with their units, bounds and defaults
 #[derive(Args, Debug)]
 pub struct KeysArgs {
     /// Show only keys or tables with this word, such as `pool` or `latency`

@@ -27,10 +27,11 @@ use crate::error::RecordError;
 use crate::output::print;
 use crate::simulation::{SimError, Simulation, simulate_all};
 
-/// Report a real run from its journal, and simulate it under other policies
+/// Summarize a real run from its journal, and simulate it with other scheduling policies
 #[derive(Args, Debug)]
 pub struct ReplayArgs {
-    /// Project of this host, `last`, state directory of a master, or the directory of `run --keep`
+    /// What to replay: a project on this host, `last` for the latest `muster run`, a master's state
+    /// directory, or a directory kept by `muster run --keep`
     journal: PathBuf,
     /// Scheduling algorithm to simulate; may be repeated [default: all]
     #[arg(long, value_name = "ALGORITHM")]
@@ -44,7 +45,7 @@ pub struct ReplayArgs {
     /// CPU cores per worker [default: as in the real run]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     cores: Option<u32>,
-    /// Seed of all random numbers
+    /// Seed for the random number generator
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Print lines of JSON: the statistics of the run, then each simulation

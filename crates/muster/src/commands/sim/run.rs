@@ -16,7 +16,7 @@ use crate::simulation::{ScenarioSource, SimError, Simulation, simulate_all, simu
 pub struct RunArgs {
     /// Name from `muster sim list`, or a TOML file
     scenario: String,
-    /// Seed of all random numbers
+    /// Seed for the random number generator
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Repeat the simulation with this many random seeds, and show means with 95 % confidence

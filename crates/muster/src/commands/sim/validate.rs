@@ -39,10 +39,10 @@ pub struct ValidateArgs {
     /// Workload to run; may be repeated [default: all]
     #[arg(long, value_parser = workload_names())]
     workload: Vec<String>,
-    /// Number of tasks of each workload [default: as many as take 5 to 20 seconds]
+    /// Number of tasks per workload [default: enough to run for 5 to 20 seconds]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=TASKS_MAX))]
     tasks: Option<u32>,
-    /// Seed of the run times and of the simulation
+    /// Random seed for generating the run times and for the simulation
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Write the scenarios and run times to this directory

@@ -39,8 +39,8 @@ pub struct AddArgs {
     /// ssh destination of the cluster's login node; required the first time
     #[arg(long, value_name = "USER@HOST", value_parser = super::parse_host)]
     ssh: Option<String>,
-    /// Where to start workers; auto detects the cluster's batch system, and uses none if it finds
-    /// no batch system
+    /// Where to start workers; `auto` detects the cluster's batch system, and adds no pool if it
+    /// finds no batch system
     #[arg(long, value_name = "SYSTEM", value_enum, default_value = "auto")]
     pool: PoolChoice,
     /// Also run a catalog replica at the site. If there is no catalog yet, the first replica is
