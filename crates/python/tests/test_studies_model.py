@@ -349,3 +349,20 @@ def test_a_resume_names_a_file_that_was_edited_before_a_retry(cases):
     shell("sleep 0.1; echo 'echo 3' > helper; muster retry; muster wait here")
 
     assert "helper: changed since" in shell(f"muster run {CASES}").stderr
+
+
+def test_an_input_that_was_corrected_for_a_retry_gives_no_warning(cases):
+    shell(f"rm c2/in; muster submit --wait {CASES}", 1)
+
+    shell("sleep 0.1; echo 2 > c2/in; muster retry; muster wait here")
+
+    assert shell(f"muster run {CASES}").stderr == " all tasks are done\n"
+
+
+def test_retry_leaves_out_a_task_that_a_resume_is_repeating(cases):
+    shell(f"rm c2/in; muster submit --wait {CASES}", 1)
+    shell(f"echo 'echo x >> ../ledger' > helper; muster submit {CASES}")
+
+    shell("muster retry; muster wait all")
+
+    assert Path("ledger").read_text() == "x\n"

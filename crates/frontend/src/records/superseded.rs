@@ -1,7 +1,8 @@
-//! Finds the failed tasks that a later run of this computer has repaired.
+//! Finds the failed tasks that a later run of this computer has repaired or is repeating.
 
 use crate::Client;
 use crate::records::deliveries::Deliveries;
+use crate::records::earlier_runs::EarlierRuns;
 use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::TaskSet;
@@ -37,6 +38,38 @@ pub fn find_repaired(
             .and_then(|planned| later.last_success_of(&found.run.start.directory, planned.identity))
             > Some(found.run.number)
     })
+}
+
+/// Returns those of `tasks` that a later run has submitted again, without a recorded result so far.
+///
+/// # Errors
+/// Fails if a record cannot be read.
+pub fn find_resumed(
+    client: &Client,
+    tasks: &TaskSet,
+    records: &mut RecordedTasks,
+) -> Result<TaskSet, CommandError> {
+    let mut resumed = TaskSet::default();
+    for directory in records.origins(client, tasks)? {
+        let earlier = EarlierRuns::read(records.state(), &directory)?;
+        let is_resumed = |found: TaskInRun<'_>| {
+            let open = earlier.tasks.get(&found.planned?.identity)?.open.as_ref()?;
+            let later = &earlier.runs[open.run];
+            // The tasks of an embedded federation end with their command.
+            let may_be_running = later.is_running || !later.start.master.is_empty();
+            Some(
+                found.run.start.directory == directory
+                    && later.number > found.run.number
+                    && may_be_running,
+            )
+        };
+        for task in tasks.ranges().flat_map(tasks_of) {
+            if records.find(client, task)?.and_then(is_resumed) == Some(true) {
+                resumed.insert(task);
+            }
+        }
+    }
+    Ok(resumed)
 }
 
 fn find(

@@ -31,7 +31,7 @@ pub(super) struct EndRecorder {
     writers: BTreeMap<u64, RecordWriter>,
     finder: TouchFinder,
     /// The runs in place that declare no outputs, each with the end of its last success.
-    undeclared: BTreeMap<u64, (RunStart, u64)>,
+    undeclared: BTreeMap<RunPart, (RunStart, u64)>,
     warnings: Vec<String>,
     has_failed: bool,
 }
@@ -147,9 +147,13 @@ impl EndRecorder {
 
     /// Records the probable results of tasks without declared outputs, once for each command.
     pub fn write_undeclared(&mut self) -> Result<(), FileError> {
-        for (run, (start, ended_ms)) in std::mem::take(&mut self.undeclared) {
-            self.writer(run)?
-                .add(&[RunEntry::Undeclared(find_undeclared(&start, ended_ms))])?;
+        for (part, (start, ended_ms)) in std::mem::take(&mut self.undeclared) {
+            self.writer(part.run)?
+                .add(&[RunEntry::Undeclared(find_undeclared(
+                    &start,
+                    part.read_at,
+                    ended_ms,
+                ))])?;
         }
         Ok(())
     }
@@ -210,7 +214,7 @@ impl EndRecorder {
                 if start.is_in_place && planned.outputs.is_empty() && entry.failure.is_none() {
                     let (_, ended_ms) = self
                         .undeclared
-                        .entry(part.run)
+                        .entry(part)
                         .or_insert_with(|| (start.clone(), 0));
                     *ended_ms = entry.ended_ms.max(*ended_ms);
                 }

@@ -277,9 +277,13 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns the visible files in a run's directory that were modified between its start and
-/// `ended_ms`. They are probably results, but nothing tells which task wrote them.
-pub(super) fn find_undeclared(start: &RunStart, ended_ms: u64) -> Vec<String> {
+/// Returns the visible files in a run's directory that were modified between its start, or its
+/// retry, and `ended_ms`. They are probably results, but nothing tells which task wrote them.
+pub(super) fn find_undeclared(
+    start: &RunStart,
+    retried_at: Option<FileTime>,
+    ended_ms: u64,
+) -> Vec<String> {
     let is_hidden = |path: &str| path.starts_with('.') || path.contains("/.");
     fingerprint::files_below(
         &start.locate(""),
@@ -289,7 +293,8 @@ pub(super) fn find_undeclared(start: &RunStart, ended_ms: u64) -> Vec<String> {
     .files
     .into_iter()
     .filter(|(_, found)| {
-        found.is_file() && start.is_during((found.mtime(), found.mtime_nsec()), ended_ms)
+        let time = (found.mtime(), found.mtime_nsec());
+        found.is_file() && Some(time) > retried_at && start.is_during(time, ended_ms)
     })
     .map(|(path, _)| path)
     .collect()

@@ -104,7 +104,7 @@ fn warnings(kept: &KeptTasks) -> Vec<String> {
         ),
         (
             &kept.unclear,
-            "changed while the earlier tasks ran, so it is taken for a log file or a result; if it is an input, run the tasks without a resume option",
+            "changed while the earlier tasks ran, so it is taken for a log file or a result; if it is an input, run the tasks without a resume option, and declare it with --input",
         ),
         (
             &kept.undeclared,

@@ -1,7 +1,7 @@
 //! Selects the tasks to retry. The selection uses the master's journal, because the event log may
 //! have dropped old tasks.
 
-use muster_frontend::records::superseded::find_superseded;
+use muster_frontend::records::superseded::{find_resumed, find_superseded};
 use muster_proto::task_set::tasks_of;
 use std::collections::BTreeSet;
 
@@ -163,19 +163,24 @@ fn note(tasks: impl IntoIterator<Item = TaskId>, what: &str) {
     }
 }
 
-/// Removes the unsuccessful tasks whose identity or output has a success in a later run.
+/// Removes the unsuccessful tasks whose identity or output has a success in a later run, and the
+/// tasks that a resume is repeating.
 fn leave_out_superseded(
     client: &Client,
     tasks: &mut Records,
     records: &mut RecordedTasks,
 ) -> Result<(), CommandError> {
     let unsuccessful = tasks.values().filter(|it| it.state != TaskState::Done);
-    let superseded = find_superseded(
-        client,
-        &unsuccessful.map(|it| (it.task, it.task)).collect(),
-        records,
-    )?;
-    tasks.retain(|task, _| !superseded.contains(*task));
+    let unsuccessful = unsuccessful
+        .map(|record| (record.task, record.task))
+        .collect();
+    let superseded = find_superseded(client, &unsuccessful, records)?;
+    let resumed = find_resumed(client, &unsuccessful, records)?;
+    tasks.retain(|task, _| !superseded.contains(*task) && !resumed.contains(*task));
+    note(
+        resumed.ranges().flat_map(tasks_of),
+        "not retried, because a later run has already submitted the same work",
+    );
     note(
         superseded.ranges().flat_map(tasks_of),
         "skipped, because a later run has succeeded with the same command or output; name them by \
