@@ -310,10 +310,11 @@ async fn a_closed_link_still_sends_earlier_frames() {
     let mut raw = world.raw(Role::User, "u", &master).await;
     let (link, ..) = master.hears_up().await;
     let gate = Gate::Now;
+    // The frames are small, because a closing link waits only briefly for acknowledgements.
     let mut deeds: Vec<_> = (0..3)
         .map(|_| Output::Send {
             link,
-            frame: heavy(),
+            frame: down(1),
             gate,
         })
         .collect();
@@ -322,7 +323,7 @@ async fn a_closed_link_still_sends_earlier_frames() {
     master.does(deeds).await;
     master.hears_down(link).await;
     for _ in 0..3 {
-        assert_eq!(raw.frame().await, heavy());
+        assert_eq!(raw.frame().await, down(1));
     }
     assert_eq!(
         raw.link.closed().await,
