@@ -1,7 +1,7 @@
 """The table of that system's interface, walked: every name is there, takes what it took, and is tried.
 
 Each row is a name with the parameters it has there, and what becomes of it here: ``works`` (a test of
-``test_work_queue.py`` uses it), ``refused`` (it raises :class:`work_queue.Unsupported`) or ``told`` (it is accepted with
+``test_work_queue*.py`` uses it), ``refused`` (it raises :class:`work_queue.Unsupported`) or ``told`` (it is accepted with
 a warning). The parameters are those of version 7 of that system; what else may be passed is more.
 """
 
@@ -17,7 +17,8 @@ from typing import Any, Iterator
 import pytest
 import work_queue as wq
 
-TESTS = Path(__file__).with_name("test_work_queue.py").read_text() + Path(__file__).read_text().rsplit("# -- tried here", 1)[1]
+TESTS = "".join(path.read_text() for path in Path(__file__).parent.glob("test_work_queue*.py"))
+TESTS += Path(__file__).read_text().rsplit("# -- tried here", 1)[1]
 
 TASK = """
 clone() works
