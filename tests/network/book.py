@@ -127,7 +127,7 @@ class Story:
         assert "50 workers, with --account bio" in self.hosts["b"].must("muster down b; . ./.profile; muster up b")
         self.hosts["c"].must("muster down c")
         assert "pool     local" in self.type("muster site add c")
-        assert "local goes on" in self.type("muster site add c --pool none")
+        assert "local is unchanged" in self.type("muster site add c --pool none")
         kill_processes(self.hosts["c"], "muster foreman")
         assert "(started)" in self.type("muster site add c --ssh login.c2.example.org")
 
