@@ -46,6 +46,8 @@ pub struct RunStart {
     pub replaces_earlier: bool,
     /// Whether its tasks run in its directory.
     pub is_in_place: bool,
+    /// Whether its command has a resume option.
+    pub is_resume: bool,
     /// Whether it writes their streams to files, which no other command does for it.
     pub has_stream_files: bool,
     /// The tasks whose successes some of its own wait for.

@@ -40,7 +40,7 @@ pub fn find_repaired(
     })
 }
 
-/// Returns those of `tasks` that a later run has submitted again, without a recorded result so far.
+/// Returns those of `tasks` that a resume has submitted again, without a recorded result so far.
 ///
 /// # Errors
 /// Fails if a record cannot be read.
@@ -60,6 +60,7 @@ pub fn find_resumed(
             Some(
                 found.run.start.directory == directory
                     && later.number > found.run.number
+                    && later.start.is_resume
                     && may_be_running,
             )
         };

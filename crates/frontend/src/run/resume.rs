@@ -61,6 +61,7 @@ impl Resume {
             EarlierRuns::read(&dirs::state()?, &plan.start.directory)?,
             BTreeMap::new(),
         );
+        plan.start.is_resume = true;
         let movable = 1..=plan.ensemble.task_count().min(TaskIdentities::MOVABLE_MAX);
         let later = earlier
             .numbers
