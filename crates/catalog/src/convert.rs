@@ -1,4 +1,4 @@
-//! Conversion between our messages and those of the Raft library, field by field. Bytes of peers
+//! Conversion between our messages and the Raft library's messages, field by field. Bytes of peers
 //! are moved, never parsed.
 
 use muster_proto::catalog::NodeId;

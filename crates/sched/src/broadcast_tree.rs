@@ -13,9 +13,9 @@
 //! ```
 //!
 //! So there are no cycles, and the last of a thousand workers is nine hops from the source. A
-//! worker that has left or cannot be reached is skipped: those it would serve ask the next worker
-//! above. A newcomer takes the number of a worker above it that has left; otherwise all would come
-//! to the source in the end.
+//! worker that has left or cannot be reached is skipped: the workers that it would serve ask the
+//! next worker above. A newcomer takes the number of a worker above it that has left; otherwise all
+//! would come to the source in the end.
 //!
 //! The transfers themselves are the business of a driver, or of the simulated world.
 

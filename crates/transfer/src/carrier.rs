@@ -124,7 +124,8 @@ impl Streams {
         stream::refuse(&mut self.sending.quic, &mut self.receiving.quic, why);
     }
 
-    /// Makes the next attempt use QUIC if a TCP stream was cut or has stalled, and returns whether so.
+    /// Makes the next attempt use QUIC if a TCP stream was cut or has stalled. Returns true in that
+    /// case.
     pub fn fall_back_after(&self, error: TransferError) -> bool {
         let is_broken = matches!(
             error,

@@ -7,7 +7,7 @@
 //! sends requests and `serve` answers them; both use `parts` for large contents, and `push` sends
 //! small ones ahead of their requests. All changes of the content store go through one
 //! [`StoreHandle`], in order. Workers of a site fetch large contents from each other
-//! ([`SitePeers`]), and foremen download those that have a URL (`url_source`).
+//! ([`SitePeers`]), and foremen download files that have a URL (`url_source`).
 //!
 //! The lengths that a peer sends are not trusted: they allocate nothing. A transfer that is longer
 //! than announced, or makes no progress for 30 seconds, is aborted. Contents with a wrong digest

@@ -1,5 +1,5 @@
-//! Directories that are removed when their process ends. Those of killed processes are removed by a
-//! later one.
+//! Directories that are removed when their process ends. The directories of killed processes are
+//! removed by a later one.
 
 use std::fs::{self, DirBuilder};
 use std::io;

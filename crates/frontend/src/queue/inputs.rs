@@ -98,7 +98,7 @@ impl QueueInputs {
         }
         let file = File::open(path)?;
         let (digest, _) = hash_open_file(file.try_clone()?)?;
-        // Without the seal, the master's store only hashes the file again.
+        // A failure is harmless, because the master's store then hashes the file again.
         seal(&file, digest).ok();
         if self.library_buffers.len() >= HASHED_FILES_MAX {
             self.library_buffers.clear();

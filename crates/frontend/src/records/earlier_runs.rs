@@ -41,7 +41,7 @@ pub struct EarlierRun {
     pub is_running: bool,
     /// The end of its last task, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// The same for its own submit and for each retry, by the time at which that began.
+    /// The start and the end of the first submit and of each retry.
     pub periods: BTreeMap<FileTime, u64>,
     /// The files that its tasks share, by the time at which a retry has read them.
     pub shared: HashMap<Option<FileTime>, FileSet>,

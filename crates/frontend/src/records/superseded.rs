@@ -40,7 +40,7 @@ pub fn find_repaired(
     })
 }
 
-/// Returns those of `tasks` that a resume has submitted again, without a recorded result so far.
+/// Returns the `tasks` that a resume has submitted again, without a recorded result so far.
 ///
 /// # Errors
 /// Fails if a record cannot be read.

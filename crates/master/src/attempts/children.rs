@@ -1,4 +1,4 @@
-//! Links to children: reconciles their inventories, and gives up the leases of those that do not
+//! Links to children: reconciles their inventories, and gives up the leases of children that do not
 //! come back.
 
 use muster_proto::wire::HeldAttempt;

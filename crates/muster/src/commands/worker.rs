@@ -281,7 +281,8 @@ impl WorkerArgs {
             .map(usable_time)
     }
 
-    /// Starts the timers that end the worker. Returns the state by which they learn of its parent, if they need one.
+    /// Starts the timers that end the worker. Returns the shared connection state if a timer
+    /// depends on the parent.
     fn start_timers(&self, clock: Clock, ends: Option<Time>) -> Option<Arc<ParentState>> {
         let parent_state = Arc::new(ParentState::default());
         if let Some(timeout) = self.idle_timeout {

@@ -2,8 +2,8 @@
 //! family, without names or passwords.
 //!
 //! `/query.json` lists projects, foremen and replicas with the family's field names;
-//! `/query/FILTER` lists those for which an expression in base64 is true; `/query.text` is the
-//! format of older tools. The data are the local state of this replica, which may be slightly
+//! `/query/FILTER` lists the entries for which an expression in base64 is true; `/query.text` is
+//! the format of older tools. The data are the local state of this replica, which may be slightly
 //! stale.
 
 mod expression;

@@ -54,7 +54,7 @@ pub struct WorkerOptions {
     pub shape: Resources,
     /// Its counted resources.
     pub counted: Counted,
-    /// Is kept up to date, if the caller wants to know about the parent.
+    /// If given, the worker publishes the state of its connection to the parent here.
     pub parent_state: Option<Arc<ParentState>>,
     /// Bytes of its cache beyond what running and waiting tasks need.
     pub cache_bytes_max: u64,

@@ -1,5 +1,5 @@
-//! Refuses submits while the journal cannot be written, except those that the state machine has
-//! taken already and that a user repeats on a new link.
+//! Refuses submits while the journal cannot be written, except for submits that the state machine
+//! has taken already and that a user repeats on a new link.
 
 use std::collections::VecDeque;
 

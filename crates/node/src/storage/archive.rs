@@ -78,7 +78,8 @@ fn pack(
         header.set_mtime(MODIFIED_S);
         let mut entry = archive.append_writer(&mut header, &name)?;
         let copy = copies.path().join(&name);
-        // rclone gives the copies of objects with unusual names other names, so those are read again.
+        // rclone renames an object whose name has unusual characters. Its copy is then not found
+        // here, and the object is downloaded separately.
         if name
             .components()
             .all(|part| matches!(part, Component::Normal(_)))

@@ -1,5 +1,4 @@
-//! Checks that tasks run after those for which they wait, also when they are leased ahead (M10,
-//! F8).
+//! Checks that tasks run after their predecessors, also when they are leased ahead (M10, F8).
 
 use std::collections::{BTreeMap, BTreeSet};
 

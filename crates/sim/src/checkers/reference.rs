@@ -1,8 +1,8 @@
 //! Compares each success with a sequential reference run (M13, M10).
 //!
 //! The reference runs the task once and without interruption, on the inputs that its user has sent
-//! and on the recorded outputs of the tasks for which it waits. Those were compared in the same
-//! way.
+//! and on the recorded outputs of the tasks for which it waits. These outputs were compared in the
+//! same way.
 
 use std::collections::BTreeMap;
 
