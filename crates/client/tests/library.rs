@@ -1,4 +1,4 @@
-//! The library for Rust programs, with real workers.
+//! Tests the Rust library with real workers.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;

@@ -1,8 +1,9 @@
 //! Finds a master, and keeps a session with it.
 //!
-//! `find_master` turns a project's name into an address, by this host, a catalog, or the token of
-//! `joined`. `client` is the session: it reconnects, follows a standby, and checks that the master
-//! still knows the tasks that it has numbered. The other folders reach a master only through it.
+//! `find_master` resolves a project name to an address using the masters on this host, a catalog,
+//! or the invitation token (see `joined`). `client` maintains the session: it reconnects, follows a
+//! failover to the standby, and checks that the master still knows the tasks that it accepted. The
+//! other modules reach a master only through `client`.
 
 pub mod address;
 pub(crate) mod client;

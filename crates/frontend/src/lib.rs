@@ -1,6 +1,6 @@
 //! The client-side code that the commands, the libraries and the workflow engines share.
 //!
-//! This crate is internal, and may change in any release. Rust programs use `muster-client`.
+//! This crate is internal, and may change in any release. Rust applications use `muster-client`.
 //!
 //! [`describe`] builds tasks, [`submit`] sends them over a session from [`connect`], and
 //! [`receive`] downloads their results. [`records`] stores what was run on this computer, and

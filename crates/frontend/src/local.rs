@@ -1,4 +1,5 @@
-//! Masters and workers that a command or program starts on this host, and their scratch files.
+//! Masters and workers that a command or library client starts on this host, and their scratch
+//! files.
 
 pub mod embedded;
 pub(crate) mod embedded_master;

@@ -1,4 +1,4 @@
-//! Brings the results of tasks to this computer.
+//! Downloads the results of tasks to this computer.
 //!
 //! `download` fetches outputs and streams for every front end. The caller supplies the
 //! `destinations`, and `result_places` decides whether an existing file is overwritten. `notes`

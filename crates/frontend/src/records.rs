@@ -1,12 +1,13 @@
-//! What this computer keeps between commands, below the directories of `dirs`.
+//! State that this computer keeps between commands, in the directories that `dirs` defines.
 //!
 //! Commands write one kind of file, below `records/`, in the format of `lines`. `run_record` is the
 //! record of a run, and `stream_store` has its streams. `submitted_tasks` is the index that leads
 //! from a master's task numbers to those records.
 //!
-//! The other modules answer questions from them: `earlier_runs` whether a task is done,
-//! `deliveries` where a file has come from, `recorded_tasks` what a master's task is, and
-//! `last_submit` what `last` and `here` select. `legacy` reads the formats of earlier releases.
+//! The other modules query the records. `earlier_runs` determines whether a task is done, and
+//! `deliveries` finds the task that produced a file. `recorded_tasks` looks up a master's task, and
+//! `last_submit` resolves the selectors `last` and `here`. `legacy` reads the formats of earlier
+//! releases.
 
 pub mod deliveries;
 pub mod dirs;

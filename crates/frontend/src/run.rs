@@ -1,10 +1,10 @@
-//! A run: the one path by which commands submit tasks and deliver their results.
+//! The code path that all commands use to submit tasks and deliver their results.
 //!
-//! A command describes its tasks in a [`RunPlan`], lets a [`Resume`] leave out those that are done,
-//! and gives the plan to a [`Run`]. `muster submit` stops when the master has the tasks,
-//! `muster wait` only adds tasks of earlier commands, and `muster run` does both. A [`RunPolicy`]
-//! has the other differences between commands. Nothing here prints: a [`RunObserver`] gets typed
-//! events.
+//! A command describes its tasks in a [`RunPlan`], lets a [`Resume`] remove the tasks that are
+//! already done, and gives the plan to a [`Run`]. `muster submit` stops when the master has the
+//! tasks, `muster wait` only adds tasks of earlier commands, and `muster run` does both. A
+//! [`RunPolicy`] has the other differences between commands. Nothing here prints: a [`RunObserver`]
+//! gets typed events.
 
 mod adoption;
 mod changes;
@@ -48,16 +48,16 @@ pub(crate) use plan_recorder::PlanRecorder;
 pub use resume::{LoggedEnds, Resume};
 pub use unstored::store_again;
 
-/// The released differences between the commands.
+/// The ways in which the released commands differ in behaviour.
 #[derive(Clone, Debug)]
 pub struct RunPolicy {
     /// Whether the master belongs to this command. It then cannot keep a result for a later one.
     pub master_use: MasterUse,
     /// Whether results are taken while tasks are submitted, so that only a window of tasks is open.
     pub is_windowed: bool,
-    /// Whether new tasks get a record. Those of `muster exec` do not.
+    /// Whether new tasks are recorded. `muster exec` does not record its tasks.
     pub is_recorded: bool,
-    /// The `--output-dir` of a wait, which replaces those of the submits.
+    /// The `--output-dir` of a wait, which overrides the directories given at submission.
     pub output_dir: Option<PathBuf>,
     /// Whether the results of other people's tasks are taken too.
     pub takes_from_everyone: bool,
@@ -109,7 +109,7 @@ pub enum Arrival {
     Ended(WatchedOutcomes),
 }
 
-/// What is left to say when a run has ended.
+/// The information to show the user when a run finishes.
 #[derive(Debug)]
 pub struct RunReport {
     /// The results that have other names, and other remarks about files.
@@ -290,27 +290,27 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Ends the submit after the tasks that are on their way.
+    /// Stops submitting after the tasks that are already in flight.
     pub fn stop_submitting(&self) {
         self.stop.send_replace(true);
     }
 
-    /// Returns its own tasks that may still be open, with those that it has adopted.
+    /// Returns the run's tasks that may still be open, including adopted tasks.
     pub fn open_tasks(&self) -> Vec<TaskRange> {
         self.rows().map(TaskRows::ranges).unwrap_or_default()
     }
 
-    /// Returns the rows of those tasks.
+    /// Returns the rows of the run's tasks, or `None` if the run submits nothing.
     pub fn rows(&self) -> Option<&TaskRows> {
         self.submitter.as_ref().map(|submitter| &submitter.rows)
     }
 
-    /// Returns the tasks whose outcomes it has received.
+    /// Returns the tasks whose outcomes the run has received.
     pub fn received(&self) -> &TaskSet {
         &self.delivery.received
     }
 
-    /// Returns whether tasks wait for room in the window, which [`Run::update_slots`] may widen.
+    /// Returns whether tasks are held back by the window, which [`Run::update_slots`] may widen.
     pub fn is_held_back(&self) -> bool {
         let total = self.ensemble().map_or(0, |ensemble| ensemble.task_count());
         self.window
@@ -318,7 +318,7 @@ impl<'a> Run<'a> {
             .is_some_and(|window| window.holds_back(total))
     }
 
-    /// Makes room in the window for all slots of a federation.
+    /// Widens the window enough to fill all slots of the federation.
     pub fn update_slots(&mut self, status: &StatusReply) {
         if let Some(window) = &mut self.window {
             window.update_slots(status);

@@ -1,8 +1,8 @@
 //! Sends tasks and their inputs to a master.
 //!
 //! Every front end sends files with `send_inputs`, and then tasks with its
-//! [`Client`](crate::Client). `submit_ensemble` does so for the rows of a command, and a queue for
-//! the tasks of a program.
+//! [`Client`](crate::Client). `submit_ensemble` does so for the rows of a command, and a queue does
+//! so for the tasks of a library client.
 
 pub(crate) mod input_groups;
 mod row_submitter;

@@ -1,4 +1,4 @@
-//! The rules of Work Queue, for its programs in C, Perl and Python. The bindings only convert
+//! Work Queue's semantics, for applications in C, Perl and Python. The bindings only convert
 //! values.
 //!
 //! | job | start at |

@@ -94,7 +94,7 @@ impl FinishedTask {
         read_text(&self.ended.downloaded.stderr)
     }
 
-    /// Copies the bytes of its standard output to `sink`.
+    /// Copies the task's raw standard output to `sink`.
     ///
     /// # Errors
     /// Fails if the stream cannot be read, or `sink` cannot be written.
@@ -102,7 +102,7 @@ impl FinishedTask {
         self.ended.downloaded.stdout.write_to(sink)
     }
 
-    /// Copies the bytes of its standard error, as [`copy_stdout`](Self::copy_stdout) does.
+    /// Copies the task's raw standard error, as [`copy_stdout`](Self::copy_stdout) does.
     pub fn copy_stderr(&self, sink: &mut impl io::Write) -> io::Result<()> {
         self.ended.downloaded.stderr.write_to(sink)
     }
@@ -136,12 +136,12 @@ impl FinishedTask {
         &self.ended.worker
     }
 
-    /// Returns the number of its attempts.
+    /// Returns the number of attempts that were made to run the task.
     pub fn attempts(&self) -> u32 {
         self.ended.attempts
     }
 
-    /// Returns the run time of its last attempt.
+    /// Returns the run time of the last attempt.
     pub fn wall_time(&self) -> Duration {
         Duration::from_micros(self.ended.usage.wall.0)
     }

@@ -359,7 +359,7 @@ impl Task {
         self.with("side_effects", OptionValue::Flag(true))
     }
 
-    /// Sets the algorithm that chooses its worker.
+    /// Sets the algorithm that chooses the task's worker.
     pub fn algorithm(mut self, algorithm: Algorithm) -> Task {
         self.options.algorithm = Some(algorithm);
         self
@@ -401,7 +401,7 @@ impl Task {
         self.input_from_as(task, name.as_ref(), name.as_ref())
     }
 
-    /// Does the same as [`input_from`](Self::input_from), and gives the input another `name`.
+    /// Like [`input_from`](Self::input_from), but the input is called `name` in the sandbox.
     pub fn input_from_as(
         self,
         task: TaskNumber,

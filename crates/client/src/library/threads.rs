@@ -1,4 +1,4 @@
-//! Connects blocking and async code without a runtime, so that the library works with any.
+//! Bridges blocking and async code using only threads, so that the library works with any runtime.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
 /// Blocks this thread until a future is ready, or the time is over.
 pub fn block_for<F: Future>(timeout: Duration, future: F) -> Poll<F::Output> {
     thread_local! {
-        // One waker for each thread, so that a queue recognises it among those that it holds.
+        // One waker per thread, so that a queue can recognise a waker that is already registered.
         static WAKER: Waker = Arc::new(Unparker(thread::current())).into();
     }
     let waker = WAKER.with(Waker::clone);

@@ -6,7 +6,8 @@ use muster_node::daemon::GivenAddress;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_transport::endpoint::remember_host_name;
 
-/// Resolves `HOST:PORT` to the host's first address of IPv4, at which processes of all releases listen, or else of IPv6.
+/// Resolves `HOST:PORT`. Prefers the first IPv4 address, because all releases listen on IPv4, and
+/// falls back to IPv6.
 ///
 /// # Errors
 /// Fails if the text is not an address, or the host is unknown.
@@ -40,7 +41,7 @@ pub fn given_address(text: &str) -> Result<GivenAddress, BadAddress> {
     })
 }
 
-/// A text does not lead to an address.
+/// The reason why a string cannot be resolved to an address.
 #[derive(Debug, thiserror::Error)]
 pub enum BadAddress {
     /// It has another form.

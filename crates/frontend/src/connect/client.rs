@@ -95,7 +95,7 @@ pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
 pub struct Client {
     requests: mpsc::Sender<SessionRequest>,
     submits: Mutex<SubmitSequence>,
-    /// Makes the keys of this client's submits differ from those of every other client.
+    /// Makes this client's submit keys unique among all clients.
     session_key: u64,
     files: Arc<FileTransfers>,
     /// Number of [`Client::read_output`] calls so far; matches replies to them.
@@ -112,7 +112,7 @@ pub struct Client {
     address: SocketAddr,
 }
 
-/// The way in which a client reaches its master.
+/// The settings for a client's connection to its master.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// The master's address.
@@ -223,7 +223,8 @@ impl Client {
         .await
     }
 
-    /// Returns a warning if tasks have come again with other outputs since the last call.
+    /// Returns a warning if, since the last call, a task's outcome has arrived again with different
+    /// outputs.
     pub fn take_restore_warning(&self) -> Option<String> {
         let changed = self.outcome_digests.take_changed();
         let mut tasks = changed.ranges().flat_map(muster_proto::task_set::tasks_of);
@@ -249,7 +250,7 @@ impl Client {
         self.address
     }
 
-    /// The address at which it has answered last.
+    /// The address at which the master last answered.
     pub fn current_address(&self) -> SocketAddr {
         self.files.address.get()
     }
@@ -269,9 +270,11 @@ impl Client {
         &self.user
     }
 
-    /// Subscribes to the outcomes of `ranges`, present and future. It ends an earlier subscription.
-    /// A range that ends at `u64::MAX` holds only the tasks of this user. Programs that receive
-    /// results use an [`OutcomeWatch`].
+    /// Subscribes to the present and future outcomes of `ranges`, replacing any earlier
+    /// subscription.
+    ///
+    /// A range that ends at `u64::MAX` covers only this user's tasks. To receive results, use an
+    /// [`OutcomeWatch`].
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -281,8 +284,8 @@ impl Client {
         self.subscribe(Watch { ranges }.into()).await
     }
 
-    /// Subscribes to the outcome of one task of any person, which is not taken by that. A master of
-    /// wire version 8 sends only outcomes that the user may take.
+    /// Subscribes to the outcome of any person's task without collecting it. A master of wire
+    /// version 8 sends only outcomes that the user may collect.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -327,8 +330,8 @@ impl Client {
             .await
     }
 
-    /// Cancels tasks, and returns how many. Running ones are told to exit, and what they save comes with their outcomes. Returns
-    /// when all have ended.
+    /// Cancels tasks, waits until they have stopped, and returns their number. Running tasks are
+    /// asked to exit, and the files that they save arrive with their outcomes.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -348,7 +351,7 @@ impl Client {
             .await
     }
 
-    /// Begins what [`Client::stop`] does, and does not wait for it.
+    /// Like [`Client::stop`], but does not wait for the tasks to stop.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
@@ -359,8 +362,11 @@ impl Client {
             .await
     }
 
-    /// Runs failed tasks again, under new numbers. A task may have a number under which the user has submitted it again. Returns
-    /// the tasks that run again with their new numbers, or none if the master's release does not do it.
+    /// Retries failed tasks under new numbers.
+    ///
+    /// A task may be paired with the number under which the user has already resubmitted it.
+    /// Returns the retried tasks with their new numbers, or `None` if the master's release does not
+    /// support retries.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -372,7 +378,8 @@ impl Client {
             .await
     }
 
-    /// Does the same, and gives the `changed` tasks other options. That needs [`Client::keeps_keys`].
+    /// Like [`Client::retry`], but changes the options of the `changed` tasks. Changing options
+    /// requires [`Client::keeps_keys`].
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -408,8 +415,10 @@ impl Client {
         Ok(Some(retried))
     }
 
-    /// Keeps the master's tasks away from hosts, workers or sites, or no longer. Returns all times in which some are kept away
-    /// from, or none if the master's release does not do it. Without windows, it only returns them.
+    /// Drains or undrains hosts, workers or sites.
+    ///
+    /// Returns all drain windows, or `None` if the master's release does not support drains. Pass
+    /// no windows to query them without changing anything.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -473,7 +482,7 @@ impl Client {
         Ok(lines.iter().map(ToString::to_string).collect())
     }
 
-    /// Returns the same lines with their types, for programs.
+    /// Returns the lines of [`Client::explain`] with their types, for machine-readable output.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -525,7 +534,7 @@ impl Client {
             .await
     }
 
-    /// Sends those of `files` that the master lacks.
+    /// Uploads the `files` that the master does not have.
     ///
     /// # Errors
     /// Fails if a file cannot be read or does not match its digest, or the master cannot be
@@ -573,7 +582,8 @@ impl Client {
         })
     }
 
-    /// Downloads results of tasks below `root`, as `places` allows. Those that cannot be written are noted there.
+    /// Downloads results of tasks below `root`, as `places` allows. Results that cannot be written
+    /// are recorded in `places`.
     ///
     /// # Errors
     /// Fails if the master cannot be reached, or lacks a file for a command. Earlier files are in
@@ -590,7 +600,7 @@ impl Client {
             .await
     }
 
-    /// See [`ClientOptions::durability`].
+    /// Returns the setting [`ClientOptions::durability`].
     pub fn durability(&self) -> Durability {
         self.files.options.durability
     }
@@ -618,7 +628,8 @@ impl Client {
         }
     }
 
-    /// Returns what finds files at sites, for threads that prepare tasks.
+    /// Returns a handle with which the threads that prepare tasks can look up files in site
+    /// storage.
     pub fn data_finder(&self) -> DataFinder {
         DataFinder {
             requests: self.requests.clone(),

@@ -17,7 +17,8 @@ use crate::connect::find_master::{CONNECT_TIMEOUT, find_in_catalog};
 use crate::records::dirs;
 use crate::user_credentials;
 
-/// Opens the keys of a host that has joined. Whoever uses damaged ones reports that.
+/// Opens the keys of a host that has joined a federation. Damaged keys yield `None`, because the
+/// code that uses the keys reports the error.
 pub fn host(keys: Option<&Path>) -> Option<JoinedHost> {
     let given = keys.filter(|keys| !keys.as_os_str().is_empty());
     JoinedHost::open(&given.map(Path::to_owned).or_else(|| dirs::keys().ok())?).ok()?
@@ -109,8 +110,8 @@ fn masters(host: &JoinedHost) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Returns the keys for a master that a program starts. A host that has joined, and may run no
-/// masters there, has an authority of its own for them.
+/// Returns the keys for a master that a library client starts. A joined host that may not run
+/// masters in its federation uses a local authority instead.
 pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
     let master = Peer {
         role: Role::Master,
@@ -126,7 +127,7 @@ pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
     }
 }
 
-/// Returns that authority's directory, if a master has used it.
+/// Returns the directory of this host's local authority, if a master has used it.
 pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
     let local = keys
         .map(Path::to_owned)
@@ -135,7 +136,8 @@ pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
     local.join("authority.key").exists().then_some(local)
 }
 
-/// Returns it for a worker whose parent is on this host, if the federation allows this host no workers.
+/// Returns the local authority's directory for a worker whose parent is on this host, if the
+/// federation does not allow this host to run workers.
 pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf> {
     let may_run_none = host(Some(keys)).is_some_and(|host| {
         let runs_workers = |role| matches!(role, Role::Foreman | Role::Worker);

@@ -1,4 +1,4 @@
-//! The status of a master or foreman as JSON, by the contract `muster.status/1`.
+//! Formats the status of a master or foreman as JSON, in the `muster.status/1` schema.
 
 use muster_proto::Role;
 use muster_proto::reason::{Note, Sentence};

@@ -1,5 +1,5 @@
-//! Adds to the master's records of open tasks what only their sites know: phase, worker and run
-//! time.
+//! Completes the master's records of open tasks with details that only the sites know: phase,
+//! worker and run time.
 
 use std::collections::HashMap;
 
@@ -27,7 +27,7 @@ struct Place {
 }
 
 impl TaskPlaces {
-    /// Asks the sites of a master. One of an earlier release tells nothing.
+    /// Queries a master's sites. Earlier releases return no information.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

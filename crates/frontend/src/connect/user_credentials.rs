@@ -18,7 +18,8 @@ pub fn user_credentials(keys: Option<PathBuf>) -> Result<Credentials, CommandErr
     Ok(issue_user_credentials(&keys, "command")?)
 }
 
-/// Returns a certificate by the keys in `keys`. `program` is the kind of the program, as status pages show it.
+/// Issues a certificate using the keys in `keys`. `program` is the kind of client, as shown on
+/// status pages.
 ///
 /// # Errors
 /// Fails if the keys cannot be used.

@@ -1,4 +1,4 @@
-//! Expands one command line to many: sources of arguments, and placeholders that they fill.
+//! Expands one command line into many by substituting arguments for placeholders.
 //!
 //! The notation is GNU parallel's. Unsupported notation causes an error or a warning (U1).
 //!

@@ -27,7 +27,7 @@ pub use local_entries::{LocalEntries, LocalEntry};
 pub use sent_files::SentFiles;
 pub(crate) use sent_files::{normalize, with_directories};
 
-/// A file or directory that goes along.
+/// A file or directory to upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedFile {
     /// Its path on this host.
@@ -72,7 +72,7 @@ impl CommandFiles {
         }
     }
 
-    /// Returns what decides whether a path goes along.
+    /// Returns the filter that decides which paths are uploaded.
     pub fn entries(&self) -> &LocalEntries {
         &self.entries
     }

@@ -8,8 +8,8 @@ use muster_proto::sort::IndexSort as _;
 
 use crate::describe::sandbox_path::local_path;
 
-/// Returns what is below a directory, each directory before its contents. It follows no link, and
-/// passes over the paths that are not `wanted`.
+/// Lists a directory recursively, each directory before its contents. Does not follow symbolic
+/// links, and skips paths that are not `wanted`.
 pub fn entries_below(
     directory: &str,
     mut wanted: impl FnMut(&str) -> bool,

@@ -77,7 +77,7 @@ use options::{check_placeholders, input_options, output_options, own_variables};
 use row_requests::FilledOption;
 use sandbox_files::SandboxFiles;
 
-/// Many tasks of one kind.
+/// The tasks that one command line expands to.
 #[derive(Debug)]
 pub struct Ensemble {
     sources: ArgumentSources,
@@ -121,7 +121,7 @@ pub struct Ensemble {
     own_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
 }
 
-/// Tasks whose files could be read, and those whose files could not. Each has its row, counted from 0.
+/// Tasks, split by whether their files could be read. Each task has its row, counted from 0.
 #[derive(Debug, Default)]
 pub struct ReadableTasks {
     /// The tasks.
@@ -215,12 +215,12 @@ impl Ensemble {
         Ok(ensemble)
     }
 
-    /// Returns whether its commands are lines for the default shell.
+    /// Returns whether the tasks are shell commands for the default shell.
     pub fn prefers_bash(&self) -> bool {
         self.settings.prefers_bash
     }
 
-    /// Returns the variables that its scripts use and do not set.
+    /// Returns the variables that the tasks' scripts use and do not set.
     pub fn unassigned_variables(&self) -> BTreeSet<String> {
         self.command_pattern.unassigned_variables()
     }
@@ -235,7 +235,7 @@ impl Ensemble {
         self.sources.skip(places, Vec::new());
     }
 
-    /// Returns the category of its tasks.
+    /// Returns the category of the ensemble's tasks.
     pub fn category(&self) -> &str {
         &self.settings.category
     }
@@ -295,17 +295,17 @@ impl Ensemble {
         self.sources.len()
     }
 
-    /// Returns the hosts, workers and sites at which its tasks do not run.
+    /// Returns the hosts, workers and sites at which the tasks must not run.
     pub fn excluded(&self) -> &[String] {
         &self.settings.excluded
     }
 
-    /// Returns the number of its tasks that may run at once.
+    /// Returns how many of the ensemble's tasks may run at once.
     pub fn running_max(&self) -> Option<u32> {
         self.settings.running_max
     }
 
-    /// Returns whether it has no arguments, and therefore one task.
+    /// Returns whether the ensemble has no arguments, and therefore one task.
     pub fn is_single(&self) -> bool {
         self.sources.is_empty()
     }
@@ -315,12 +315,12 @@ impl Ensemble {
         self.sources.unselected_len() > 0
     }
 
-    /// Lets at most so many of its tasks run at once.
+    /// Limits how many of the ensemble's tasks run at once.
     pub fn limit_running(&mut self, count: u32) {
         self.settings.running_max = Some(count);
     }
 
-    /// Returns whether a master limits the number or the starts of its running tasks.
+    /// Returns whether the master limits the concurrency or the start rate of the tasks.
     pub fn has_shared_limits(&self) -> bool {
         self.settings.running_max.is_some() || self.settings.start_interval.is_some()
     }
@@ -388,7 +388,8 @@ impl Ensemble {
         name.ends_with('/') || command.iter().any(|word| word.contains(&inside)) || here.is_dir()
     }
 
-    /// Refuses outputs that cannot be written: something else is in their way, or their directory is closed.
+    /// Rejects outputs that cannot be written because another entry is in the way or the directory
+    /// is not writable.
     ///
     /// # Errors
     /// Returns an error that names the first path that cannot be written.
@@ -589,7 +590,8 @@ impl Ensemble {
         row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
     }
 
-    /// Returns the same for people: a line for the default shell stands behind `bash -c`.
+    /// Returns a task's command line for display. A command for the default shell is prefixed with
+    /// `bash -c`.
     pub fn shown_command_of(&self, at: u64) -> Vec<String> {
         let mut words = self.command_of(at);
         if let Some(shell) = words.first_mut().filter(|_| self.prefers_bash()) {
@@ -598,7 +600,8 @@ impl Ensemble {
         words
     }
 
-    /// Returns the same with its arguments as they were given, not by their names in the sandbox.
+    /// Returns a task's command line with the arguments as the user gave them, instead of their
+    /// sandbox names.
     pub fn given_command_of(&self, at: u64) -> Vec<String> {
         let row = self.sources.row(at);
         row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))

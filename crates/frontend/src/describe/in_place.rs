@@ -2,7 +2,7 @@
 //!
 //! A worker may run on another host, or see another directory under the same path. The marker is a
 //! directory on the same file system that only the user can read and that tasks do not see. Workers
-//! keep there which tasks run.
+//! record their running tasks in the marker.
 
 use std::env;
 use std::fs::{self, DirBuilder};
@@ -46,7 +46,8 @@ impl DirectoryMarker {
             MarkerLifetime::Command => format!("{}-{}", &hash[..16], std::process::id()),
         };
         let state = dirs::state().ok().map(|state| state.join("in-place"));
-        // A hidden directory beside those above the user's, where the state directory is on another disk.
+        // If the state directory is on another disk, use a hidden directory in an ancestor of the
+        // user's directory.
         let above = directory.ancestors().skip(1);
         let above = above.map(|above| above.join(".muster-in-place"));
         let mut error = io::Error::from(io::ErrorKind::NotFound);

@@ -1,9 +1,9 @@
-//! The names that files of an ensemble have in the sandbox.
+//! Chooses the names of an ensemble's files in the sandbox.
 //!
 //! A relative path keeps its text: `data/a.txt` is `data/a.txt` in the sandbox, and so is
 //! `./data/a.txt`. A file outside the current directory gets its base name, and the command is
-//! given that name instead of the path. It is also where a relative path leads: `../a.txt` is both
-//! `a.txt` and `../a.txt`.
+//! given that name instead of the path. Its relative path works too: the task can open `../a.txt`
+//! as both `a.txt` and `../a.txt`.
 
 use muster_proto::{RelPath, os_text};
 

@@ -104,7 +104,8 @@ pub struct TaskOptions {
     pub prefer: Vec<String>,
     /// Hosts, workers and sites at which the tasks do not run.
     pub exclude: Vec<String>,
-    /// Environment variables, as `NAME=VALUE`, or as a name or pattern of those of this process.
+    /// Environment variables: `NAME=VALUE`, or a name or pattern that selects variables of this
+    /// process.
     pub env: Vec<String>,
     /// Whether the tasks get all variables of this process.
     pub env_all: bool,

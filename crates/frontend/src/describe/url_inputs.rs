@@ -13,7 +13,7 @@ use muster_proto::task::FileRef;
 use muster_store::DiskHashCache;
 use muster_transfer::curl::{Curl, is_transient};
 
-/// Files fetched from URLs. Each URL is fetched once. Dropped, it removes the files.
+/// Files fetched from URLs. Each URL is fetched once. Dropping this value removes the files.
 #[derive(Debug)]
 pub struct UrlInputs {
     dir: PathBuf,

@@ -2,7 +2,7 @@
 //!
 //! `muster run`, `muster demo` and the Python module use it, so that no daemon is needed to begin.
 //! The children run this executable on loopback, with keys of their own and all files in one
-//! directory. A child that ends is restarted with its state. All children exit with the parent
+//! directory. A child that exits is restarted with its state. All children exit with the parent
 //! process, even if it is killed.
 //!
 //! The caller decides what happens to the directory.
@@ -48,15 +48,16 @@ pub struct FederationPlan {
 
 /// A running federation.
 ///
-/// It must run on a current-thread runtime whose thread outlives it: children exit with the thread that started them.
-/// Dropped, it kills its children; [`EmbeddedFederation::stop`] lets them exit first.
+/// It must run on a current-thread runtime whose thread outlives it: children exit with the thread
+/// that started them. Dropping the federation kills its children; [`EmbeddedFederation::stop`] lets
+/// them exit first.
 #[derive(Debug)]
 pub struct EmbeddedFederation {
     client: Client,
     children: ChildProcesses,
 }
 
-/// Supervised child processes. Dropped, it kills them.
+/// Supervised child processes. Dropping this value kills them.
 #[derive(Debug)]
 pub struct ChildProcesses {
     stop_sender: watch::Sender<bool>,
@@ -131,7 +132,8 @@ impl EmbeddedFederation {
         EmbeddedFederation::start_with_foremen_at(plan, Ipv4Addr::LOCALHOST.into()).await
     }
 
-    /// Does the same with foremen that listen at `ip`, for workers of other hosts.
+    /// Like [`EmbeddedFederation::start`], but the foremen listen on `ip` so that workers on other
+    /// hosts can connect.
     ///
     /// # Errors
     /// Returns the same errors as [`EmbeddedFederation::start`].
@@ -180,8 +182,8 @@ impl EmbeddedFederation {
         Ok(EmbeddedFederation { client, children })
     }
 
-    /// Kills worker `n`, counted from 0, as a crash would. It is restarted after [`RESTART_DELAY`], or later if it
-    /// keeps ending.
+    /// Kills worker `n`, counted from 0, as a crash would. It is restarted after [`RESTART_DELAY`],
+    /// or later if it keeps exiting.
     pub fn kill_worker(&self, n: usize) {
         if let Some(kill_signal) = self.children.kill_signals.get(n) {
             kill_signal.notify_one();
@@ -203,7 +205,7 @@ impl EmbeddedFederation {
         self.children.kill().await;
     }
 
-    /// Asks the children to exit, and kills those that still run after ten seconds.
+    /// Asks the children to exit, and kills any that are still running after ten seconds.
     pub async fn stop(self) {
         self.client.close().await;
         self.children.stop().await;
@@ -300,7 +302,7 @@ impl ChildProcesses {
         self.supervisors.stop().await;
     }
 
-    /// Asks the children to exit, and kills those that still run after ten seconds.
+    /// Asks the children to exit, and kills any that are still running after ten seconds.
     pub async fn stop(mut self) {
         self.stop_sender.send_replace(true);
         self.supervisors.join().await;
@@ -341,7 +343,7 @@ impl FederationPlan {
             args.extend(["--memory".to_owned(), format!("{memory}B")]);
         }
         if n > 1 {
-            // The first worker has the host's graphics processors.
+            // The first worker gets all of the host's GPUs.
             args.extend(["--gpus", "0"].map(str::to_owned));
         }
         ProcessSpec::new(&self.dir, &format!("worker-{n}"), args)

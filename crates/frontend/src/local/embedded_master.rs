@@ -13,7 +13,7 @@ use muster_proto::wire::QueueSize;
 use muster_store::Durability;
 use tokio::sync::oneshot;
 
-/// A running master. Dropped, it stops the master and waits for its thread.
+/// A master running in this process. Dropping it stops the master and waits for its thread.
 #[derive(Debug)]
 pub struct EmbeddedMaster {
     /// Whether its files outlast a power cut.
@@ -107,7 +107,7 @@ impl EmbeddedMaster {
         })
     }
 
-    /// Returns the address on which it listens.
+    /// Returns the address on which the master listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

@@ -32,9 +32,10 @@ pub struct LocalSitesPlan {
     pub memory_bytes_per_worker: Option<u64>,
 }
 
-/// The child process that supervises the sites. It is restarted if it ends.
+/// The child process that supervises the sites. It is restarted if it exits.
 ///
-/// Its own thread starts it: the kernel ends the child with the thread that started it, and so with this process.
+/// A dedicated thread starts the child, because the kernel terminates the child when the thread
+/// that started it exits. The child therefore cannot outlive this process.
 #[derive(Debug)]
 pub struct LocalSites {
     control: Arc<Control>,
@@ -80,7 +81,7 @@ impl LocalSites {
         Ok(LocalSites { control, thread })
     }
 
-    /// Stops them and waits until they have exited.
+    /// Stops the foremen and workers, and waits until they have exited.
     pub fn stop(mut self, stop_mode: StopMode) {
         self.end(stop_mode);
     }

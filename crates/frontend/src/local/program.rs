@@ -1,4 +1,4 @@
-//! Finds the program `muster`, which runs local workers.
+//! Finds the `muster` executable, which runs local workers.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{self, Path, PathBuf};
@@ -7,8 +7,8 @@ use std::{env, io};
 const NOT_INSTALLED: &str = "local workers need the program muster, which is not in PATH: install it with \
     `cargo install --locked --path crates/muster` in a checkout of Muster, or set MUSTER_BIN to its path";
 
-/// Returns the program that `MUSTER_BIN` names, or else the first one in `bundled` or in `PATH`.
-/// `bundled` are the directories in which the caller's package may have it.
+/// Finds the `muster` executable through `MUSTER_BIN`, then in `bundled`, then in `PATH`. `bundled`
+/// lists the directories in which the caller's package may ship it.
 ///
 /// # Errors
 /// Fails if the executable is not found. The message says how to install it.
@@ -26,7 +26,7 @@ pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
     path::absolute(found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, NOT_INSTALLED))?)
 }
 
-/// Returns the absolute path of a program that the setting `origin` names.
+/// Returns the absolute path of the executable that the setting `origin` names.
 ///
 /// # Errors
 /// Fails if the file cannot be executed.

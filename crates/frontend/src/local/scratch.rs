@@ -1,5 +1,5 @@
-//! Directories that are removed when their process ends. The directories of killed processes are
-//! removed by a later one.
+//! Scratch directories that are removed when their process exits. If the process is killed, a later
+//! process removes them.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -24,7 +24,7 @@ pub struct Scratch {
     lock: Option<DirLock>,
 }
 
-/// The treatment of a directory when its process ends.
+/// What happens to a scratch directory when its process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cleanup {
     /// It is removed.
@@ -73,12 +73,12 @@ impl Scratch {
         })
     }
 
-    /// Returns its path.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Creates a directory in it; returns its path.
+    /// Creates a subdirectory and returns its path.
     ///
     /// # Errors
     /// Fails if the directory cannot be created.
@@ -89,7 +89,8 @@ impl Scratch {
     }
 }
 
-/// Creates a directory for one command below the user's scratch or state directory, and removes those of killed commands.
+/// Creates a directory for one command below the user's scratch or state directory, and removes the
+/// directories of killed commands.
 ///
 /// # Errors
 /// Fails if the state directory cannot be used.

@@ -1,4 +1,4 @@
-//! The master's ids of a queue's tasks, for tasks that wait for others.
+//! Maps a queue's task numbers to the master's task ids, in order to resolve dependencies.
 //!
 //! An application refers to tasks by their numbers in its queue. A [`Dependency`] holds these
 //! numbers instead of the master's ids until its task is submitted. If `first` is 0, `last` is

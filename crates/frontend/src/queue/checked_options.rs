@@ -1,4 +1,4 @@
-//! The options of a queue's tasks, checked, with their template and their files.
+//! Validated options of a queue's tasks, with the template and the files that the options specify.
 
 use std::io;
 use std::path::{self, PathBuf};
@@ -73,7 +73,7 @@ impl CheckedOptions {
         Ok(CheckedOptions { options, template })
     }
 
-    /// Lets the lines of the tasks run in bash instead of `sh`, where workers have it.
+    /// Runs the tasks' shell commands in bash instead of `sh` on workers that have bash.
     #[must_use]
     pub fn preferring_bash(mut self) -> CheckedOptions {
         Arc::make_mut(&mut self.template).prefers_bash = true;

@@ -1,5 +1,5 @@
-//! Inputs of a queue's tasks. They are hashed when a task is submitted, so that it gets the
-//! contents of that moment.
+//! The inputs of a queue's tasks. Inputs are hashed when a task is submitted, so that the task gets
+//! the files as they were at that moment.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -48,7 +48,7 @@ pub struct QueueInput {
 }
 
 impl QueueInputs {
-    /// Stores contents from memory in `dir`.
+    /// Creates an input set that stores in-memory buffers in `dir`.
     pub fn new(dir: PathBuf) -> QueueInputs {
         QueueInputs {
             hashes: HashCache::new(HASHED_FILES_MAX),
@@ -166,7 +166,7 @@ impl QueueInputs {
         }
     }
 
-    /// Adds contents from memory.
+    /// Adds an in-memory buffer.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -192,7 +192,7 @@ impl QueueInputs {
         })
     }
 
-    /// Adds the bytes of a file from `first` to `last`. They are released as contents from memory.
+    /// Adds the bytes of a file from `first` to `last`. They are released like an in-memory buffer.
     ///
     /// # Errors
     /// Fails if the file cannot be read or is too short, or the copy cannot be written.
@@ -219,7 +219,7 @@ impl QueueInputs {
         })
     }
 
-    /// Releases contents from memory that the master has, or that are not needed.
+    /// Releases in-memory buffers that the master has, or that are not needed.
     pub fn release_buffers(&mut self, buffers: impl IntoIterator<Item = Digest>) {
         for digest in buffers {
             if let Some(count) = self.buffers.get_mut(&digest) {

@@ -1,7 +1,8 @@
-//! The keys of wire version 9, which the client looks up itself.
+//! Task keys in wire version 9, where the client looks up keys instead of the master.
 //!
-//! The master keeps the tasks of one person and category as one submit, with a digest for each.
-//! Such tasks are continued at any master. They are submitted only to one of that version.
+//! The master stores the keyed tasks of one person and category as one submit, with a digest per
+//! task. Existing tasks in this form can be resumed at any master, but new tasks are submitted this
+//! way only to a version 9 master.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -135,7 +136,7 @@ impl KeyedSubmit {
 }
 
 /// Returns the key of the submit that has the keyed tasks of a template. Tasks with limits have a
-/// submit for each set of options, as those without keys do.
+/// submit for each set of options, as tasks without keys do.
 fn submit_key(template: &Template) -> SubmitKey {
     let mut bytes = format!("keyed tasks of {}", template.category).into_bytes();
     if template.running_max.is_some() || template.start_interval.is_some() {

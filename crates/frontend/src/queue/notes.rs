@@ -1,8 +1,8 @@
 //! Prints the command line's warnings for library users too: discarded files, a missing
 //! environment, and a summary of failures. Each warning goes to standard error once.
 //!
-//! Work Queue programs and workflows report their own results, so only tasks with options count.
-//! The C library promises to print nothing, so it gets no notes.
+//! Work Queue applications and workflows report their own results, so the warnings cover only tasks
+//! that were submitted with options. The C library promises to print nothing, so it gets no notes.
 
 use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -45,7 +45,7 @@ struct OpenTask {
 }
 
 impl QueueNotes {
-    /// Chooses the syntax of advice by the kind of the program.
+    /// Chooses the syntax of advice by the kind of library client.
     pub fn set_program(&self, program: &str) {
         let mut notes = self.lock();
         notes.is_silent = program == "c";
@@ -146,8 +146,8 @@ impl QueueNotes {
         }
     }
 
-    /// Prints the failures since the last summary. A program that waits for each task by itself gets
-    /// only the first summaries, and one for the rest when it closes the queue.
+    /// Prints the failures since the last summary. An application that waits for one task at a time
+    /// gets only the first summaries, and one for the rest when it closes the queue.
     pub fn summarize(&self, is_closing: bool) {
         let notes = &mut *self.lock();
         if notes.failures.1 > 0 && (is_closing || notes.summaries < SUMMARIES_MAX) {

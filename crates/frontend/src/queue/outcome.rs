@@ -1,4 +1,4 @@
-//! How a task of a queue ended, with what was downloaded of it.
+//! The outcome of a queue's task, with its downloaded files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -124,7 +124,7 @@ impl EndedTask {
         Some(failure)
     }
 
-    /// Returns its end in the one word that Python and C show.
+    /// Returns the one-word status that the Python and C libraries show.
     pub fn status_word(&self) -> &'static str {
         self.error.as_ref().map_or("done", TaskError::word)
     }

@@ -170,7 +170,7 @@ pub fn queues_dir() -> Result<PathBuf, CallError> {
     Ok(dir)
 }
 
-/// Returns the addresses in a list with commas; by default those of `MUSTER_CATALOG`.
+/// Splits a comma-separated list of addresses. The list defaults to `MUSTER_CATALOG`.
 pub fn catalog_addresses(list: Option<String>) -> Vec<String> {
     let list = list
         .or_else(|| env::var("MUSTER_CATALOG").ok())

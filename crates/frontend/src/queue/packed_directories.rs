@@ -1,4 +1,4 @@
-//! The archives of the directories that a queue's tasks have named, kept while these are unchanged.
+//! Caches the archives of a queue's input directories until the directories change.
 //!
 //! A task gets its inputs as they are when it is submitted. So a directory is listed for each task,
 //! but its files are read again only if an attribute has changed.
@@ -44,7 +44,8 @@ impl PackedDirectories {
         known.map(|it| it.archives).unwrap_or_default()
     }
 
-    /// Adds a directory. Returns the archives of the earlier ones for which there is no room then.
+    /// Adds a directory. Returns the archives of the earlier directories that are evicted as a
+    /// result.
     pub fn insert(&mut self, path: &Path, archives: Vec<KnownArchive>) -> Vec<KnownArchive> {
         let mut dropped = Vec::new();
         while self.known.len() >= DIRECTORIES_MAX || self.bytes() > EARLIER_BYTES_MAX {
@@ -94,5 +95,5 @@ pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Ha
 
 /// Directories that are remembered.
 const DIRECTORIES_MAX: usize = 64;
-/// The disk space of all archives but those of the last directory.
+/// The maximum total size of the archives, not counting the most recent directory.
 const EARLIER_BYTES_MAX: u64 = 1 << 30;

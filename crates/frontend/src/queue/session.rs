@@ -205,7 +205,8 @@ impl QueueSession<'_> {
         count
     }
 
-    /// Returns those of these tasks that a worker or foreman has. A master of an earlier release does not tell.
+    /// Returns which of these tasks a worker or foreman has. Masters of earlier releases do not
+    /// report this.
     async fn find_running(&self, numbers: &[u64]) -> Result<Vec<u64>, QueueError> {
         let mut running = Vec::new();
         for (first, last) in self.state.open_tasks(Some(numbers)) {
@@ -244,8 +245,8 @@ impl QueueSession<'_> {
         }
     }
 
-    /// Takes unchecked tasks up to the first whose predecessor is not sent yet. Returns those of
-    /// them that the master needs.
+    /// Takes unchecked tasks, stopping at the first task with an unsent predecessor. Returns the
+    /// tasks that must be sent to the master.
     async fn check_next_part(
         &self,
         position: &mut SubmitPosition,
@@ -286,7 +287,8 @@ impl QueueSession<'_> {
         Ok(part)
     }
 
-    /// Submits the next group of the tasks that wait for room, if the group before it has ended.
+    /// Submits the next group of tasks that are waiting for free space, if the previous group has
+    /// finished.
     async fn submit_next_group(&self, position: &mut SubmitPosition) -> Result<(), QueueError> {
         let unsent = &mut position.unsent;
         unsent.awaited = self.find_open(&unsent.awaited).await?;
@@ -330,7 +332,7 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Returns those of `tasks` that have no outcome at the master.
+    /// Returns the `tasks` that have no outcome at the master.
     async fn find_open(&self, tasks: &TaskSet) -> Result<TaskSet, ClientError> {
         let states = self.client.task_states(tasks).await?.into_iter();
         let open = states.filter(|it| it.state == KnownState::Open);
@@ -380,7 +382,7 @@ impl QueueSession<'_> {
                 .values()
                 .any(|it| matches!(it, ClientError::NoRoom { .. }));
             if is_full && when_full == WhenFull::Wait {
-                // The inputs that have arrived would leave no room for results.
+                // The inputs that were already uploaded would leave no space for results.
                 self.client.release_files().await;
                 let with_inputs = batch.extract_if(.., |task| !task.files.is_empty());
                 position
@@ -476,7 +478,7 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Sends the files of a batch, and returns the errors of those that cannot be sent.
+    /// Uploads the files of a batch, and returns an error for each file that cannot be uploaded.
     async fn send_files(
         &self,
         batch: &[PendingTask],

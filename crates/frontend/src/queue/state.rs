@@ -45,7 +45,7 @@ pub struct QueueState {
     pub(super) notes: super::notes::QueueNotes,
 }
 
-/// A request of the program.
+/// A request from the application.
 #[derive(Debug)]
 pub enum QueueRequest {
     /// Finds a file of a site's data.
@@ -54,7 +54,7 @@ pub enum QueueRequest {
     CheckDestinations(Vec<SiteDestination>, ReplySender<Result<(), ClientError>>),
     /// Submit a task.
     Submit(Box<PendingTask>),
-    /// Cancel tasks; the reply is the number of those without an outcome.
+    /// Cancel tasks, and reply with how many of them had no outcome yet.
     Cancel(Vec<u64>, ReplySender<u64>),
     /// Reply when all earlier tasks are durable at the master.
     Flush(ReplySender<()>),
@@ -64,7 +64,7 @@ pub enum QueueRequest {
     Events(LogPosition, ReplySender<Option<EventLines>>),
     /// Reply with a task's history.
     Explain(u64, ReplySender<Vec<Sentence<Explanation>>>),
-    /// Reply with those of these tasks that a worker or foreman has.
+    /// Report which of these tasks a worker or foreman has.
     FindRunning(Vec<u64>, ReplySender<Vec<u64>>),
     /// Keep tasks away from hosts, workers or sites, or no longer. Reply whether the master's release does it.
     Drain(DrainChange, Vec<DrainWindow>, ReplySender<bool>),
@@ -86,7 +86,7 @@ pub struct PendingTask {
     pub body: TaskBody,
     /// The files that it needs.
     pub files: Vec<(Digest, PathBuf)>,
-    /// Those of the files that came from memory.
+    /// The digests of the files that came from in-memory buffers.
     pub buffers: Vec<Digest>,
     /// The destinations of its outputs.
     pub destinations: Vec<OutputDestination>,
@@ -139,7 +139,8 @@ struct StateFields {
     /// The tasks whose results the program has taken. None if its keys outlast the queue.
     taken: Option<TaskSet>,
     awaited: AwaitedTasks,
-    /// Numbers that got their ids since these were last taken. None if nobody takes them.
+    /// The task numbers that got ids since the list was last taken. `None` if no caller collects
+    /// them.
     new_ids: Option<Vec<(u64, TaskIdentity)>>,
     /// Tasks whose outcomes the connection does not watch yet.
     unwatched: Vec<TaskRange>,
@@ -235,7 +236,7 @@ impl QueueState {
         !self.lock().dormant.is_empty()
     }
 
-    /// Awaits the earlier tasks with keys, unless the program has submitted a key.
+    /// Awaits the earlier tasks with keys, unless the application has submitted a key.
     pub fn await_dormant_tasks(&self) {
         let mut state = self.lock();
         if !state.dormant.is_empty() {
@@ -245,14 +246,15 @@ impl QueueState {
         }
     }
 
-    /// Notes that the program has taken the result of a task, so that its key ends with the queue.
+    /// Records that the application has taken a task's result, so that the task's key is released
+    /// when the queue closes.
     pub fn mark_taken(&self, task: TaskId) {
         if let Some(taken) = &mut self.lock().taken {
             taken.insert(task);
         }
     }
 
-    /// Lets all keys outlast the queue, because the program has failed.
+    /// Keeps all keys after the queue closes, because the application has failed.
     pub fn keep_keys(&self) {
         self.lock().taken = None;
     }
@@ -395,7 +397,8 @@ impl QueueState {
         state.new_ids.replace(Vec::new()).unwrap_or_default()
     }
 
-    /// Returns the ids of tasks without an outcome here: of those in `numbers`, or of all.
+    /// Returns the ids of the tasks whose outcomes have not arrived, optionally limited to
+    /// `numbers`.
     pub fn open_tasks(&self, numbers: Option<&[u64]>) -> Vec<TaskRange> {
         let state = self.lock();
         let mut tasks: Vec<TaskId> = match numbers {
@@ -543,7 +546,7 @@ impl QueueState {
         self.add_ended(vec![EndedTask::not_submitted(record, error)]);
     }
 
-    /// Adds ended tasks, for the program to take.
+    /// Adds finished tasks for the application to take.
     pub fn add_ended(&self, ended: Vec<EndedTask>) {
         let mut state = self.lock();
         for ended in ended {
@@ -556,7 +559,7 @@ impl QueueState {
                 .extend((ended.task > 0).then_some(TaskId(ended.task)));
             state.redirected_count += 1;
             self.outcomes_accepted.notify_one();
-            // Fails if nobody waits for it any more.
+            // Sending fails if the receiver has stopped waiting.
             channel.send(ended).ok();
         }
         drop(state);
@@ -630,7 +633,8 @@ impl QueueState {
         }
     }
 
-    /// Removes and returns up to `count_max` ended tasks. The program accepts each of them when it has processed it.
+    /// Removes and returns up to `count_max` ended tasks. The application accepts each task after
+    /// processing it.
     pub fn take_ended(&self, count_max: usize) -> Vec<EndedTask> {
         let mut state = self.lock();
         std::iter::from_fn(|| state.take_ended())
@@ -644,7 +648,7 @@ impl QueueState {
         self.outcomes_accepted.notify_one();
     }
 
-    /// Accepts the outcome of a task that the program takes now, and prints its warning.
+    /// Accepts the outcome of a task that the application takes now, and prints its warning.
     pub fn accept_taken(&self, ended: &EndedTask) {
         if let Some(warning) = &ended.warning {
             writeln!(

@@ -1,8 +1,8 @@
-//! Records the submitted tasks of a project for a later process: where their outputs go, and the
-//! program's note.
+//! Logs each submitted task's output destinations and the application's note, so that a later
+//! process can resume the project.
 //!
 //! A line is written before its task is submitted, with the id that the task will get. The id is
-//! known because no other program submits to this master. The file is not synced: it survives the
+//! known because no other client submits to this master. The file is not synced: it survives the
 //! process, not a crash of the machine.
 
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ impl SubmissionLog {
         }))
     }
 
-    /// Records those of the submitted tasks that have keys.
+    /// Records the submitted tasks that have keys.
     ///
     /// # Errors
     /// Fails if the file cannot be written.

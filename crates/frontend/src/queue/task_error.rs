@@ -1,5 +1,5 @@
-//! Why a task of a queue has not succeeded. Only Python and C get it as a word, a code and a
-//! detail.
+//! The reasons why a queue's task can fail. Only the Python and C bindings convert a reason to a
+//! name, a code and a detail string.
 
 use std::fmt;
 
@@ -31,7 +31,7 @@ pub enum TaskError {
 }
 
 impl TaskError {
-    /// Returns the released name of its kind.
+    /// Returns the stable name of the error's kind.
     pub fn word(&self) -> &'static str {
         match self {
             TaskError::Failed(failure) => match failure {

@@ -27,7 +27,7 @@ pub struct TaskInputs {
 }
 
 impl TaskInputs {
-    /// Stores contents from memory and from URLs in directories of `scratch`.
+    /// Stores in-memory buffers and files downloaded from URLs in directories of `scratch`.
     ///
     /// # Errors
     /// Fails if the directories cannot be created.
@@ -39,7 +39,8 @@ impl TaskInputs {
         })
     }
 
-    /// Hashes the inputs of a task. Returns a body with them, and those of them whose contents are on this host.
+    /// Hashes a task's inputs. Returns a task body with these inputs, and the inputs whose data is
+    /// on this host.
     ///
     /// # Errors
     /// Fails if an input cannot be read, or a name or kind is invalid.
@@ -103,7 +104,7 @@ impl TaskInputs {
         Ok((body, local))
     }
 
-    /// Releases contents from memory of a task that is not submitted.
+    /// Releases the in-memory buffers of a task that is not submitted.
     pub fn release_buffers(&self, buffers: Vec<Digest>) {
         self.lock().release_buffers(buffers);
     }

@@ -98,8 +98,10 @@ pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     })
 }
 
-/// Returns a template as a part of the submit that has the keyed tasks of its category. Tasks with
-/// limits have a submit for each set of options, which they share with those of earlier processes.
+/// Returns a copy of a template that belongs to its category's submit for keyed tasks.
+///
+/// Tasks with limits have one submit per set of options, which they share with the tasks of earlier
+/// processes.
 pub(super) fn in_keyed_submit(template: &Template) -> Template {
     let has_limits = template.running_max.is_some() || template.start_interval.is_some();
     let options = has_limits.then(|| options_of(template));

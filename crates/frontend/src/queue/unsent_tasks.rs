@@ -1,7 +1,7 @@
 //! The tasks of a queue that its master does not have yet.
 //!
-//! Usually there are none for long. But if the master's disk is too small for all inputs, the
-//! tasks wait here, and follow in groups as earlier ones end (X11).
+//! Tasks normally leave this list quickly. If the master's disk is too small for all inputs, they
+//! wait here and are submitted in groups as earlier tasks finish (X11).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::submit::input_groups::{GroupedTasks, InputGroups};
 pub(super) struct UnsentTasks {
     /// Tasks whose predecessors and keys are not checked yet, oldest first.
     pub unchecked: VecDeque<PendingTask>,
-    /// Checked tasks that wait for room for their inputs, by number.
+    /// Checked tasks that are waiting for free space for their inputs, by task number.
     pub waiting: BTreeMap<u64, PendingTask>,
     /// The tasks that must end before the next group of `waiting` is sent.
     pub awaited: TaskSet,
@@ -28,13 +28,13 @@ pub(super) struct UnsentTasks {
     pub has_warned: bool,
 }
 
-/// What becomes of a task whose input the master has no room for.
+/// What happens to a task when the master has no space for its input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WhenFull {
     /// It waits until earlier tasks have ended.
     Wait,
-    /// It fails. A program that flushes or closes its queue takes no results meanwhile, so the
-    /// room might never come.
+    /// The task fails. An application collects no results while it flushes or closes its queue, so
+    /// space might never be freed.
     Fail,
 }
 

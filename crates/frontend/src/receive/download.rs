@@ -32,9 +32,12 @@ pub struct TaskStreams {
     pub packed_entries: Vec<RelPath>,
 }
 
-/// Downloads the outputs of `outcomes` to their `destinations`, as `places` allows, and long streams
-/// to `streams_dir`. An output that cannot be written is noted in `places`, and holds up no other.
-/// So is a file that the master has lost, and for a library any other that does not arrive.
+/// Downloads the outputs of `outcomes` to their `destinations`, as `places` allows, and long
+/// streams to `streams_dir`.
+///
+/// An output that cannot be written is recorded in `places` and does not block other outputs. The
+/// same applies to a file that the master has lost and, for a library client, to any file that does
+/// not arrive.
 ///
 /// # Errors
 /// Fails if the master cannot be reached or refuses, or a file for a command does not arrive.
@@ -216,7 +219,7 @@ fn result_file(
     }
 }
 
-/// Notes the limits of a worker that are lower than those of the user.
+/// Records which of a worker's limits are lower than the user's limits.
 fn note_lower_limits(places: &ResultPlaces, ran: &RunResult) {
     for limit in &ran.lower_limits {
         places.note(|notes| {

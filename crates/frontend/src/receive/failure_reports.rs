@@ -19,7 +19,7 @@ use muster_proto::text::shell::quote_line;
 pub struct FailureReports {
     /// At most [`GROUPS_MAX`], in the order of their first failures.
     groups: Vec<FailureGroup>,
-    /// The failures for which there was no room.
+    /// The failed tasks that did not fit into `groups`.
     others: TaskSet,
     /// The tasks whose files cannot be read, by the error. At most [`GROUPS_MAX`] errors.
     unreadable: BTreeMap<String, TaskSet>,

@@ -42,7 +42,7 @@ pub trait TaskFacts {
     fn directory(&self) -> Option<&str>;
     /// Returns the paths of its inputs that are outside that directory.
     fn outside_inputs(&self) -> Vec<String>;
-    /// Keeps those paths that are neither among its inputs nor declared as an output.
+    /// Keeps only the paths that are neither inputs nor declared outputs of the task.
     fn retain_unsent(&self, paths: &mut Vec<String>);
 }
 

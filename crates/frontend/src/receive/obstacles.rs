@@ -27,7 +27,7 @@ pub async fn find_blocked(client: &Client) -> Vec<([TaskId; 2], String)> {
         .collect()
 }
 
-/// Tells each reason for which an awaited task is blocked once. Only awaited tasks have a `name`.
+/// Reports, once per reason, why awaited tasks are blocked. Only awaited tasks have a `name`.
 pub async fn watch_blocked(
     client: &Client,
     is_waiting: &(dyn Fn() -> bool + Sync),
@@ -51,7 +51,7 @@ pub async fn watch_blocked(
     }
 }
 
-/// Tells each of the master's notes about pools and disks once.
+/// Reports each of the master's notes about pools and disks once.
 ///
 /// A status costs the master and its foremen time for each worker, so a large federation is asked
 /// less often.

@@ -23,7 +23,8 @@ use crate::records::deliveries::{Deliveries, Delivery, ResultSource};
 use crate::records::dirs;
 use crate::records::run_record::short_contents;
 
-/// The results that a command has placed so far, and those that it could not place as asked.
+/// Tracks the results that a command has written, and the results that it could not write to the
+/// requested paths.
 ///
 /// The default is the policy of libraries: each result replaces the file of its name.
 #[derive(Debug, Default)]
@@ -100,7 +101,7 @@ pub struct ResultNotes {
     pub lower_limits: BTreeSet<(String, String, u64)>,
 }
 
-/// A result that has another name than its own.
+/// A result that was saved under a different name.
 #[derive(Clone, Debug)]
 pub struct RenamedResult {
     /// Its task.
@@ -113,7 +114,7 @@ pub struct RenamedResult {
     pub reason: ApartReason,
 }
 
-/// The reason why a result has another name than its own.
+/// The reason why a result was saved under a different name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApartReason {
     /// This other task has returned a file of the same name.

@@ -1,4 +1,5 @@
-//! The output of a task to a standard stream: in memory if it is short, else in a file.
+//! A task's captured standard output or error, held in memory if it is short and otherwise in a
+//! file.
 
 mod spool;
 
@@ -9,7 +10,7 @@ use std::path::PathBuf;
 
 use spool::SpooledStream;
 
-/// The bytes of one stream. If they are in a file, it is removed when this is dropped.
+/// A task's captured standard output or error. Dropping the value removes any backing file.
 #[derive(Debug)]
 pub enum StreamContents {
     /// Few bytes, in memory.

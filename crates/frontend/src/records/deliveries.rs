@@ -33,8 +33,10 @@ impl ResultSource {
         self.has_succeeded && next.has_succeeded && (self.run < next.run || is_repeated)
     }
 
-    /// Whether a file of this task gives way to one of `next`: this has not succeeded and `next`
-    /// repeats it or is of a later run, or `next` is the same task after a restore.
+    /// Returns whether a file from `next` may overwrite a file from this task.
+    ///
+    /// It may if this task was unsuccessful and `next` is its retry or belongs to a later run, or
+    /// if `next` is the same task after a restore.
     pub fn gives_way_to(self, next: ResultSource) -> bool {
         if (self.run, self.number) != (next.run, next.number) {
             return !self.has_succeeded && self.run < next.run;
@@ -66,7 +68,7 @@ pub struct Deliveries {
 }
 
 impl Deliveries {
-    /// Reads those records below `state` that are wanted.
+    /// Reads the selected records from the directory `state`.
     ///
     /// # Errors
     /// Fails if a record cannot be read.

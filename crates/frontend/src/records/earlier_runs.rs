@@ -1,4 +1,4 @@
-//! What the recorded runs of one directory have done with each task, and which files they wrote.
+//! The history of each task in one directory's recorded runs, and the files that the runs wrote.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -278,7 +278,7 @@ impl EarlierRuns {
         task.end = (!end.is_cancelled).then_some((end, Submitted { run, planned }));
     }
 
-    /// Takes those files for results that did not exist `before` an attempt that was killed.
+    /// Marks files as results if they did not exist `before` an attempt that was killed.
     fn mark_leftovers(&self, files: &mut [TouchedFile], before: Option<&InputsByPath>) {
         for file in files {
             if before.is_some_and(|before| before.find(&self.directories, &file.path).is_none()) {

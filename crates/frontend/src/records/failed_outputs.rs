@@ -1,5 +1,4 @@
-//! The files that failed tasks have returned. They may be incomplete, so a later step is warned of
-//! them.
+//! Warns when a later step reads files that failed tasks returned, because they may be incomplete.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;

@@ -26,7 +26,7 @@ pub type Listing = BTreeMap<String, u64>;
 /// Listings, by the fingerprints of their directories.
 pub type Directories = HashMap<u64, Listing>;
 
-/// The files of one task, or those that all tasks share, at the time of the submit.
+/// The files of one task, or the files that all tasks share, as they were at submission.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileSet {
@@ -107,8 +107,8 @@ pub struct FilesBelow {
     pub is_cut: bool,
 }
 
-/// Lists the files below a directory, those at the top first. It skips what git and Python keep for
-/// themselves, and does not enter links to directories.
+/// Lists a directory's files recursively, top level first. Skips the internal files of git and
+/// Python, and does not follow symbolic links to directories.
 pub fn files_below(
     directory: &Path,
     entries_max: usize,

@@ -1,4 +1,5 @@
-//! What `last` and `here` select at a master, and the end of the last `muster wait all`.
+//! Records which tasks the selectors `last` and `here` refer to, and how the last `muster wait all`
+//! finished.
 
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -33,7 +34,7 @@ pub struct LastSubmit {
     pub run: Option<u64>,
     /// How far it has come.
     pub progress: SubmitProgress,
-    /// Its tasks in the order of their arguments, with those that a resume has kept or adopted.
+    /// The command's tasks in argument order, including tasks that a resume kept or adopted.
     pub ranges: Vec<TaskRange>,
     /// Its newest task; none if a release without incarnations has submitted it.
     pub newest: Option<TaskIdentity>,
@@ -70,7 +71,8 @@ impl LastSubmit {
         }
     }
 
-    /// Remembers it. It counts for all names by which tasks were submitted to the client's master.
+    /// Saves this submit. It applies under every name by which tasks were submitted to the client's
+    /// master.
     ///
     /// # Errors
     /// Fails if the state directory cannot be written.
@@ -135,7 +137,8 @@ impl LastSubmit {
     }
 }
 
-/// The end of the last `muster wait all`. The next one does not see the results that it has taken.
+/// The result of the last `muster wait all`. The next wait does not see the results that this wait
+/// collected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastWait {
     /// The exit code for the tasks that had ended.
@@ -145,7 +148,7 @@ pub struct LastWait {
 }
 
 impl LastWait {
-    /// Returns the last one at a master. Earlier releases have stored it by the master's `name`.
+    /// Returns the last wait at a master. Earlier releases have stored it by the master's `name`.
     pub fn read(master: MasterId, name: &str) -> LastWait {
         let recorded = SubmittedTasks::read(master)
             .ok()
@@ -162,7 +165,7 @@ impl LastWait {
         }
     }
 
-    /// Remembers it, or warns that it cannot.
+    /// Saves this wait, or prints a warning if that fails.
     pub fn write(self, master: MasterId) {
         if let Err(error) = append_to_index(
             master,

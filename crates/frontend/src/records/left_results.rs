@@ -1,7 +1,7 @@
 //! Finds results that a killed `muster run` had not delivered, so that `--resume` does not run
 //! their tasks again.
 //!
-//! They are in the files of its workers, which stay until a later command removes them.
+//! The results are in the directories of the run's workers until a later command cleans them up.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -77,8 +77,10 @@ impl LeftResults {
         }
     }
 
-    /// Returns the results of the tasks with these `numbers`. Tasks that have failed run again, because
-    /// the end of the run may have caused it. So do those whose files are gone.
+    /// Returns the results of the tasks with these `numbers`.
+    ///
+    /// Failed tasks run again, because killing the run may have caused the failure. Tasks whose
+    /// files are missing also run again.
     pub fn match_tasks(
         &self,
         ensemble: &Ensemble,

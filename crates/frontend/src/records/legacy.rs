@@ -7,7 +7,7 @@
 //! | `last/`, `last-key/`, `last-origin/` | the last submit and the last wait |
 //! | `submitted/ID/`, `submitted/names/` | the tasks at a master, and the masters of a name |
 //! | `submitted/NAME.submits` | the arguments of submits |
-//! | `job-logs/` | the ends of a command's tasks, and its tasks at a master |
+//! | `job-logs/` | the outcomes of a command's tasks, and its tasks at a master |
 //! | `records/` without fingerprints | one digest, or only a time, for all inputs of a task |
 
 mod killed_run;

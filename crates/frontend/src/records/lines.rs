@@ -1,7 +1,7 @@
-//! The file format of all records: JSON lines that are only appended.
+//! The file format of all records: append-only JSON lines.
 //!
-//! Several commands may append to one file. A reader skips a line that a crash has cut, or that a
-//! later release has added.
+//! Several commands may append to one file. A reader skips a line that was truncated by a crash, or
+//! whose type was introduced by a later release.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};

@@ -66,7 +66,7 @@ pub struct TaskInRun<'a> {
 }
 
 impl RecordedTasks {
-    /// Opens those of a master.
+    /// Opens the records of a master's tasks.
     ///
     /// # Errors
     /// Fails if the task list exists but cannot be read.
@@ -217,7 +217,8 @@ impl RecordedTasks {
 }
 
 impl TaskInRun<'_> {
-    /// Returns whether it has succeeded, and one of its files has changed since their delivery.
+    /// Returns whether the task has succeeded, and one of its files has changed since their
+    /// delivery.
     pub fn has_edited_output(self) -> bool {
         self.end
             .filter(|end| end.failure.is_none() && !self.run.start.is_in_place)
@@ -278,12 +279,12 @@ impl RecordedRun {
         })
     }
 
-    /// Returns whether it had a federation of its own.
+    /// Returns whether the run used an embedded federation.
     pub fn is_embedded(&self) -> bool {
         self.start.master.is_empty() && (self.start.has_fingerprints || self.planned.is_empty())
     }
 
-    /// Returns the end of the last repeat of the task with this number.
+    /// Returns the outcome of the latest repeat of the task with this number.
     pub fn last_end(&self, number: u64) -> Option<&TaskEntry> {
         let ends = self
             .ended

@@ -42,7 +42,7 @@ pub struct RememberedSubmit {
     /// The digest of its rows, if they came from a file and the master keeps it.
     #[serde(skip)]
     pub table: Option<u64>,
-    /// Whether the arguments are those of `muster run`.
+    /// Whether the arguments were given to `muster run`.
     #[serde(skip)]
     pub is_run: bool,
 }
@@ -152,7 +152,7 @@ impl RememberedSubmit {
         Ok(submits.collect())
     }
 
-    /// Returns the tasks whose successes one of its own waits for.
+    /// Returns the tasks that must succeed before a task of this submit can start.
     pub fn predecessors_of(&self, task: TaskId) -> impl Iterator<Item = crate::TaskRange> {
         let all = self.context.iter().flat_map(|it| &it.predecessors);
         let own = all.filter_map(move |it| it.of_task(self.row(task)? + 1));

@@ -1,4 +1,5 @@
-//! The record of one run. Its command holds it locked, and a later `wait` or `retry` adds to it.
+//! The record of one run. The run's command locks the file, and a later `wait` or `retry` appends
+//! to it.
 //!
 //! The first line is the [`RunStart`], and each other line is a [`RunEntry`].
 
@@ -25,7 +26,8 @@ use crate::records::stream_store::StreamPlace;
 use crate::records::submitted_tasks::SubmitDescription;
 use crate::records::{dirs, legacy, lines};
 
-/// What a run is. Texts are as [`muster_proto::os_text`] says.
+/// The first line of a record, which describes the run. Strings use the encoding of
+/// [`muster_proto::os_text`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RunStart {
@@ -126,7 +128,7 @@ impl RunStart {
         time > self.file_time && !is_after(time, self.by_file_clock(ended_ms))
     }
 
-    /// Returns the form that a path in its command has in its record.
+    /// Converts a path in the run's command to the form used in the record.
     pub fn recorded_text(&self, path: &str) -> String {
         let path = normalize(path);
         let inside = path
@@ -135,12 +137,12 @@ impl RunStart {
         inside.map_or_else(|| path.clone(), str::to_owned)
     }
 
-    /// Returns a digest of its directory.
+    /// Returns a digest of the run's directory.
     pub fn directory_digest(&self) -> u64 {
         short_contents(Digest(*blake3::hash(self.directory.as_bytes()).as_bytes()))
     }
 
-    /// Returns the absolute form of a path in its record.
+    /// Returns the absolute form of a path in the record.
     pub fn locate(&self, path: &str) -> PathBuf {
         local_path(&self.directory)
             .join(local_path(path))
@@ -148,7 +150,7 @@ impl RunStart {
             .collect()
     }
 
-    /// Returns the form that a path of this process has in its record.
+    /// Converts a local path to the form used in the record.
     pub fn recorded_path(&self, path: &Path) -> String {
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let path = path
@@ -158,7 +160,7 @@ impl RunStart {
     }
 }
 
-/// Something that a run has done.
+/// An event in a run's record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunEntry {
@@ -166,7 +168,7 @@ pub enum RunEntry {
     Open(Vec<u64>),
     /// It is going to submit this task.
     Planned(PlannedTask),
-    /// The files of all its tasks; with a time, those that a retry has read then.
+    /// The files that all tasks share. If a time is given, a retry read the files at that time.
     Shared(Option<FileTime>, FileSet),
     /// The files of the input directory with this fingerprint.
     Directory(u64, Listing),
@@ -198,7 +200,7 @@ pub struct PlannedTask {
     /// The names and patterns of the outputs that it returns if it succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outputs: Vec<String>,
-    /// Those that stay at its site.
+    /// The outputs that stay at the task's site.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub site_outputs: Vec<String>,
     /// The places of its outputs in sites' storage.
@@ -262,7 +264,7 @@ pub struct TaskEntry {
     pub delivered_ms: u64,
     /// Its run time.
     pub wall_ms: u64,
-    /// Its processor time.
+    /// The task's CPU time.
     pub cpu_ms: u64,
     /// The most memory that it had.
     pub memory_bytes: u64,
@@ -298,7 +300,7 @@ pub struct TaskEntry {
     /// The paths of its first outputs, each with a digest of its contents. That of a directory is 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<(String, u64)>,
-    /// The lengths of the first of these: those that Muster has written.
+    /// The sizes of the leading entries of `delivered`, which are the files that Muster wrote.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered_bytes: Vec<u64>,
     /// Its first outputs in sites' storage.
@@ -344,7 +346,7 @@ pub struct RunRecord {
 }
 
 impl RecordWriter {
-    /// Begins a record below the directory `state`, and removes those whose time is over.
+    /// Creates a record in the directory `state`, and deletes expired records.
     ///
     /// # Errors
     /// Fails if the record cannot be written.
@@ -426,14 +428,15 @@ impl RunRecord {
         &self.path
     }
 
-    /// Whether it has got an entry after a time in milliseconds since 1970, as far as is known.
+    /// Returns whether the record was appended to after a time in milliseconds since 1970, as far
+    /// as is known.
     pub fn has_grown_since(&self, ms: u64) -> bool {
         let modified = self.path.metadata().and_then(|it| it.modified());
         let since = UNIX_EPOCH + Duration::from_millis(ms).saturating_sub(CLOCK_SKEW_MAX);
         modified.ok().is_none_or(|modified| modified > since)
     }
 
-    /// Whether its last entry is the exit code 0. This reads no other entry.
+    /// Returns whether the record's last entry is exit status 0, without reading other entries.
     pub fn has_ended_well(&self) -> bool {
         const SUCCESS: &[u8] = b"\n{\"exit\":0}\n";
         let (Ok(file), mut end) = (File::open(&self.path), [0; SUCCESS.len()]) else {

@@ -1,5 +1,5 @@
-//! Finds the `muster run` commands of the user that run on this host, so that others can ask their
-//! masters.
+//! Finds the user's active `muster run` commands on this host, so that other commands can query
+//! their masters.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ pub struct RunningRun {
     pub address: SocketAddr,
 }
 
-/// Lists those of the user on this host, by name.
+/// Lists the user's active runs on this host, by name.
 pub fn running_runs() -> Vec<RunningRun> {
     let runs = dirs::command_dirs().filter_map(|dir| find_run(&dir));
     let mut runs: Vec<RunningRun> = runs.collect();

@@ -51,7 +51,7 @@ impl Signer {
         fs::read(path).ok()?.try_into().ok().map(Signer)
     }
 
-    /// Returns `bytes` behind their signature.
+    /// Returns `bytes` prefixed with their signature.
     pub fn seal(&self, bytes: &[u8]) -> Vec<u8> {
         [&self.sign(&[b"note", bytes]).0, bytes].concat()
     }

@@ -1,7 +1,9 @@
-//! The last bytes of the streams of recorded tasks, within one budget for all runs.
+//! Stores the tail of each recorded task's standard output and error, within a size limit that all
+//! runs share.
 //!
-//! They are appended to segments, which are removed whole: first the oldest of successful tasks,
-//! then the oldest of the others. A record names the segment and the place of a task's bytes.
+//! Output is appended to segment files, which are deleted whole, oldest first. Segments of
+//! successful tasks are deleted before the others. A record gives the segment and position of a
+//! task's output.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -50,7 +52,7 @@ impl StreamWriter {
         }
     }
 
-    /// Keeps the ends of a task's streams. Returns none if they are empty.
+    /// Stores the tail of a task's standard output and error. Returns `None` if both are empty.
     ///
     /// # Errors
     /// Fails if a stream cannot be read, or the segment cannot be written.

@@ -1,7 +1,7 @@
 //! The index of the records for one master: which run each of its task numbers belongs to.
 //!
-//! It also has what concerns the master and no single run: its names, the order of the commands,
-//! and what `wait` has reported. The file is `records/masters/ID`.
+//! The index also holds data that belongs to no single run: the master's names, the order of the
+//! commands, and what `wait` has reported. The file is `records/masters/ID`.
 
 mod history;
 
@@ -114,16 +114,16 @@ pub type RunPlace = (RunPart, u64);
 /// The outputs of a submit that have wildcards. They may have placeholders too.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OutputPatterns {
-    /// Those that a successful task should match.
+    /// The patterns that a successful task's files should match.
     pub on_success: Vec<String>,
-    /// Those that a failed task should match.
+    /// The patterns that a failed task's files should match.
     pub on_failure: Vec<String>,
     /// The directory of tasks that run in place.
     pub in_place: Option<String>,
 }
 
 impl OutputPatterns {
-    /// Returns those of an ensemble.
+    /// Returns the output patterns of an ensemble.
     pub fn of_spec(spec: &EnsembleSpec) -> OutputPatterns {
         let patterns = |lists: &[&Vec<String>]| {
             let names = lists.iter().copied().flatten();
@@ -305,8 +305,8 @@ impl SubmittedTasks {
         append_to_index(self.master, &[IndexEntry::Unplaced(tasks, String::new())]).ok();
     }
 
-    /// Returns those of `tasks` whose outputs could not be placed at some time. An earlier release
-    /// has moved these to a directory, which is otherwise empty.
+    /// Returns the `tasks` whose outputs could not be written at some point. The string is the
+    /// directory to which an earlier release moved the outputs, and is otherwise empty.
     pub fn unplaced(&self, client: &Client, tasks: &TaskSet) -> Vec<(TaskSet, &str)> {
         let found = self.unplaced.iter().map(|(unplaced, dir)| {
             let meant = still_at(client, unplaced).filter(|task| tasks.contains(*task));
@@ -327,7 +327,7 @@ impl SubmittedTasks {
         append_to_index(self.master, &[IndexEntry::Retried(tasks.collect())])
     }
 
-    /// Returns those tasks.
+    /// Returns the tasks that `note_retried` has recorded.
     pub fn retried(&self, client: &Client) -> Vec<TaskId> {
         still_at(client, &self.retried).collect()
     }
@@ -523,7 +523,7 @@ impl SubmittedTasks {
     }
 }
 
-/// Returns those tasks that the client's master still has under their numbers.
+/// Returns the `tasks` that the client's master still has under their numbers.
 fn still_at(client: &Client, tasks: &[TaskIdentity]) -> impl Iterator<Item = TaskId> {
     tasks
         .iter()
@@ -532,12 +532,12 @@ fn still_at(client: &Client, tasks: &[TaskIdentity]) -> impl Iterator<Item = Tas
 }
 
 impl Part {
-    /// Returns those of its tasks that a master lacks.
+    /// Returns the tasks in this range that the master does not have.
     fn lost(&self, numbering: &Numbering) -> Vec<TaskRange> {
         TaskSet::from_iter(self.kept(numbering)).absent_in(self.range)
     }
 
-    /// Returns those of its tasks that a master has.
+    /// Returns the tasks in this range that the master still has.
     fn kept(&self, numbering: &Numbering) -> impl Iterator<Item = TaskRange> {
         let issued = numbering.issued_in(self.range);
         let same = issued.filter(|issued| issued.incarnation == self.incarnation);

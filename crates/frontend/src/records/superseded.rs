@@ -8,8 +8,8 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::TaskSet;
 use muster_proto::task_set::tasks_of;
 
-/// Returns those of `tasks` whose identity or output has a success in a later run, or whose
-/// delivered result the user has edited.
+/// Returns the `tasks` for which a later run has a successful task with the same identity or
+/// output, or whose delivered result the user has edited.
 ///
 /// # Errors
 /// Fails if a record cannot be read.
@@ -23,7 +23,7 @@ pub fn find_superseded(
     })
 }
 
-/// Returns those of `tasks` that a later run has repeated with success.
+/// Returns the `tasks` that a later run has repeated successfully.
 ///
 /// # Errors
 /// Fails if a record cannot be read.

@@ -1,4 +1,5 @@
-//! Takes over what earlier commands have left: open tasks at a master, and results on this host.
+//! Adopts the unfinished work of earlier commands: open tasks at a master, and undelivered results
+//! on this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -22,19 +23,19 @@ use crate::records::submitted_tasks::RunPart;
 pub(super) struct Adoption {
     /// The tasks at the master that go on.
     pub open: Vec<AdoptedTask>,
-    /// Those of them that were submitted with another `--jobs`.
+    /// The tasks in `open` that were submitted with a different `--jobs`.
     pub with_other_limit: TaskSet,
-    /// The tasks for which those of later submits wait.
+    /// The tasks that later submits depend on.
     pub awaited: TaskSet,
     /// The tasks at the master whose results are no longer wanted.
     pub outdated: TaskSet,
-    /// Its failed and cancelled tasks that run again, and whose results nobody has taken.
+    /// The failed and cancelled tasks that will run again and whose results were not collected.
     pub unsuccessful: TaskSet,
     /// The ended tasks of this master that do not run again.
     pub kept_tasks: Vec<(u64, TaskId)>,
     /// The tasks of an embedded federation whose results may still be on this host.
     pub recoverable: BTreeMap<u64, (RunPart, u64)>,
-    /// The outputs of those that could not be placed.
+    /// The outputs of recoverable tasks that could not be written to their destinations.
     pub unplaced: BTreeMap<u64, KeptOutputs>,
     pub left: LeftResults,
 }
@@ -64,7 +65,7 @@ impl Adopted {
     /// Removes the copies of the outputs that are delivered now.
     pub fn remove_kept_files(&self) {
         for file in &self.kept_files {
-            // A copy that stays only takes room.
+            // A leftover copy only wastes disk space.
             std::fs::remove_file(file).ok();
             file.ancestors()
                 .skip(1)

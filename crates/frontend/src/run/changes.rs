@@ -1,4 +1,4 @@
-//! Compares the files of earlier tasks with those that are here now (U2).
+//! Compares the files that earlier tasks used with the current local files (U2).
 //!
 //! Every file that a command declares or names is treated as an input, unless a task of the same
 //! command wrote it. For an in-place task, an existing file that changed while the task ran may be
@@ -396,7 +396,7 @@ impl<'a> Comparison<'a> {
         }
         let is_by_command =
             |write: &&Write| write.touch == Touch::Changed && self.runs.contains(&write.run);
-        // Nobody edits a file during every run, so the tasks do.
+        // If a file changed during several runs, assume that the tasks write it, not the user.
         let is_habit =
             BTreeSet::from_iter(writes.iter().filter(is_by_command).map(|write| write.run)).len()
                 > 1;
@@ -482,8 +482,8 @@ impl<'a> Comparison<'a> {
                 .any(|write| write.touch == Touch::Written && self.runs.contains(&write.run))
     }
 
-    /// Returns the changes of the shared inputs, and those of a task's own. With `has_old_digest`,
-    /// only the files that such a digest leaves out need to be found.
+    /// Returns the changes to the shared inputs and to the task's own inputs. With
+    /// `has_old_digest`, only files that the legacy digest omits need to be found.
     fn changes(&mut self, task: Subject<'_>, has_old_digest: bool) -> [Rc<[Change]>; 2] {
         let (run, planned) = (
             &self.earlier.runs[task.submitted.run],

@@ -1,5 +1,6 @@
-//! Delivers results, always in this order: write the outputs, tell the observer, record the ends,
-//! and acknowledge them at the master. A command that is killed at any point loses nothing.
+//! Delivers results, always in this order: write the outputs, tell the observer, record the
+//! outcomes, and acknowledge them at the master. A command that is killed at any point loses
+//! nothing.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -46,7 +47,7 @@ pub(super) struct Delivery<'a> {
 /// Results that could not be written where they belong.
 #[derive(Clone, Debug, Default)]
 pub struct UnplacedResults {
-    /// The number of those that are kept.
+    /// The number of unplaced results that are kept.
     pub count: u64,
     /// The first of them.
     pub first: Option<UnplacedResult>,

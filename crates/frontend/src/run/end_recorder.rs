@@ -1,4 +1,4 @@
-//! Adds the ends of tasks to the records of their runs, whichever command has submitted them.
+//! Appends each task's outcome to the record of its run, whichever command submitted the task.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -198,7 +198,8 @@ impl EndRecorder {
                     .push(file.path.symlink_metadata().map_or(0, |found| found.len()));
             }
             if let Some(planned) = found.planned {
-                // Results in other places are those of another task.
+                // A result that is written to a different destination counts as a different task's
+                // result.
                 let is_elsewhere = |dir: &PathBuf| {
                     start.has_stream_files
                         || !files.is_empty()

@@ -60,7 +60,8 @@ pub struct DeliveredTask<'a> {
 }
 
 impl DeliveredTask<'_> {
-    /// Returns its command line, with the shell that has run it. It is empty if it is unknown.
+    /// Returns the task's command line, including its shell. The result is empty if the command is
+    /// unknown.
     pub fn command(&self) -> Vec<String> {
         match &self.row {
             Some(EnsembleTask { ensemble, at }) if self.outcome.is_in_bash(true) => {
@@ -74,7 +75,7 @@ impl DeliveredTask<'_> {
         }
     }
 
-    /// Returns what is known of its files.
+    /// Returns what is known of the task's files.
     pub fn facts(&self) -> &dyn TaskFacts {
         match &self.row {
             Some(row) => row,

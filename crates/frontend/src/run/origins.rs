@@ -1,6 +1,6 @@
-//! Finds the directory that a task has come from, and chooses the one for its outputs.
+//! Finds the directory from which a task was submitted, and chooses the directory for its outputs.
 //!
-//! Only this computer's records and its own signatures may choose a place. All other results stay
+//! A destination is trusted only if this computer recorded or signed it. All other results stay
 //! below the current directory.
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use crate::{Client, FileError};
 
 /// The directories of the tasks that one command receives.
 pub(super) struct Origins {
-    /// Those in which this computer has submitted them.
+    /// The directories from which this computer submitted the tasks.
     pub directories: BTreeSet<String>,
     /// What the user has to be told.
     pub notes: Vec<String>,

@@ -1,4 +1,4 @@
-//! The tasks that a command wants, before anything is submitted.
+//! The tasks that a command plans to submit.
 
 use std::sync::Arc;
 
@@ -90,16 +90,16 @@ impl RunPlan {
         })
     }
 
-    /// Returns the tasks for a change.
+    /// Returns the ensemble for modification.
     ///
     /// # Panics
-    /// A clone of [`RunPlan::ensemble`] still exists.
+    /// Panics if a clone of [`RunPlan::ensemble`] still exists.
     pub fn ensemble_mut(&mut self) -> &mut Ensemble {
         Arc::get_mut(&mut self.ensemble).expect("a plan is shared only while it is submitted")
     }
 
     /// Finds the results that the workers of a killed run have left. Call it before this command
-    /// creates its own scratch directory, which removes those of dead commands.
+    /// creates its own scratch directory, because that deletes the directories of dead commands.
     pub fn find_left_results(&mut self) {
         if !self.adoption.recoverable.is_empty() {
             self.adoption.left = LeftResults::find(&self.start.locate(&self.start.job_log));
@@ -121,7 +121,7 @@ impl RunPlan {
         })
     }
 
-    /// Says what the sandboxes get of the current directory.
+    /// Describes which files in the current directory are uploaded.
     pub fn sandbox_notice(&self, spec: &EnsembleSpec) -> Option<String> {
         let results = (0..self.ensemble.task_count().min(RECORDED_FILES_MAX as u64))
             .filter(|_| self.has_output_dir);
@@ -138,7 +138,7 @@ impl RunPlan {
             .sandbox_notice(&Vec::from_iter(own.chain(results)))
     }
 
-    /// Returns the number of its tasks that no master has yet.
+    /// Returns the number of planned tasks that no master has yet.
     pub fn new_task_count(&self) -> u64 {
         self.ensemble.task_count() - self.adoption.open.len() as u64
     }

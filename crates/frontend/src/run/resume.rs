@@ -1,7 +1,7 @@
-//! Decides for each wanted task whether it is kept, adopted or run again (U2).
+//! Decides whether each planned task is skipped, adopted or run again (U2).
 //!
-//! The records say what has ended, and the master says what is still open. The decision changes
-//! nothing, so `--dry-run` uses it too.
+//! Finished tasks are found in the records, and open tasks at the master. The decision has no side
+//! effects, so `--dry-run` uses it too.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
@@ -26,7 +26,7 @@ use crate::records::{dirs, killed_submits, legacy};
 use crate::submit::submit_ensemble::join_blocking;
 use crate::{Client, FileError};
 
-/// What a job log says.
+/// The task outcomes in a job log.
 #[derive(Debug, Default)]
 pub struct LoggedEnds {
     /// Whether each task that has ended has succeeded, by its place in the ensemble.
@@ -44,7 +44,7 @@ pub struct Resume {
     wanted: BTreeMap<u64, u64>,
     /// The last task of each identity at the plan's master, with its run and its number there.
     at_master: HashMap<u64, (TaskId, RunPlace)>,
-    /// The states of those that are open, or whose results the master still has.
+    /// The states of the tasks that are open, or whose results the master still has.
     pending: HashMap<TaskId, KnownState>,
     /// The pending tasks of a killed run of an earlier release: the unchanged ones, and the others.
     unrecorded: (BTreeMap<u64, TaskId>, TaskSet),
@@ -575,8 +575,8 @@ impl Decision<'_> {
         (state, Vec::new())
     }
 
-    /// Ends the tasks of a killed `muster run` with this job log that are no longer wanted. Their
-    /// results would replace those of this run.
+    /// Marks for cancellation the unwanted tasks of a killed `muster run` with the same job log,
+    /// because their results would overwrite this run's results.
     fn drop_unwanted(&mut self) {
         let (resume, job_log) = (self.resume, &self.plan.start.job_log);
         let wanted = BTreeSet::from_iter(resume.wanted.values());

@@ -10,14 +10,14 @@ use muster_proto::wire::{StorageCheck, WriteFailure};
 use crate::records::run_record::TaskEntry;
 use crate::{Client, ClientError};
 
-/// What has become of those outputs.
+/// The current state of the outputs that earlier tasks wrote to site storage.
 #[derive(Debug, Default)]
 pub(super) struct CheckedOutputs {
     /// The identities of the tasks with an output that is gone, or that another task has replaced.
     pub lost: BTreeSet<u64>,
     /// Whether another program has changed an output. No task may replace such a file.
     pub has_changed: bool,
-    /// Warnings about changed outputs, and about those that cannot be checked.
+    /// Warnings about outputs that have changed or cannot be checked.
     pub warnings: Vec<String>,
 }
 

@@ -37,8 +37,8 @@ pub(super) fn kept_outputs(outcome: &Outcome) -> Option<KeptOutputs> {
     .then(|| KeptOutputs::of(ran, Vec::new(), |output| output.location.is_at_site()))
 }
 
-/// Stores the outputs of those of `tasks` that have failed in this way, unless they were repeated or
-/// their outputs are gone. Returns the new task for each.
+/// Retries the write for the `tasks` that failed to write to site storage, unless they were already
+/// retried or their outputs are gone. Returns the new task for each.
 ///
 /// # Errors
 /// Fails if the master cannot be reached, or the records cannot be read or written.

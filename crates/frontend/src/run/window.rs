@@ -10,7 +10,7 @@ use tokio::sync::watch;
 /// task holds up nothing.
 #[derive(Debug)]
 pub struct Window {
-    /// Open tasks beyond those for the slots.
+    /// The number of open tasks allowed in addition to the tasks that fill the slots.
     reserve: u64,
     /// The slots of the master's workers, as last reported.
     slots: u64,
@@ -37,7 +37,7 @@ impl Window {
         }
     }
 
-    /// Shrinks the window of `total` tasks until the master has room for it.
+    /// Shrinks the window of `total` tasks until the master has capacity for it.
     ///
     /// # Errors
     /// Fails if the master cannot be reached.
@@ -75,7 +75,7 @@ impl Window {
             .send_replace(ended + self.reserve + TASKS_PER_SLOT * self.slots);
     }
 
-    /// Makes room for all slots of a large federation.
+    /// Widens the window enough to fill all slots of a large federation.
     pub fn update_slots(&mut self, status: &StatusReply) {
         if self.is_capped {
             return;

@@ -16,7 +16,7 @@ use crate::{Client, ClientError};
 /// The time between two questions whether the tasks of a group have ended.
 pub(crate) const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Learns from refusals how many bytes of inputs a master has room for.
+/// Estimates from rejected uploads how many bytes of input a master can store.
 #[derive(Debug, Default)]
 pub(crate) struct InputGroups {
     /// The bytes of the inputs of a group. None until the first group has found out what fits.
@@ -42,7 +42,8 @@ pub(crate) enum GroupUpload {
 }
 
 impl InputGroups {
-    /// Sends the inputs of as many of the first tasks as leave room for their results.
+    /// Uploads the inputs of as many leading tasks as possible while leaving space for their
+    /// results.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the user.
@@ -64,10 +65,10 @@ impl InputGroups {
             files.retain(|digest, _| !unsent.contains_key(digest));
             let mut inputs_of_first = tasks.inputs().take(1).flatten();
             if files.is_empty() || inputs_of_first.any(|it| unsent.contains_key(&it.digest)) {
-                // A single large file says nothing about the room for others. Its task is tried alone.
+                // Other files may fit even if one large file does not, so try its task alone.
                 count_max = 1;
             } else {
-                // Sandboxes and results need room too, perhaps on the same disk.
+                // Sandboxes and results need space too, perhaps on the same disk.
                 self.bytes_max = Some(files.values().sum::<u64>() / 4);
             }
             client.release_files().await;

@@ -1,8 +1,8 @@
 //! Submits the prepared rows of an ensemble, in their order.
 //!
 //! Consecutive rows with equal resources and time limits share a template. A frame may have several
-//! templates, but then it has no row numbers: the master counts on from the last
-//! row of the submit. Other rows take a frame for each template.
+//! templates, but then it has no row numbers: the master continues numbering from the submit's last
+//! row. Rows that need explicit numbers are sent in one frame per template.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;

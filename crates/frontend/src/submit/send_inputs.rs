@@ -1,4 +1,4 @@
-//! Sends input files to a master, and finds those that cannot be sent.
+//! Uploads input files to a master, and reports the files that cannot be uploaded.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,8 +10,8 @@ use muster_transfer::stream::{RefusalReason, TransferError};
 use crate::records::dirs;
 use crate::{Client, ClientError};
 
-/// Sends the files that the master lacks, and the URLs of those that have one. Returns the error of
-/// each file that has changed since it was read, or that the master has no room for.
+/// Uploads the files that the master lacks, with their source URLs if any. Returns an error for
+/// each file that has changed since it was read or does not fit on the master's disk.
 ///
 /// # Errors
 /// Fails if the master cannot be reached or refuses the user.

@@ -1,8 +1,8 @@
 //! Submits the tasks of a run in groups, after its master has refused an input for lack of space
 //! (X11).
 //!
-//! A group follows when the results of the one before are delivered, so that its inputs are
-//! deleted.
+//! Each group waits until the previous group's results are delivered, so that the master can delete
+//! the previous inputs.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
@@ -27,8 +27,8 @@ pub(super) struct InputBudget {
 }
 
 impl InputBudget {
-    /// Takes the next group from `tasks`, and sends its files when the master has room. A task whose
-    /// own files are refused is returned as unreadable.
+    /// Takes the next group from `tasks`, and sends its files when the master has free space. A
+    /// task whose own files are refused is returned as unreadable.
     pub async fn send_group(
         &mut self,
         client: &Client,

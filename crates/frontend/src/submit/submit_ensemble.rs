@@ -34,7 +34,7 @@ pub struct SubmittedPart {
 }
 
 impl SubmittedPart {
-    /// Returns its tasks, each with its number in the ensemble.
+    /// Returns the part's tasks, each with its number in the ensemble.
     pub fn numbered(&self, ensemble: &Ensemble) -> Vec<(TaskId, u64)> {
         let tasks = self.ranges.iter().copied().flat_map(tasks_of);
         tasks
@@ -52,7 +52,8 @@ pub(crate) struct SubmitOptions {
     pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
     /// The failed task of each row, if the rows only bring new files for these.
     pub amends: Vec<TaskId>,
-    /// Whether the caller takes the results meanwhile. Inputs then wait for room at the master.
+    /// Whether the caller collects results while submitting. If so, uploads wait for free space at
+    /// the master.
     pub takes_results: bool,
 }
 

@@ -13,7 +13,7 @@ pub struct TaskRows {
     submitted: u64,
 }
 
-/// Consecutive tasks that are consecutive rows.
+/// Consecutive tasks that map to consecutive rows: a "run" as in run-length encoding.
 #[derive(Debug)]
 struct Run {
     first_task: TaskId,

@@ -1,7 +1,7 @@
-//! Lets a program reuse or delete an input as soon as `submit` returns.
+//! Lets an application reuse or delete an input as soon as `submit` returns.
 //!
-//! A queue hashes a file at the submit, and sends it a moment later. So small files are read into
-//! memory, and the submit waits until the master has the others.
+//! A queue hashes a file during `submit`, but uploads it slightly later. Small files are therefore
+//! copied into memory, and `submit` waits until the remaining files are uploaded.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};

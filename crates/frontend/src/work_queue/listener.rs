@@ -42,7 +42,7 @@ pub struct QueueListener {
 }
 
 impl QueueListener {
-    /// Starts a master. Without ports or a name, those of the environment hold.
+    /// Starts a master. The ports and the name default to the values in the environment.
     pub(super) fn start(
         ports: PortRange,
         name: Option<String>,
@@ -88,7 +88,8 @@ impl QueueListener {
         self.change_drains(DrainChange::Add, self.blocked.values().cloned().collect())
     }
 
-    /// Starts no tasks at a host, worker or site for some seconds; below 1: until it is unblocked.
+    /// Blocks a host, worker or site for a number of seconds. A value below 1 blocks it until it is
+    /// unblocked.
     pub fn block(&mut self, name: String, seconds: f64) -> Result<(), CallError> {
         if name.is_empty() || name.len() > HOST_BYTES_MAX || name.contains(char::is_control) {
             return Err(CallError::invalid(format!("{name:?} is not a host name")));
@@ -110,7 +111,7 @@ impl QueueListener {
         Ok(())
     }
 
-    /// Starts tasks again at a host; without one, at all.
+    /// Unblocks a host, or all hosts if none is given.
     pub fn unblock(&mut self, name: Option<&str>) -> Result<(), CallError> {
         let Some(name) = name else {
             self.blocked.clear();

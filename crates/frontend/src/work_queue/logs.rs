@@ -20,7 +20,7 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Writes a line of statistics each second in which the program waits.
+    /// Writes a line of statistics each second in which the application waits.
     pub fn open_stats(&mut self, path: &Path) -> Result<(), FileError> {
         self.stats = Some(create(path, &format!("# timestamp {FIELDS}\n"))?);
         Ok(())

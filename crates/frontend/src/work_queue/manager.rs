@@ -1,4 +1,4 @@
-//! Submits tasks, waits for them and cancels them, as a queue of Work Queue does.
+//! Submits, waits for and cancels tasks, as a Work Queue manager does.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -23,7 +23,7 @@ use super::{
 use crate::local::local_sites::StopMode;
 use crate::queue::{CallError, EndedTask, NewTask, PortRange, QueueRequest};
 
-/// A [`Manager`] for several threads. One that waits does not hold the lock.
+/// A [`Manager`] that several threads share. A waiting thread does not hold the lock.
 #[derive(Debug)]
 pub struct SharedManager {
     manager: Mutex<Manager>,
@@ -31,7 +31,7 @@ pub struct SharedManager {
     pid: u32,
 }
 
-/// The end of a wait.
+/// The result of a wait.
 #[derive(Debug)]
 pub enum Waited {
     /// A task has ended.
@@ -42,7 +42,7 @@ pub enum Waited {
     Empty,
 }
 
-/// A queue of Work Queue, whose master runs in this process.
+/// A Work Queue manager, whose master runs in this process.
 #[derive(Debug)]
 pub struct Manager {
     /// Its master.
@@ -213,7 +213,7 @@ impl Manager {
         }
     }
 
-    /// Cancels a task, which no wait returns then. Returns whether there was one.
+    /// Cancels a task, so that no wait returns it. Returns whether the task existed.
     pub fn cancel(&mut self, id: u64) -> bool {
         self.withdraw(id);
         let Some((entry, _)) = self.tasks.remove(id) else {
@@ -227,7 +227,7 @@ impl Manager {
         true
     }
 
-    /// The oldest task that was not taken back, of a tag or of all.
+    /// Returns the oldest uncollected task, optionally limited to a tag.
     pub fn first_task(&self, tag: Option<&str>) -> Option<u64> {
         self.tasks.first(tag)
     }
@@ -238,7 +238,7 @@ impl Manager {
         self.next_id
     }
 
-    /// Limits the tasks of a category that are at the master; below 0: any number.
+    /// Limits how many tasks of a category are at the master. A negative value means no limit.
     pub fn set_max_concurrent(&mut self, category: &str, most: i64) {
         self.category(category).sent_max = most.try_into().ok();
         self.release(category);
@@ -308,7 +308,7 @@ impl Manager {
         Ok(number)
     }
 
-    /// Sends held tasks of a category while it has room.
+    /// Submits a category's held tasks until its concurrency limit is reached.
     fn release(&mut self, name: &str) {
         while !self.category(name).is_full()
             && let Some((id, ready)) = self.category(name).held.pop_first()
@@ -320,7 +320,7 @@ impl Manager {
         }
     }
 
-    /// Ends the tasks whose outcomes have arrived, and those whose end time has passed.
+    /// Marks tasks as finished if their outcomes have arrived or their deadlines have passed.
     fn receive(&mut self) {
         while let Ok(ended) = self.outcomes.1.try_recv() {
             self.received_count += 1;

@@ -1,5 +1,5 @@
-//! Notices inputs that a program was still writing when it submitted their task. The original reads
-//! inputs during `wait`, and Muster at `submit`.
+//! Detects inputs that an application was still writing when it submitted their task. Work Queue
+//! reads inputs during `wait`, but Muster reads them during `submit`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
@@ -13,7 +13,7 @@ use super::{FileSpec, TaskSpec};
 pub(super) struct OpenInputs(BTreeMap<PathBuf, (u64, i64, i64)>);
 
 impl OpenInputs {
-    /// Notes those inputs of a task that this process has open for writing.
+    /// Records which of a task's inputs this process has open for writing.
     pub fn add(&mut self, spec: &TaskSpec) {
         let mut written = None;
         for file in &spec.files {
@@ -37,7 +37,7 @@ impl OpenInputs {
         }
     }
 
-    /// Returns those that have changed since, and forgets all.
+    /// Returns the recorded inputs that have changed since submission, and clears the list.
     pub fn take_changed(&mut self) -> impl Iterator<Item = PathBuf> + use<> {
         let all = std::mem::take(&mut self.0).into_iter();
         all.filter(|(path, before)| fs::metadata(path).is_ok_and(|now| state_of(&now) != *before))

@@ -1,4 +1,4 @@
-//! Turns a password of Work Queue into the keys of a federation.
+//! Derives a federation's keys from a Work Queue password.
 
 use std::path::PathBuf;
 
@@ -20,9 +20,11 @@ impl Diagnostic for InvalidPassword {
     }
 }
 
-/// Returns the directory of the authority that belongs to a password. Whoever has the password has the same authority.
+/// Returns the directory of the certificate authority derived from a password. Anyone who knows the
+/// password can derive the same authority.
 ///
-/// The password is not stored. Who sees a certificate can try passwords, at the cost of scrypt for each.
+/// The password is not stored. Anyone who sees a certificate can test passwords against it, at the
+/// cost of one scrypt computation per guess.
 ///
 /// # Errors
 /// Fails if the password is empty, or the authority cannot be written.

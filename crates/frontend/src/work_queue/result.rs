@@ -1,4 +1,4 @@
-//! The result and the return status that programs of Work Queue expect of a task.
+//! A task's result code and return status, as Work Queue applications expect them.
 
 use std::ffi::CStr;
 use std::io;
@@ -73,7 +73,7 @@ impl TaskReport {
         }
     }
 
-    /// Returns its standard output and error, or why it did not run.
+    /// Returns the task's standard output and error, or the reason why it did not run.
     pub fn output(&self) -> io::Result<Vec<u8>> {
         let mut output = self.reason.clone().unwrap_or_default().into_bytes();
         if let Some(ended) = &self.ended {
@@ -83,12 +83,12 @@ impl TaskReport {
         Ok(output)
     }
 
-    /// Its run time in microseconds.
+    /// Returns the task's run time in microseconds.
     pub fn run_us(&self) -> u64 {
         self.ended.as_ref().map_or(0, |ended| ended.usage.wall.0)
     }
 
-    /// The resources that it has used.
+    /// Returns the resources that the task used.
     pub fn measured(&self) -> Amounts {
         let Some(EndedTask { usage, record, .. }) = &self.ended else {
             return Amounts::new();
@@ -112,7 +112,7 @@ impl TaskReport {
             .into()
     }
 
-    /// The limit that has ended it, if one has.
+    /// Returns the limit that the task was stopped for exceeding, if any.
     pub fn limits_exceeded(&self) -> Option<Amounts> {
         let Failure::Exhausted { resource, .. } = self.ended.as_ref()?.failure()? else {
             return None;

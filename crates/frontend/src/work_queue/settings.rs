@@ -89,7 +89,8 @@ impl Settings {
             .insert(bound, requested(amounts));
     }
 
-    /// Sets a parameter; returns whether Work Queue has it. Those with a [`limitation`](super::limitation) have no effect.
+    /// Sets a parameter; returns whether Work Queue has it. Parameters with a
+    /// [`limitation`](super::limitation) have no effect.
     pub fn tune(&mut self, name: &str, value: f64) -> bool {
         match name {
             "fast-abort-multiplier" => self.set_fast_abort(None, value),
@@ -104,7 +105,7 @@ impl Settings {
         self.hungry_minimum.unwrap_or(10)
     }
 
-    /// Returns the resources of a task: its own or those of its category, within the bounds of both.
+    /// Returns a task's resources, which default to its category's, within the bounds of both.
     pub(super) fn allocate(&self, task: &TaskSpec) -> Amounts {
         let mut amounts = requested(&task.resources);
         // A guess is no bound for what tasks get by the measurements of others.
@@ -223,7 +224,7 @@ impl Settings {
         self.categories.get(&task.category)?.allocation
     }
 
-    /// The settings of a task's category, then those of all.
+    /// Returns the settings of a task's category, followed by the queue-wide settings.
     fn scopes(&self, task: &TaskSpec) -> impl Iterator<Item = &CategorySettings> {
         self.categories
             .get(&task.category)

@@ -1,4 +1,4 @@
-//! The statistics of a queue, by the names of Work Queue.
+//! The statistics of a queue, under Work Queue's field names.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use super::{Manager, TaskReport};
 use crate::connect::status_json::worker_count;
 use crate::queue::{CallError, QueueRequest};
 
-/// Numbers by name. Those that Muster does not measure are 0: times of transfers; memory, disk and GPUs of workers.
+/// Statistics by name. Muster reports 0 for values that it does not measure: transfer times, and
+/// the memory, disk and GPUs of workers.
 #[derive(Debug, Default)]
 pub struct Stats(BTreeMap<&'static str, u64>);
 
@@ -28,7 +29,7 @@ pub enum StatsScope<'a> {
 }
 
 impl Stats {
-    /// Returns a number.
+    /// Returns a statistic by name.
     pub fn get(&self, name: &str) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }

@@ -75,7 +75,7 @@ impl Manager {
             .count())
     }
 
-    /// Returns the ids of those tasks that a worker or foreman has.
+    /// Returns the ids of the tasks that a worker or foreman has.
     pub(super) fn find_running<'a>(
         &self,
         entries: impl IntoIterator<Item = &'a Entry>,

@@ -1,4 +1,4 @@
-//! A task as programs of Work Queue specify it, and its translation into a command with inputs and
+//! A task as Work Queue applications specify it, and its translation into a command with inputs and
 //! outputs.
 
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub struct TaskSpec {
     pub preferred: Vec<String>,
     /// Features that its worker must have.
     pub features: Vec<String>,
-    /// Variables to set, and without a value those to remove.
+    /// Environment variables to set. A value of `None` removes the variable.
     pub environment: BTreeMap<String, Option<String>>,
     /// The resources that it asks for.
     pub resources: Amounts,
@@ -50,7 +50,7 @@ pub struct TaskSpec {
 pub struct ServerCall {
     /// The command of the server.
     pub server: Vec<String>,
-    /// The words of the call, and the files that it needs beside those of the task.
+    /// The call's arguments, and the files that it needs in addition to the task's files.
     pub task: NewTask,
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Entry {
 /// Where a task is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Here, until its category has room.
+    /// Held in this process until the task's category is below its concurrency limit.
     Held,
     /// At the master, under this number of the connection.
     Sent { number: u64 },
@@ -58,7 +58,7 @@ impl TaskTable {
             .and_modify(|entry| entry.stage = Stage::Sent { number });
     }
 
-    /// Keeps the report of a task for the program.
+    /// Keeps the report of a task for the application.
     pub fn mark_ended(&mut self, id: u64, report: TaskReport) {
         let Some(entry) = self.entries.get_mut(&id) else {
             return;

@@ -1,4 +1,4 @@
-//! Opens a client's control connection, at the known address or where the master has moved.
+//! Opens a client's control connection, at the master's known address or at its new address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

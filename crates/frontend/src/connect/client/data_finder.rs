@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::ClientError;
 use super::session::{ReplySender, SessionRequest};
 
-/// Finds files that lie at sites.
+/// Looks up files in site storage.
 #[derive(Clone, Debug)]
 pub struct DataFinder {
     pub(super) requests: mpsc::Sender<SessionRequest>,
@@ -27,7 +27,8 @@ impl DataFinder {
         find_site_input(place, |it| self.ask(&it.site, it.path.as_str()))?.map_err(io::Error::other)
     }
 
-    /// Returns the contents of a file in a directory that the foreman of a site offers. Blocks until the site has read it.
+    /// Returns a reference to a file in a directory that the foreman of a site offers. Blocks until
+    /// the site has read it.
     ///
     /// # Errors
     /// Fails if the site does not have the file, or the master cannot be reached.

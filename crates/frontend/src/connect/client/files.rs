@@ -85,7 +85,7 @@ impl FileTransfers {
         }
     }
 
-    /// Returns those of `digests` that no acknowledged submit has named.
+    /// Returns the `digests` that no acknowledged submit refers to.
     pub(super) fn unsubmitted_among(&self, digests: impl Iterator<Item = Digest>) -> Vec<Digest> {
         let unsubmitted = self.lock_unsubmitted();
         if unsubmitted.is_empty() {

@@ -74,11 +74,11 @@ impl IdentityCheck {
         Ok(())
     }
 
-    /// Does the same with the first status of a connection to a master without incarnations.
+    /// Like `accept`, but uses the first status from a master whose release has no incarnations.
     pub fn accept_earlier_release(&self, status: &StatusReply) -> Result<(), ClientError> {
         let mut relied = self.lock();
-        // A take-over adds its epochs to those of the copy, which may be some restarts behind. Such
-        // a master then issues the numbers of lost tasks again.
+        // A take-over advances the epoch of the standby's copy, which may be several restarts
+        // behind. The new master then reuses the numbers of lost tasks.
         let is_take_over = |known| status.epoch.abs_diff(known) >= TAKE_OVER_EPOCHS / 2;
         if relied.earlier_release_epoch.is_some_and(is_take_over)
             && let Some(TaskIdentity { task, .. }) = relied.last_identity()

@@ -1,6 +1,7 @@
 //! Read-only queries: overview, workers, tasks by phase, failures, history and events.
 //!
-//! Each returns `None` if the master is of an earlier release, or keeps no event log for it.
+//! Each query returns `None` if the master's release does not support it, or if the query needs an
+//! event log that the master does not keep.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +17,8 @@ use super::session::ReplySender;
 use super::{Client, ClientError, TaskRange};
 
 impl Client {
-    /// Returns what the master knows without asking its sites. It is cheap at any size.
+    /// Returns an overview that the master can give without asking its sites. The query is cheap
+    /// for a project of any size.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -118,7 +120,7 @@ impl Client {
         }
     }
 
-    /// Returns the lines of the event log behind a position, as many as are sent at once.
+    /// Returns one page of event log lines after a position.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

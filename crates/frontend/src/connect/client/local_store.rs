@@ -110,7 +110,8 @@ async fn finish(copy: BlockingTask<()>) {
     }
 }
 
-/// Copies a file if the store has room for it beside the `arriving_bytes` of other threads.
+/// Copies a file if the store has enough free space for it and for the `arriving_bytes` of other
+/// threads.
 fn copy_to_store(
     store: &ContentStore,
     digest: Digest,
@@ -123,8 +124,8 @@ fn copy_to_store(
         sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         return Ok(());
     }
-    // The free space does not show yet what the others will write. Together they could leave no
-    // room for the sandbox of any task.
+    // The free space does not yet reflect what other threads will write. Together, the copies could
+    // leave too little space for any sandbox.
     let others = arriving_bytes.fetch_add(bytes, Ordering::Relaxed);
     let copied = copy_if_admitted(store, digest, path, bytes, others, sent_bytes);
     arriving_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -140,7 +141,7 @@ fn copy_if_admitted(
     sent_bytes: &AtomicU64,
 ) -> io::Result<()> {
     if !store.admits_input(bytes + other_bytes) {
-        // Caches on the master's disk make room while the master waits for it.
+        // Caches on the master's disk evict files while the master waits for free space.
         for neighbour in store.neighbours() {
             std::fs::File::create_new(neighbour.join(CLEAN_REQUEST_FILE)).ok();
         }

@@ -22,7 +22,7 @@ pub enum Relocation {
     /// Nowhere.
     #[default]
     None,
-    /// Among the user's masters on this host, and those of hosts with the same home directory.
+    /// Among the user's masters on this host and on hosts that share its home directory.
     ThisHost,
     /// In the catalog with these replicas.
     Catalog(Vec<String>),
@@ -154,7 +154,8 @@ impl MasterAddress {
         }
     }
 
-    /// Does the same whenever the master is silent on `link`, which it may be for long before the link ends.
+    /// Like `dial_moved`, but searches whenever the master is silent on `link`, because a dead
+    /// connection can take a long time to close.
     pub async fn dial_moved_when_silent(&self, link: &Link) -> (SocketAddr, Link) {
         if !self.can_move() {
             return std::future::pending().await;
@@ -232,7 +233,7 @@ impl MasterAddress {
     }
 }
 
-/// The time in which a standby takes over, with room for a new leader of the catalog.
+/// The time that a standby needs to take over, including a leader election in the catalog.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(20);
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_INTERVAL: Duration = Duration::from_secs(1);

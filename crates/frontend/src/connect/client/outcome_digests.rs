@@ -1,5 +1,5 @@
-//! The outcomes that a client has received. A master that was restored may send one again, with
-//! other outputs.
+//! Remembers the outcomes that a client has received, because a restored master may send a task's
+//! outcome again with different outputs.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,7 +19,7 @@ struct Digests {
     /// The digest of the outputs of the latest tasks that had any.
     first: BTreeMap<TaskId, u64>,
     changed: TaskSet,
-    /// All tasks that have ever changed, and those that have read their new outputs.
+    /// All tasks whose outputs have ever changed, and the tasks that read the new outputs.
     diverged: TaskSet,
 }
 

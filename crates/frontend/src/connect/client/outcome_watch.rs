@@ -21,7 +21,7 @@ pub struct OutcomeWatch<'a> {
     master_use: MasterUse,
     /// The tasks that have not arrived.
     awaited: TaskSet,
-    /// Those of them that the master watches: as many ranges as fit a frame.
+    /// The awaited tasks that the master is watching: as many ranges as fit in a frame.
     watched: TaskSet,
     stream: Option<OutcomeStream>,
     /// Whether the master must be told the tasks again.
@@ -215,7 +215,8 @@ impl<'a> OutcomeWatch<'a> {
     async fn subscribe_afresh(&mut self) -> Result<(), ClientError> {
         self.is_outdated = true;
         self.client.watch(Vec::new()).await?;
-        // Its reply keeps its place among outcomes, but may precede those of the same turn.
+        // A cancel's reply is ordered with the outcomes, but may overtake outcomes that the master
+        // sends in the same turn.
         for _ in 0..2 {
             self.client.cancel(Vec::new()).await?;
         }

@@ -71,7 +71,7 @@ pub(super) async fn send_missing(
     Ok(())
 }
 
-/// Returns those of `files` that the master lacks.
+/// Returns the `files` that the master does not have.
 async fn find_missing(
     link: &Link,
     files: &[(Digest, PathBuf)],

@@ -1,4 +1,4 @@
-//! The task that maintains a client's control connection.
+//! The async task that maintains a client's control connection.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -58,7 +58,7 @@ impl Client {
         .await
     }
 
-    /// Does the same for rows of an ensemble.
+    /// Like [`Client::submit`], but for the rows of an ensemble.
     ///
     /// # Errors
     /// Returns the same errors as [`Client::submit`].
@@ -111,7 +111,8 @@ impl Client {
         Ok(ranges)
     }
 
-    /// Ends the keys of ended tasks, and with `includes_delivered` those of all delivered ones.
+    /// Releases the keys of finished tasks. With `includes_delivered`, also releases the keys of
+    /// all delivered tasks.
     pub(crate) async fn release_keys(&self, frame: ReleaseKeys) -> Result<(), ClientError> {
         for tasks in frame.tasks.chunks(BATCH_MAX) {
             let part = ReleaseKeys {
@@ -161,7 +162,7 @@ impl Client {
             .await
     }
 
-    /// Returns the user's first submit that has tasks of a range, with these.
+    /// Returns the user's first submit that has tasks in a range, together with these tasks.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -199,7 +200,8 @@ impl Client {
         if self.identity.version() >= muster_proto::wire::TENTH_VERSION {
             return Ok(());
         }
-        // A worker matches such patterns, or fails the task. Checkpoints are those of that release.
+        // A worker either matches directory patterns or fails the task. Checkpoints behave as they
+        // did in the master's release.
         let has = capabilities_of(self.identity.version())
             | Capabilities::DIRECTORY_PATTERNS
             | Capabilities::SNAPSHOTS;

@@ -1,5 +1,4 @@
-//! The check of a task against the limits of the protocol, which all front ends pass before they
-//! send.
+//! Checks a task against the protocol's limits. Every front end does this before submitting.
 
 use muster_proto::limits::{
     ENVIRONMENT_MAX, FILES_PER_TASK_MAX, PREDECESSORS_MAX, PREFERRED_MAX, TASK_BYTES_MAX,
@@ -7,7 +6,7 @@ use muster_proto::limits::{
 };
 use muster_proto::task::{Dependency, TaskBody, Template};
 
-/// A task has more of something than a master takes.
+/// A task exceeds one of the master's limits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a task has {value} {what}; the limit is {limit}. {advice}")]
 pub struct ExceededLimit {
@@ -73,7 +72,7 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
         PREFERRED_MAX,
         advice,
     )?;
-    // The output of a predecessor takes more room than the dependency on it.
+    // A predecessor's output takes more bytes in the frame than the dependency that it replaces.
     let made = body.dependencies.iter().filter_map(Dependency::input_name);
     let growth: usize = made.map(|name| name.as_str().len() + 32).sum();
     let bytes = template.weight() + body.weight() + growth;

@@ -24,8 +24,8 @@ impl Client {
         Ok(self.queue_info().await?.numbering)
     }
 
-    /// Checks that the master has room for `added`, before the first of these tasks is sent.
-    /// Returns the numbers that it has issued.
+    /// Checks that the master has capacity for `added` before any of these tasks is sent. Returns
+    /// the task numbers that the master has issued.
     ///
     /// # Errors
     /// Fails if the tasks exceed a limit, or the master cannot be reached.
@@ -49,7 +49,7 @@ impl Client {
             .unwrap_or_default()
     }
 
-    /// Returns the incarnations of such tasks.
+    /// Returns the incarnations of a range of tasks that this client has submitted or learned of.
     pub fn identify_range(&self, range: TaskRange) -> Vec<IssuedRange> {
         let parts = |numbering: &Numbering| numbering.issued_in(range).collect();
         self.identity.with_numbering(parts).unwrap_or_default()
@@ -133,8 +133,8 @@ impl Client {
         Ok(states)
     }
 
-    /// Returns those of `tasks` that are open or whose outcomes wait. None if the master's release
-    /// does not tell it.
+    /// Returns the `tasks` that are open or have undelivered outcomes, or `None` if the master's
+    /// release does not report this.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -165,8 +165,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns those of `tasks` that other people have submitted, if the master is of wire version 8
-    /// or earlier. Such a master sends an owner everybody's outcomes.
+    /// Returns the `tasks` that other people have submitted, if the master is of wire version 8 or
+    /// earlier. Such a master sends an owner everybody's outcomes.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

@@ -24,14 +24,14 @@ use rustix::io::Errno;
 use super::DownloadTarget;
 use crate::receive::result_places::ResultPlaces;
 
-/// A file to write, and what is known of it.
+/// A result file to write, with its metadata.
 #[derive(Clone, Debug)]
 pub struct ResultFile {
     /// Its name below the directory, its contents, and whether it may be executed.
     pub target: DownloadTarget,
     /// The task that returns it.
     pub task: TaskId,
-    /// Its permissions and time; none for those of a new file.
+    /// The file's permissions and time, or `None` to use the defaults for a new file.
     pub attributes: Option<FileAttributes>,
     /// Its path on this host, if it is a direct output and in no store.
     pub direct_path: Option<PathBuf>,
@@ -58,7 +58,7 @@ pub(crate) struct TempFile {
     contents: WrittenContents,
     /// The path that it had as a direct output.
     origin: Option<PathBuf>,
-    /// Bytes so far, with those that were left out as holes.
+    /// The length so far, including the skipped regions of a sparse file.
     bytes: u64,
     task: TaskId,
     attributes: Option<FileAttributes>,
@@ -422,7 +422,7 @@ fn random_name() -> String {
 /// Files that share their syncs. Each holds two descriptors meanwhile.
 pub(crate) const BATCH_FILES_MAX: usize = 32;
 
-/// Bytes after which a batch ends. Until then, the files that it replaces take room too.
+/// The size at which a batch ends. Until then, the files that it replaces also use disk space.
 const BATCH_BYTES: u64 = 8 << 20;
 
 /// Links that lead from one to the next, as in the kernel.

@@ -25,7 +25,7 @@ pub(super) enum ArgumentPart {
     Edited(Arc<Edit>),
 }
 
-/// The ends of placeholders, longer ones before those that they end with.
+/// Placeholder suffixes. If one suffix ends with another, the longer suffix comes first.
 const SUFFIXES: [(&str, ArgumentPart); 13] = [
     ("+...", ArgumentPart::Extensions(3)),
     ("+..", ArgumentPart::Extensions(2)),

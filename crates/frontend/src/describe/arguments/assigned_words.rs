@@ -11,7 +11,7 @@ use super::script_words::{CommandWord, expand, text_of};
 /// The parts of a word, without placeholders and variables.
 type Value = Vec<WordPart>;
 
-/// Returns what the words with known variables become. `values` has those of each placeholder.
+/// Expands the words that use known variables. `values` holds the values of each placeholder.
 pub(super) fn assigned_words(script: &Script, values: &[Vec<String>]) -> Vec<CommandWord> {
     read_computed(script, values).words
 }
@@ -28,7 +28,7 @@ pub(super) struct ComputedWords {
     pub unassigned: BTreeSet<String>,
 }
 
-/// Reads the computed words of a script. `values` has those of each placeholder.
+/// Reads the computed words of a script. `values` holds the values of each placeholder.
 pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> ComputedWords {
     let mut computed = ComputedWords::default();
     if !script.words.iter().any(|word| word.is_computed) {
@@ -227,7 +227,7 @@ fn name_length(parts: &[WordPart]) -> usize {
 
 const DOLLAR: WordPart = WordPart::Quoted('$');
 const STAR: WordPart = WordPart::Bare('*');
-/// Values of one word. Files that later ones name do not go along.
+/// The maximum number of values of one word. Files named by further values are not uploaded.
 const VALUES_MAX: usize = 1_000;
 /// Characters of a value. A longer one is no path.
 const PARTS_MAX: usize = 4_096;

@@ -1,4 +1,4 @@
-//! Decides what a pair of braces is: a placeholder, text of another language, or doubtful text.
+//! Classifies a pair of braces as a placeholder, as another language's syntax, or as ambiguous.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! The value of `--colsep`: a pattern, as in GNU parallel. A single character stands for itself.
+//! The value of `--colsep`: a pattern, as in GNU parallel. A single character is matched literally.
 
 use regex_lite::Regex;
 
 use super::edit::compile;
 
-/// What stands between the arguments of one entry of a list.
+/// The separator between the arguments in one list entry.
 #[derive(Clone, Debug)]
 pub struct ColumnSeparator {
     /// The text, with tabs for `\t`.
@@ -82,7 +82,7 @@ impl ColumnSeparator {
         Some((found.start(), found.end()))
     }
 
-    /// Whether a text contains it.
+    /// Returns whether a string contains the separator.
     pub fn is_in(&self, text: &str) -> bool {
         self.find(text).is_some()
     }

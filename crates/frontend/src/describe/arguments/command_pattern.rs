@@ -1,4 +1,4 @@
-//! A command with placeholders: a program with its arguments, or a line for a shell.
+//! A command with placeholders: a program with its arguments, or a shell command.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use super::script_words::{CommandWord, expand, with_inner_scripts, words_of_text
 use super::shell_line::{Shell, script_positions};
 use super::sources::{ArgumentSources, Row};
 
-/// The words of a command. No argument is divided or read by a shell when they are filled.
+/// A command with placeholders. Substituted arguments are never split or interpreted by a shell.
 #[derive(Clone, Debug)]
 pub struct CommandPattern {
     pub(super) words: Vec<PatternWord>,
@@ -82,7 +82,7 @@ impl CommandPattern {
         self
     }
 
-    /// Returns whether it is a line for the default shell.
+    /// Returns whether this is a shell command for the default shell.
     pub fn prefers_bash(&self) -> bool {
         self.shell.as_ref().is_some_and(Shell::is_default)
     }
@@ -92,7 +92,7 @@ impl CommandPattern {
         self.words.iter().any(|word| word.text.has_slot())
     }
 
-    /// Returns whether no word is a line or a script for a shell.
+    /// Returns whether the command contains no shell code.
     pub fn has_no_script(&self) -> bool {
         self.words.iter().all(|word| word.script.is_none())
     }
@@ -122,7 +122,7 @@ impl CommandPattern {
         patterns.collect()
     }
 
-    /// Returns the variables that its scripts use and do not set.
+    /// Returns the variables that the command's scripts use and do not set.
     pub fn unassigned_variables(&self) -> BTreeSet<String> {
         self.scripts()
             .flat_map(|(_, script)| read_computed(script, &[]).unassigned)
@@ -173,8 +173,8 @@ impl CommandPattern {
         word.unwrap_or_default()
     }
 
-    /// Returns the words that are the same for all rows; those of scripts one by one. The program
-    /// is left out unless it is a path, because it is searched in `PATH`.
+    /// Returns the words that are the same for all rows, splitting scripts into their words. The
+    /// program is left out unless it is a path, because it is searched in `PATH`.
     pub fn shared_words(&self) -> Vec<CommandWord> {
         let mut found = Vec::new();
         for (at, word) in self.words.iter().enumerate() {
@@ -191,7 +191,7 @@ impl CommandPattern {
         found
     }
 
-    /// Returns the words that depend on the row; those of scripts one by one.
+    /// Returns the words that depend on the row, splitting scripts into their words.
     pub fn own_words(&self, row: &Row) -> Vec<CommandWord> {
         let mut found = Vec::new();
         for word in self

@@ -1,4 +1,4 @@
-//! Changes of an argument by patterns: Perl's `s/A/B/` in `{= =}`, and the forms of `--plus`.
+//! Pattern substitutions on arguments: Perl's `s/A/B/` in `{= =}`, and the `--plus` placeholders.
 //!
 //! Perl matches bytes, not characters. So patterns and arguments are matched with one character
 //! for each byte.

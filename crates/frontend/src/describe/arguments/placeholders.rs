@@ -1,4 +1,4 @@
-//! Texts with placeholders such as `{}` and `{1}`, which a row of arguments fills.
+//! Strings with placeholders such as `{}` and `{1}`, which are expanded for each row of arguments.
 
 use muster_proto::task::SLOT_MARK;
 

@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 pub(super) enum RowOrder {
     /// Only these places, in this order.
     Listed(Vec<u64>),
-    /// The `kept` places that are not in the sorted list `skipped`, and then those of `appended`.
+    /// The `kept` positions that are not in the sorted list `skipped`, followed by `appended`.
     Skipping {
         kept: u64,
         skipped: Vec<u64>,

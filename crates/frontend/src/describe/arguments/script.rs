@@ -1,12 +1,12 @@
-//! Reads a script for a shell as far as Muster needs it: the quotes around each placeholder, and
-//! the words, which may name files.
+//! Parses a shell script just enough to find the quoting around each placeholder and the words that
+//! may name files.
 
 /// What Muster knows of a script.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Script {
     /// The context of each placeholder, in order.
     pub contexts: Vec<Context>,
-    /// The words of all commands, also of those in substitutions and here documents.
+    /// The words of all commands, including commands in substitutions and here documents.
     pub words: Vec<Word>,
 }
 

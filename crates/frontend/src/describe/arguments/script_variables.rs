@@ -1,4 +1,4 @@
-//! Places arguments in scripts for a shell so that each stays one word, whatever it contains.
+//! Inserts arguments into shell scripts so that each argument stays one word, whatever it contains.
 //!
 //! Plain arguments are inserted literally. Any other argument is assigned to a variable, which the
 //! script uses in quotes. No part of an argument is therefore executed as shell code, even if
@@ -31,7 +31,7 @@ impl Variables {
         Variables { dialect, values }
     }
 
-    /// Returns what stands in a script for the arguments `values`, in the place of one placeholder.
+    /// Returns the script text that replaces one placeholder with the arguments `values`.
     pub(super) fn place(&mut self, values: &[String], context: Context) -> String {
         if values.iter().all(|value| is_plain(value)) {
             return values.join(" ");

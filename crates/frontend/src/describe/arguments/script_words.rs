@@ -28,7 +28,7 @@ impl CommandWord {
     }
 }
 
-/// Returns the words of a script without placeholders, and those of the scripts in it.
+/// Returns the words of a script without placeholders, including the words of nested scripts.
 pub(super) fn words_of_text(text: &str, depth: u32) -> Vec<CommandWord> {
     let script = Script::read(&Vec::from_iter(text.chars().map(Token::Character)));
     let words = script.words.iter();
@@ -47,7 +47,7 @@ pub(super) fn with_inner_scripts(mut words: Vec<CommandWord>, depth: u32) -> Vec
     words
 }
 
-/// Returns the words that one word of a script becomes. `values` has those of each placeholder.
+/// Expands one word of a script. `values` holds the values of each placeholder.
 pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Vec<CommandWord> {
     if word.is_computed {
         return Vec::new();
@@ -122,7 +122,7 @@ fn expand_braces(word: Vec<WordPart>) -> Vec<Vec<WordPart>> {
     done
 }
 
-/// Expands the pair of braces that closes first, among those that are an expansion.
+/// Performs the brace expansion whose closing brace comes first.
 fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
     let mut opened = Vec::new();
     for (close, part) in word.iter().enumerate() {
@@ -177,7 +177,8 @@ fn sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
     Some(items.iter().map(quoted).collect())
 }
 
-/// Steps of the brace expansion of one word. Files that later items name do not go along.
+/// The maximum number of brace expansion steps per word. Files named by further items are not
+/// uploaded.
 const EXPANSIONS_MAX: usize = 20_000;
 /// Scripts within scripts that are read.
 const SCRIPT_DEPTH_MAX: u32 = 3;

@@ -1,4 +1,4 @@
-//! Recognises the scripts in a command, and names the shell that runs a line.
+//! Recognises shell scripts in a command, and selects the shell that runs a shell command.
 
 use super::script_variables::Dialect;
 
@@ -25,13 +25,13 @@ impl Shell {
         Ok(Shell { chosen })
     }
 
-    /// Whether the user has chosen none.
+    /// Returns whether the user has not chosen a shell.
     pub fn is_default(&self) -> bool {
         self.chosen.is_empty()
     }
 
-    /// Returns the words that precede a line. Those of the default shell are `sh -c`, which a
-    /// worker replaces if the task's template prefers bash.
+    /// Returns the arguments that precede a shell command. The default is `sh -c`, which a worker
+    /// replaces if the task's template prefers bash.
     pub fn words(&self) -> Vec<String> {
         let mut words = self.chosen.clone();
         words.extend(words.is_empty().then(|| "sh".to_owned()));
@@ -48,7 +48,8 @@ impl Shell {
     }
 }
 
-/// Returns whether a command of this one word is a line for a shell: no program has such a name.
+/// Returns whether a single-argument command is a shell command, because it cannot be a program
+/// name.
 pub fn is_shell_line(word: &str) -> bool {
     let is_special = |it: char| it.is_whitespace() || "|&;<>()$`\"'*?#~=%!".contains(it);
     word.trim().contains(is_special)

@@ -378,8 +378,8 @@ impl ArgumentSources {
         self.orders = vec![RowOrder::Listed(rows)];
     }
 
-    /// Leaves out the tasks at the places `skipped`, and appends those of them that are in
-    /// `appended`. They keep their numbers.
+    /// Removes the tasks at the positions `skipped`, then puts the removed tasks listed in
+    /// `appended` at the end. Tasks keep their numbers.
     pub fn skip(&mut self, skipped: BTreeSet<u64>, appended: Vec<u64>) {
         self.orders.push(RowOrder::Skipping {
             kept: self.len() - skipped.len() as u64,

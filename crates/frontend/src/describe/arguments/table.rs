@@ -1,8 +1,8 @@
-//! Reads tables as people and spreadsheets save them.
+//! Reads argument tables that were written by hand or exported from a spreadsheet.
 //!
 //! `records` divides the text into fields. `layout` chooses the separator and the header. `cells`
-//! looks at the values. No row of data is dropped, and only decimal commas change a value. Where
-//! a table has several readings, a warning or a refusal names the option that chooses one.
+//! looks at the values. No row of data is dropped, and only decimal commas change a value. If a
+//! table is ambiguous, a warning or an error names the option that resolves the ambiguity.
 
 mod cells;
 mod layout;
@@ -18,7 +18,7 @@ use layout::{Layout, Purpose};
 use muster_proto::os_text;
 use records::Record;
 
-/// What the user says of a table.
+/// The user's options for reading a table.
 #[derive(Clone, Debug, Default)]
 pub struct TableOptions {
     /// `--colsep`.

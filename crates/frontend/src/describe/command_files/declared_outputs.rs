@@ -1,5 +1,5 @@
-//! The outputs of all tasks of an ensemble. A file of such a name may be a result of an earlier
-//! run.
+//! The outputs that an ensemble's tasks declare. An existing file with a matching name may be the
+//! result of an earlier run.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,7 +1,7 @@
-//! Lists directories of this host once, and matches the wildcards of a shell against them.
+//! Caches local directory listings, and matches shell wildcards against them.
 //!
-//! Thousands of tasks look into the same directory. They also see the same files this way, although
-//! results arrive there meanwhile.
+//! Thousands of tasks may refer to the same directory. The cache also ensures that they all see the
+//! same files, even while results are being downloaded into that directory.
 
 use std::collections::HashMap;
 use std::fs;
@@ -137,5 +137,5 @@ fn unescape(text: &str) -> String {
 
 /// Names that are kept: about 100 MB.
 const CACHED_NAMES_MAX: usize = 2_000_000;
-/// Paths that one component of a pattern may match. Far fewer would go along.
+/// The maximum number of matches for one pattern component. Far fewer would be uploaded.
 const MATCHES_MAX: usize = 1_000_000;

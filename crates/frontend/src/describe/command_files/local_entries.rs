@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::describe::sandbox_path::local_path;
 
-/// Whether something goes along with a task whose command line names it.
+/// Whether a path that a task's command line names is uploaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalEntry {
     /// A file, or a directory up to the limit.
@@ -18,10 +18,10 @@ pub enum LocalEntry {
     None,
 }
 
-/// Decides what goes along. A directory is measured once.
+/// Decides which paths are uploaded. Each directory is measured only once.
 #[derive(Debug)]
 pub struct LocalEntries {
-    /// The current directory; none if no file goes along.
+    /// The current directory, or `None` if no files are uploaded.
     current_dir: Option<PathBuf>,
     small_directories: Mutex<BTreeMap<PathBuf, bool>>,
 }
@@ -35,7 +35,7 @@ impl LocalEntries {
         }
     }
 
-    /// Nothing goes along.
+    /// Creates a filter that uploads nothing.
     pub fn none() -> LocalEntries {
         LocalEntries {
             current_dir: None,
@@ -43,12 +43,12 @@ impl LocalEntries {
         }
     }
 
-    /// Returns whether `text` names something that goes along.
+    /// Returns whether `text` names a file or directory to upload.
     pub(crate) fn contains(&self, text: &str) -> bool {
         self.find(text) == LocalEntry::GoesAlong
     }
 
-    /// Whether anything goes along.
+    /// Returns whether any files may be uploaded.
     pub(super) fn sends_files(&self) -> bool {
         self.current_dir.is_some()
     }
@@ -131,7 +131,8 @@ fn is_small(mut pending: Vec<PathBuf>, mut bytes: u64, mut files: u64) -> bool {
     true
 }
 
-/// Bytes of a directory that goes along because a word names it: a second of copying.
+/// The maximum size of a directory that is uploaded because an argument names it. Copying this much
+/// takes about a second.
 const DIRECTORY_BYTES_MAX: u64 = 256 << 20;
 /// Files and directories of such a directory.
 const DIRECTORY_FILES_MAX: u64 = 20_000;

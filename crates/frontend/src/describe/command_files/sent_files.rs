@@ -17,7 +17,7 @@ impl SentFiles {
         has_all || with_directories(&path).any(|it| self.0.contains(it))
     }
 
-    /// Whether it covers `path`, or has something below it.
+    /// Returns whether the set covers `path` or contains a path below it.
     pub fn overlaps(&self, path: &str) -> bool {
         let below = normalize(path) + "/";
         let mut from_below = self.0.range(below.clone()..);

@@ -1,4 +1,4 @@
-//! What a command line says about the files and variables that it names, for the versions of tasks.
+//! Determines how a command uses the files and variables that it names, for `task_versions`.
 
 use std::collections::BTreeMap;
 use std::env;

@@ -1,5 +1,5 @@
-//! Copies the inputs that one task reads into the directory from which a worker on this host moves
-//! them. Whatever is not copied here goes through the master's store.
+//! Stages inputs that only one task reads in a directory from which a local worker can move them.
+//! All other inputs go through the master's store.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;
@@ -87,8 +87,8 @@ pub(super) struct DirectInputs {
 }
 
 impl DirectInputs {
-    /// Creates the directory `dir`. Returns none if its disk is remote or short of space: the stores
-    /// know how to wait for room.
+    /// Creates the directory `dir`. Returns `None` if its disk is remote or nearly full, because
+    /// only the stores can wait for free space.
     fn create(dir: &Path) -> Option<DirectInputs> {
         let dir = std::path::absolute(dir).ok()?;
         fs::create_dir(&dir).ok()?;

@@ -95,8 +95,10 @@ pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<Strin
     Ok(names)
 }
 
-/// Lists all that is below the directory `path`. Links that stay in it are links in the sandbox, others are followed; those
-/// that lead nowhere are left out, and so are sockets, pipes and devices.
+/// Lists the directory `path` recursively.
+///
+/// Symbolic links that point inside the directory stay links in the sandbox, and other links are
+/// followed. Dangling links, sockets, pipes and devices are skipped.
 pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Result<DirectoryFiles> {
     let top = os_text::encode(path.as_os_str().as_bytes());
     let mut files = Vec::new();

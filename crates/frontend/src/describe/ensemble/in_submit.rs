@@ -1,5 +1,5 @@
-//! What a master keeps of an ensemble's submit: its key, its output directories, and the digests
-//! by which a resumed run recognises its tasks.
+//! The data that a master stores about an ensemble's submit: its key, its output directories, and
+//! the digests that let a resumed run recognise its tasks.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::describe::task_options::identity_of;
 use crate::records::signer::Signer;
 
 impl Ensemble {
-    /// Makes its tasks a part of the submit with this key.
+    /// Adds the ensemble's tasks to the submit with this key.
     pub fn join_submit(&mut self, key: SubmitKey) {
         self.settings.submit = Some(key);
     }
 
-    /// Returns the key of the submit that its tasks are a part of.
+    /// Returns the key of the submit that the ensemble's tasks belong to.
     pub fn submit_key(&self) -> Option<SubmitKey> {
         self.settings.submit
     }
@@ -49,7 +49,7 @@ impl Ensemble {
     }
 }
 
-/// Computes digests of all that a user says of tasks, with the contents of their inputs.
+/// Computes digests of task descriptions, including the contents of the input files.
 #[derive(Debug)]
 pub struct TaskDigests<'a> {
     template: &'a Template,
@@ -84,7 +84,7 @@ impl TaskDigests<'_> {
         TaskDigests { template, shared }
     }
 
-    /// Returns the digest of a task. It is not 0.
+    /// Returns the digest of a task, which is never 0.
     pub fn digest(&self, task: &TaskBody) -> u64 {
         let common = self
             .template

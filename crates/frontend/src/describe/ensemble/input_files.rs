@@ -1,4 +1,4 @@
-//! The contents of input files: hashed, and collected to be sent.
+//! Hashes input files and collects them for upload.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -36,9 +36,9 @@ pub struct InputFiles {
     copies: BTreeMap<PathBuf, PathBuf>,
     /// Finds files at sites.
     finder: Option<DataFinder>,
-    /// Those that were found.
+    /// The files that were found at sites.
     at_sites: BTreeMap<String, (FileRef, InputKind)>,
-    /// Those of them that the ensemble has not noted.
+    /// The entries of `at_sites` that the ensemble has not recorded yet.
     pub(super) new_at_sites: Vec<(String, Digest)>,
     /// Archives, pieces and copies, kept until they are sent.
     generated: GeneratedFiles,
@@ -116,7 +116,8 @@ impl InputFiles {
         Ok((file, attributes))
     }
 
-    /// Copies a file that has changed since it was added, up to the length that it has now. It is the copy that goes along.
+    /// Copies a file that has changed since it was added, up to its current length. The copy is
+    /// uploaded instead of the original.
     pub(crate) fn copy_changed(&mut self, path: &Path) -> io::Result<()> {
         let bytes = fs::metadata(path)?.len();
         self.copy_changing(path, bytes).map(drop)
@@ -195,7 +196,7 @@ impl InputFiles {
         Ok(self.hand_out(fetched.file, &fetched.path))
     }
 
-    /// Adds a file to those of the present part, and returns it.
+    /// Adds a file to the current part, and returns it.
     fn hand_out(&mut self, file: FileRef, path: &Path) -> FileRef {
         if self.handed_out.insert(file.digest) {
             self.files.push((file.digest, path.to_owned()));

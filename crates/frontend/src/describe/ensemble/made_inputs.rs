@@ -94,12 +94,13 @@ impl Ensemble {
         })
     }
 
-    /// Lets no task wait for the successes of these, because later runs have delivered their results.
+    /// Drops the dependencies on these tasks' success, because later runs have delivered their
+    /// results.
     pub fn skip_predecessors(&mut self, tasks: TaskSet) {
         self.skipped_predecessors = tasks;
     }
 
-    /// Returns the tasks whose successes some of its own wait for.
+    /// Returns the tasks whose success any of the ensemble's tasks waits for.
     pub fn predecessors(&self) -> TaskSet {
         let all = self.dependencies.iter().flat_map(TaskDependency::successes);
         all.flat_map(|range| self.skipped_predecessors.absent_in(range))
@@ -127,7 +128,7 @@ impl Ensemble {
         })
     }
 
-    /// Reads the files of a sandbox, without those in whose place another task makes one.
+    /// Reads the local files for a sandbox, except files that a predecessor's output replaces.
     pub(super) fn local_inputs(
         &self,
         mut sandbox_files: SandboxFiles,

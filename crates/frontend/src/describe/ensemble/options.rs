@@ -9,7 +9,7 @@ use crate::describe::arguments::{
 };
 use crate::describe::sandbox_path::is_current_dir;
 
-/// Returns the variables whose values have placeholders, or those without.
+/// Returns either the variables whose values have placeholders, or the variables without any.
 pub(super) fn own_variables(
     spec: &EnsembleSpec,
     sources: &ArgumentSources,

@@ -24,13 +24,13 @@ use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 /// The outputs of an ensemble's predecessors that have not been delivered to this directory.
 #[derive(Debug, Default)]
 pub(super) struct PassedFiles {
-    /// Those of the predecessors of all tasks.
+    /// The outputs of the predecessors that all tasks share.
     common: OutputIndex,
-    /// Those of the predecessors of single tasks.
+    /// The outputs of the predecessors of individual tasks.
     own: BTreeMap<TaskId, OutputIndex>,
     /// The one among these that writes to each place; none if several do.
     writers: HashMap<String, Option<TaskId>>,
-    /// Those of the tasks that the predecessors wait for, directly or not.
+    /// The outputs of the tasks that the predecessors depend on, directly or indirectly.
     ancestors: OutputIndex,
     /// The results of earlier runs, if a predecessor declares a pattern.
     earlier: Deliveries,
@@ -439,7 +439,7 @@ impl OutputIndex {
     }
 }
 
-/// Returns what stands before the names of files in `place`, if that is not outside of `here`.
+/// Returns the path prefix for files in `place`, or `None` if `place` is outside `here`.
 fn place_below(place: &Path, here: &Path) -> Option<String> {
     let dir = os_text::encode(
         place

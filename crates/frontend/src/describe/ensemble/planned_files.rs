@@ -61,7 +61,7 @@ impl Ensemble {
         (files.count() <= count_max).then_some(files)
     }
 
-    /// Returns whether it has `--output .`.
+    /// Returns whether the ensemble has `--output .`.
     pub fn returns_whole_directory(&self) -> bool {
         self.outputs.iter().any(|output| {
             !output.name.has_placeholders()
@@ -69,8 +69,8 @@ impl Ensemble {
         })
     }
 
-    /// Says what the sandboxes get of the current directory. `own_files` are those that the command
-    /// writes itself, such as a job log.
+    /// Describes which files in the current directory are uploaded. `own_files` are the files that
+    /// the command writes itself, such as a job log.
     pub fn sandbox_notice(&self, own_files: &[String]) -> Option<String> {
         if self.in_place().is_some() {
             return None;
@@ -95,7 +95,7 @@ impl Ensemble {
         notice.describe()
     }
 
-    /// Finds the files beside the inputs that programs may open, and that do not go along.
+    /// Finds files next to the inputs that a program may open but that are not uploaded.
     pub fn related_files(&self) -> RelatedFiles {
         if self.in_place().is_some() {
             return RelatedFiles::default();
@@ -208,7 +208,7 @@ impl Ensemble {
         )
     }
 
-    /// Iterates over the first rows, also over those that a resumed run skips.
+    /// Iterates over the first rows, including rows that a resumed run skips.
     fn surveyed_rows(&self) -> impl Iterator<Item = Row> {
         (1..=super::CHECKED_ROWS_MAX).map_while(|number| self.sources.row_of(number))
     }

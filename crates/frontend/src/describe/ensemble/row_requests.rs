@@ -1,4 +1,4 @@
-//! Cores, memory, GPUs and time limits that each row of an ensemble gives its own task.
+//! Per-row values for a task's cores, memory, GPUs and time limit.
 
 use muster_proto::task::Template;
 use muster_proto::text::quantity::parse_cores;

@@ -21,7 +21,7 @@ pub(super) struct SandboxFiles {
     files: BTreeMap<RelPath, SandboxFile>,
     /// The names of whole files and directories in the order in which they were added.
     added: Vec<RelPath>,
-    /// Those that options have given, and no word of the command.
+    /// The names that come from options rather than from the command's arguments.
     explicit: Vec<RelPath>,
     /// The software, which is not placed in the sandbox.
     pub software: Option<Box<InputFile>>,
@@ -212,7 +212,7 @@ impl SandboxFiles {
         )
     }
 
-    /// Reads the files. Many go along in archives, the small ones first.
+    /// Reads the files. If there are many, they are packed into archives, small files first.
     pub(super) fn into_inputs(
         mut self,
         input_files: &mut InputFiles,

@@ -32,8 +32,9 @@ impl Ensemble {
         Ok(())
     }
 
-    /// Adds the other files of each unsuccessful task of which one goes along. If one of them has
-    /// changed or gone, none goes along unless an option names it.
+    /// If one saved file of an unsuccessful task is uploaded, adds that task's other saved files.
+    ///
+    /// If any of these files has changed or is missing, only files named by an option are uploaded.
     pub(super) fn complete_saved_files(
         &self,
         sandbox_files: &mut SandboxFiles,

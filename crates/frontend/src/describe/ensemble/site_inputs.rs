@@ -24,13 +24,15 @@ impl Ensemble {
         !self.site_inputs_of(at).is_empty()
     }
 
-    /// Whether its tasks write to the storage of a site.
+    /// Whether the ensemble's tasks write to the storage of a site.
     pub fn has_destinations(&self) -> bool {
         !self.destinations.is_empty()
     }
 
-    /// Asks sites for the present contents of all inputs, and blocks meanwhile. An input that is not
-    /// found counts as changed. Returns the first of which its site cannot tell whether it exists.
+    /// Asks the sites for the current digests of all inputs, and blocks until they reply.
+    ///
+    /// An input that is not found counts as changed. Returns the first input whose existence its
+    /// site cannot determine.
     pub fn find_site_inputs(&self, finder: DataFinder) -> Option<FileError> {
         let mut files = InputFiles::default().with_site_data(finder);
         let mut unknown = None;

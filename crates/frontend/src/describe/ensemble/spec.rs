@@ -21,7 +21,8 @@ pub struct ArgumentOptions {
     pub arguments_per_task: Option<u64>,
 }
 
-/// Describes the tasks of an ensemble. Texts may contain placeholders, and are as [`muster_proto::os_text`] says.
+/// Describes the tasks of an ensemble. Strings may contain placeholders, and use the encoding of
+/// [`muster_proto::os_text`].
 #[derive(Clone, Debug, Default)]
 pub struct EnsembleSpec {
     /// The command, then `:::` and its arguments, as in GNU parallel.
@@ -34,7 +35,7 @@ pub struct EnsembleSpec {
     pub from_csv: Option<String>,
     /// Other texts that the tasks fill, such as the directory of outputs.
     pub filled_texts: Vec<String>,
-    /// Options for resources and time whose texts each row fills. They replace those of `settings`.
+    /// Resource and time options whose values are expanded for each row. They override `settings`.
     pub row_options: Vec<(RowOption, String)>,
     /// The options, of which the ensemble reads the files, the shell and the category.
     pub options: TaskOptions,

@@ -23,7 +23,7 @@ pub struct TaskIdentities {
     /// The directories to which outputs and streams go.
     places: Vec<PlaceholderText>,
     current_dir: PathBuf,
-    /// Those of the first tasks. Equal tasks differ by their order.
+    /// The identities of the first tasks. Identical tasks are distinguished by their order.
     first: Vec<u64>,
     repeats: HashMap<u64, u32>,
 }

@@ -1,7 +1,7 @@
 //! Finds the files of this host that tasks use, and takes their fingerprints.
 //!
 //! This covers uploaded files, and also files that the command or `--input` names without uploading
-//! them: in place, or by an absolute path.
+//! them, because the task runs in place or the path is absolute.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
@@ -46,8 +46,8 @@ impl TaskVersions {
         }
     }
 
-    /// Returns the files of the task at `at`, or else those that all tasks share. Inputs at sites
-    /// still need [`Ensemble::add_site_digests`].
+    /// Returns the files of the task at `at`, or the shared files if `at` is `None`. Inputs at
+    /// sites still need [`Ensemble::add_site_digests`].
     pub fn read(&mut self, ensemble: &Ensemble, at: Option<u64>) -> FileSet {
         let row = ensemble.row_at(at);
         let mut set = FileSet::default();

@@ -14,7 +14,7 @@ use super::values::{
 use super::{InvalidOption, TaskOptions};
 use crate::describe::arguments::Shell;
 
-/// The value of an option, as a program gives it.
+/// The value of an option, as a library client gives it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum OptionValue {
     /// A text, which means what it means on the command line.
@@ -39,7 +39,7 @@ impl TaskOptions {
     /// that may be repeated there gets one more value.
     ///
     /// # Errors
-    /// There is no such option, or the value is invalid.
+    /// Fails if there is no such option, or the value is invalid.
     pub fn set(&mut self, name: &str, value: &OptionValue) -> Result<(), InvalidOption> {
         let refused = |refusal| {
             let name = name.to_owned();

@@ -10,7 +10,7 @@ use crate::describe::sandbox_path::is_pattern;
 /// Splits `NAME=SITE:DATA/PATH` at the last `=` before the site. Both parts may contain `=`.
 ///
 /// # Errors
-/// The text has another form.
+/// Fails if the text has another form.
 pub fn split_output_to(text: &str) -> Result<(String, String), String> {
     let splits = text
         .match_indices('=')

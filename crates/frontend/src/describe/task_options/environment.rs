@@ -9,14 +9,15 @@ use muster_proto::os_text;
 pub enum PassedVariables {
     /// None.
     None,
-    /// All but those that say where a process is and what it may use: a task has its own.
+    /// All variables except the ones that describe a process's location and resources, because a
+    /// task gets its own values for them.
     AllButOwn,
     /// All: the task runs as if it were started here.
     All,
 }
 
-/// Returns the variables that `options` name (`NAME=VALUE`, `NAME`, `PREFIX*`), behind those that are passed on anyway. Later
-/// ones replace earlier ones.
+/// Returns the variables that are passed on by default, followed by the variables that `options`
+/// name (`NAME=VALUE`, `NAME`, `PREFIX*`). Later entries override earlier entries.
 pub fn select_variables(options: &[String], passed: PassedVariables) -> Vec<(String, String)> {
     let here = env::vars_os().map(|(name, value)| {
         let text = |text: &std::ffi::OsStr| os_text::encode(text.as_encoded_bytes()).into_owned();

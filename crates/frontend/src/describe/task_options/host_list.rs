@@ -15,7 +15,7 @@ impl ExcludedNames {
     /// Parses a name, or a list such as `n[01-03,7],login`.
     ///
     /// # Errors
-    /// The list is empty or malformed, or no host can have one of its names.
+    /// Fails if the list is empty or malformed, or no host can have one of its names.
     pub fn parse(text: &str) -> Result<ExcludedNames, String> {
         let names = expand_hosts(text)?;
         let is_letter = |it: char| it.is_alphanumeric() || "._-".contains(it);
@@ -33,7 +33,7 @@ impl ExcludedNames {
 /// Refuses more excluded names than a task may have.
 ///
 /// # Errors
-/// They are too many, or too long together.
+/// Fails if there are too many names, or their total length is too great.
 pub fn check_excluded(names: &[String]) -> Result<(), InvalidOption> {
     let bytes: usize = names.iter().map(String::len).sum();
     if names.len() <= EXCLUDED_MAX && bytes <= EXCLUDED_BYTES_MAX {
@@ -79,7 +79,7 @@ pub fn describe_unknown(excluded: &[String], known: &BTreeSet<String>) -> Option
 /// Returns the names of a list such as `n[01-03,7],login`.
 ///
 /// # Errors
-/// A range is malformed, or the list has too many hosts.
+/// Fails if a range is malformed, or the list has too many hosts.
 pub fn expand_hosts(list: &str) -> Result<Vec<String>, String> {
     let (mut hosts, mut begun, mut rest) = (Vec::new(), vec![String::new()], list);
     while !rest.is_empty() {

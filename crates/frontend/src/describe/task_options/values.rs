@@ -1,4 +1,4 @@
-//! Parses the texts that options of tasks take. An error says what a valid text looks like.
+//! Parses the values of task options. Each error describes the valid syntax.
 
 use muster_proto::Span;
 use muster_proto::allocation::AllocationMode;

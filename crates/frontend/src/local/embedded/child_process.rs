@@ -1,4 +1,4 @@
-//! One child process: started, restarted whenever it ends, and stopped.
+//! Supervises one child process: starts it, restarts it whenever it exits, and stops it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};

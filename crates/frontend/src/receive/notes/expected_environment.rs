@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Syntax, shown};
 
-/// What was active at a submit, and is not passed to its tasks.
+/// The software environment that was active at submission but is not passed to the tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpectedEnvironment([String; 3]);
 

@@ -10,18 +10,19 @@ use super::{Syntax, list};
 use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::Listings;
 
-/// Files beside the inputs of an ensemble that do not go along, by the pattern that sends them.
+/// Files next to an ensemble's inputs that are not uploaded, grouped by the pattern that would
+/// upload them.
 #[derive(Debug, Default)]
 pub struct RelatedFiles {
-    /// Those beside what all tasks share. They are named in any case.
+    /// Files next to the inputs that all tasks share. They are always reported.
     of_shared: BTreeMap<String, BTreeSet<String>>,
-    /// Those that are less likely to be needed. They are named after a failure.
+    /// Files that are less likely to be needed. They are reported only after a failure.
     of_others: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl RelatedFiles {
-    /// Looks beside the paths and words that all tasks have, and beside those of a `sample` of
-    /// tasks. `is_declared` says whether a path is an input or an output of any task.
+    /// Searches next to the paths and arguments that all tasks share, and next to the paths of a
+    /// `sample` of tasks. `is_declared` says whether a path is an input or an output of any task.
     pub fn find(
         shared: &[String],
         sample: &[Vec<String>],
@@ -130,7 +131,7 @@ fn is_leftover(ending: &str) -> bool {
 
 /// Paths of one task beside which files are looked for.
 const SAMPLED_PATHS_MAX: usize = 64;
-/// Those of samtools, tabix, bwa, bowtie2, Picard, BLAST and others.
+/// Index file suffixes of samtools, tabix, bwa, bowtie2, Picard, BLAST and others.
 const INDEX_ENDINGS: [&str; 24] = [
     "fai", "gzi", "bai", "crai", "csi", "tbi", "idx", "index", "dict", "amb", "ann", "bwt", "pac",
     "sa", "0123", "bt2", "ht2", "mmi", "nhr", "nin", "nsq", "phr", "pin", "psq",

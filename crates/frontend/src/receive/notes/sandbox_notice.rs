@@ -1,4 +1,4 @@
-//! Says before the first task which files of the current directory the sandboxes get.
+//! Tells the user, before the first task starts, which files in the current directory are uploaded.
 //!
 //! It states facts from the directory's listing, and does not guess what a program will open.
 

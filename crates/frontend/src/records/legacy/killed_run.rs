@@ -20,7 +20,8 @@ use crate::Client;
 use crate::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
 use crate::submit::submit_ensemble::join_blocking;
 
-/// Returns the tasks that equal those of the ensemble, by their places, and the others.
+/// Returns the open tasks that match the ensemble's tasks, by position, and the remaining open
+/// tasks.
 pub(crate) async fn find_open_tasks(
     client: &Client,
     name: &str,

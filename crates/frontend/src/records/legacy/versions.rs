@@ -1,4 +1,5 @@
-//! Records of release 0.4, which has kept one digest or only a time for all inputs of a task.
+//! Reads the records of release 0.4, which stored a single digest, or only a timestamp, for all
+//! inputs of a task.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Metadata};

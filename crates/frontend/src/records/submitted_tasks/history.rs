@@ -1,4 +1,4 @@
-//! Finds the tasks of this computer that the master of a name lacks (M11).
+//! Finds tasks that this computer submitted to a project but that its master no longer has (M11).
 //!
 //! A project that is created again has a new master id under the same name.
 
@@ -20,9 +20,9 @@ pub struct SubmitHistory<'a> {
 /// Lost tasks whose outcomes the user has not received.
 #[derive(Debug, Default)]
 pub struct UnreportedLosses {
-    /// Those of the master to which the last submit went.
+    /// Lost tasks of the master that received the last submit.
     pub latest: TaskSet,
-    /// Those of projects that had the name before that master.
+    /// Lost tasks of earlier projects with the same name.
     pub earlier: TaskSet,
 }
 
@@ -45,8 +45,11 @@ impl<'a> SubmitHistory<'a> {
         })
     }
 
-    /// Returns the numbers that this computer was last given for tasks which the master lacks.
-    /// After a submit to a new project, those of the former one count until they are reported.
+    /// Returns the numbers that this computer last received for tasks that the master does not
+    /// have.
+    ///
+    /// After a submit to a recreated project, the former project's tasks are included until their
+    /// loss has been reported.
     pub fn lost(&self) -> TaskSet {
         let (latest, earlier) = self.split();
         let parts = self.present.parts.values();
@@ -98,7 +101,8 @@ impl<'a> SubmitHistory<'a> {
         }
     }
 
-    /// Returns the tasks of the master to which the last submit went, and those of earlier ones.
+    /// Returns the tasks of the master that received the last submit, and the tasks of earlier
+    /// masters.
     fn split(&self) -> (&SubmittedTasks, &[SubmittedTasks]) {
         match self.former.split_first() {
             Some(split) if self.present.parts.is_empty() => split,

@@ -1,7 +1,7 @@
-//! Places outputs that a worker on this host has left in the command's own directory.
+//! Moves outputs that a local worker left in the command's own directory to their destinations.
 //!
-//! A file is renamed if it then equals one that was created at its place. Otherwise it is copied,
-//! and so gets the group and the access control list that the directory gives to new files.
+//! A file is renamed only if the result is the same as creating the file at its destination.
+//! Otherwise it is copied, so that it inherits the directory's group and access control list.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

@@ -1,5 +1,5 @@
-//! Gives a result the group and the access control list of the file that it replaces, as a shell's
-//! `>` leaves them.
+//! Preserves the group and access control list of a file that a result overwrites, as a shell's `>`
+//! does.
 
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, fchown};
@@ -10,7 +10,8 @@ use rustix::fs::{FileType, Stat, XattrFlags, fremovexattr, fsetxattr, lgetxattr}
 use super::TempFile;
 
 impl TempFile {
-    /// Takes over the access of the file `there`. Returns the permissions that let nobody else in.
+    /// Copies the group and access control list of the existing file `there`. Returns a mode that
+    /// grants no additional access.
     pub(super) fn keep_access(&self, there: &Stat) -> u32 {
         let mode = there.st_mode & 0o777;
         if FileType::from_raw_mode(there.st_mode) != FileType::RegularFile {
@@ -48,5 +49,5 @@ impl TempFile {
 }
 
 const LIST_NAME: &str = "system.posix_acl_access";
-/// Room for 500 entries.
+/// Enough for 500 entries.
 const LIST_BYTES_MAX: usize = 4_096;

@@ -180,7 +180,7 @@ impl Layout {
         ))
     }
 
-    /// Makes the first row a row of data if its values are of the kinds of those below it.
+    /// Treats the first row as data if its values have the same types as the rows below it.
     fn decide_on_header(&mut self) -> Option<TableDoubt> {
         let first = self.header.as_ref()?;
         let (line, votes) = (first.line, Votes::count(first, &self.rows));
@@ -203,7 +203,7 @@ impl Layout {
     }
 }
 
-/// The columns that speak for and against a row being the header of those below it.
+/// The columns that suggest that a row is a header, and the columns that suggest that it is not.
 #[derive(Default)]
 struct Votes {
     for_header: usize,

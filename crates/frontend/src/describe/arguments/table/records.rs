@@ -1,6 +1,7 @@
 //! Divides the text of a table into records and fields.
 //!
-//! The crate `csv` does not tell which fields were quoted, and takes only one byte as a separator.
+//! The `csv` crate is not used because it does not report which fields were quoted, and accepts
+//! only single-byte separators.
 
 use unicode_normalization::UnicodeNormalization;
 
@@ -25,7 +26,7 @@ pub(super) struct Field {
 #[derive(Clone, Debug)]
 pub(super) enum Separator {
     Given(ColumnSeparator),
-    /// Any number of spaces and tabs. Those at the ends of a line do not count.
+    /// Any number of spaces and tabs. Leading and trailing blanks are ignored.
     Blanks,
 }
 
