@@ -1,4 +1,5 @@
-//! Tells the program its optimisation level, which Cargo reveals only to build scripts.
+//! Passes the optimisation level to the `muster` executable, because Cargo reveals it only to build
+//! scripts.
 
 fn main() {
     let level = std::env::var("OPT_LEVEL").expect("Cargo sets OPT_LEVEL for build scripts");

@@ -1,4 +1,4 @@
-//! Groups of options that several commands share, one file a group.
+//! Groups of options that several commands share, with one file per group.
 
 mod after;
 mod catalog;

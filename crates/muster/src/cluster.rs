@@ -1,9 +1,9 @@
-//! Brings the services and the pool of this host to a wanted state. `muster up` uses it directly,
-//! and `muster site add` over ssh.
+//! Brings this host's services and pool to the desired state. `muster up` calls this module
+//! directly, and `muster site add` calls it over ssh.
 //!
-//! [`site_plan::SitePlan::new`] first looks at what exists, and refuses what cannot work. Then each
-//! [`daemon::Daemon`] and the pool are changed only where they differ. So a command can be
-//! repeated, also after it was interrupted.
+//! [`site_plan::SitePlan::new`] first inspects the current state and rejects plans that cannot
+//! work. Then each [`daemon::Daemon`] and the pool are changed only where they differ. So a command
+//! can be repeated, also after it was interrupted.
 
 pub mod account;
 pub mod batch_system;

@@ -48,8 +48,8 @@ impl HostCapacity {
         Ok(largest)
     }
 
-    /// Gives each site of a plan one worker with an equal part of the host, and with room for
-    /// `largest`. Tasks of different sizes then fill it.
+    /// Gives each site one worker with an equal share of the host, but at least enough for
+    /// `largest`. Tasks of different sizes can then fill the worker.
     pub fn share_among_sites(&self, plan: FederationPlan, largest: &Resources) -> FederationPlan {
         let sites = plan.sites.max(1);
         let memory_bytes = self.memory_bytes / u64::from(sites);
@@ -69,10 +69,10 @@ impl HostCapacity {
         }
     }
 
-    /// Plans workers that each fit at least one task: `workers`, or as many as the host has room for.
+    /// Plans workers that each fit at least one task: `workers`, or as many as fit on the host.
     ///
     /// # Errors
-    /// The host is too small for one task.
+    /// Fails if the host is too small for one task.
     pub fn plan(
         &self,
         task: &Resources,
@@ -105,7 +105,7 @@ impl HostCapacity {
             .checked_div(task.memory_bytes)
             .unwrap_or(u64::MAX);
         let fitting = (self.cores / cores).min(u32::try_from(by_memory).unwrap_or(u32::MAX));
-        // The first worker has all GPUs, so it runs as many tasks as the host has room for.
+        // The first worker has all GPUs, so it runs as many tasks as fit on the host.
         let (sites, workers, cores) = if task.gpus > 0 {
             (sites.min(1), 1, cores * workers.unwrap_or(fitting).max(1))
         } else {

@@ -182,7 +182,7 @@ impl Spread {
             .map(ToString::to_string)
             .chain(named(true))
             .collect();
-        // Nobody can connect to a foreman behind NAT. It confirms by itself.
+        // A foreman behind NAT cannot be reached from here, so it sends its own confirmation.
         let has_confirmed = |name: &String| {
             let is_its_host = |it: &&JoinedMember| {
                 name.starts_with(&format!("{}/foreman/", it.peer.site))

@@ -30,7 +30,7 @@ pub fn init(format: LogFormat) {
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|| EnvFilter::new(level)))
         .with_ansi(false)
-        // Otherwise a log line that nobody reads any more ends the task that wrote it.
+        // Otherwise, logging to a closed pipe would abort the async task that wrote the line.
         .log_internal_errors(false);
     // Fails only if logging is already set up.
     let _initialized = match format {
@@ -48,8 +48,8 @@ pub fn init(format: LogFormat) {
     };
 }
 
-/// Adds to each directive for a module of an earlier release those for the crates that hold it now.
-/// So users' settings go on working.
+/// For each log directive that names a module of an earlier release, adds directives for the crates
+/// that now contain the module, so that users' settings keep working.
 fn with_present_names(directives: &str) -> String {
     let mut all = Vec::new();
     for directive in directives.split(',') {

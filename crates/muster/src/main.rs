@@ -143,7 +143,7 @@ impl Command {
     fn run(&self) -> Result<ExitCode, CommandError> {
         match self {
             Command::Run(args) => run::run(args),
-            // Its exit codes are those of any program.
+            // Passes on the program's exit status, which can have any value.
             Command::Exec(args) => std::process::exit(exec::exec(args).into()),
             Command::Demo(args) => demo::demo(args),
             Command::Submit(args) => submit::submit(args),
@@ -162,7 +162,7 @@ impl Command {
             Command::Disk(args) => commands::disk::disk(args),
             Command::Runs(args) => commands::runs::runs(args),
             Command::Retry(args) => retry::retry::<run::RunArgs>(args),
-            // Its exit codes are those of any program.
+            // Passes on the shell's exit status, which can have any value.
             Command::Shell(args) => shell::shell(args).map(|code| std::process::exit(code)),
             Command::Drain(args) => drain::drain(args),
             Command::Undrain(args) => drain::undrain(args),

@@ -6,7 +6,8 @@
 //! foreman ──> loopback port ──ssh -R──> tunnel_proxy ──> masters and replicas
 //! ```
 //!
-//! A session first copies this program to the site, so both ends are always the same build.
+//! A session first copies the `muster` executable to the site, so both ends are always the same
+//! build.
 
 mod agent;
 mod login;

@@ -170,7 +170,7 @@ impl ProtectionArgs {
     }
 }
 
-/// Returns a directory of keys, and those that `muster join` has set aside.
+/// Returns a key directory, and the former key directories that `muster join` moved aside.
 fn with_former_keys(dir: &Path) -> Vec<PathBuf> {
     let siblings = dir
         .parent()

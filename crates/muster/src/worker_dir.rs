@@ -11,8 +11,8 @@ use muster_node::{daemon, host};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_store::{DirLock, FileError, claim_private};
 
-/// The directory of a worker that ends with its job. Dropping it removes all files. Those of a killed
-/// worker are removed by the next one on its host.
+/// The directory of a worker that exits with its batch job. Dropping it removes all files. If the
+/// worker is killed, the next worker on the host removes them.
 pub struct JobDir {
     scratch: Scratch,
     /// Dropped after `scratch`.

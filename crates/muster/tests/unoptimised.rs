@@ -1,7 +1,7 @@
-//! An unoptimised build says so where speed matters, and nowhere else.
+//! Tests that an unoptimised build prints a warning only where speed matters.
 //!
-//! Because this package has an integration test, `cargo test --workspace` also builds the program,
-//! which the tests of the libraries need.
+//! Because this package has an integration test, `cargo test --workspace` also builds the `muster`
+//! executable, which the tests of the libraries need.
 
 use std::process::Command;
 

@@ -24,7 +24,7 @@ pub struct NodePlan {
     pub parent: String,
     /// The foreman's site.
     pub site: String,
-    /// The command's variables, except those that each node gets from the batch system.
+    /// The command's environment, without the variables that the batch system sets on each node.
     pub environment: Vec<(OsString, OsString)>,
 }
 

@@ -93,7 +93,7 @@ impl AfterArgs {
             let named = TaskSelector::parse_at(text, master)?.ranges(name)?;
             let existing = existing_tasks(text, name, &numbering)?;
             let mut ends = named.iter().map(|(_, last)| *last);
-            // `all` are those that exist now.
+            // `all` means the tasks that exist now.
             if let Some(task) = ends.find(|last| last.0 != u64::MAX && !existing.contains(*last)) {
                 return Err(BadSelector::Unknown { task }.into());
             }

@@ -39,11 +39,11 @@ impl CatalogAddressArgs {
         (!named.is_empty()).then_some(named)
     }
 
-    /// Returns the replicas of the catalog and the other addresses for a token. `muster join` finds out what
-    /// answers at those that are `given`.
+    /// Returns the replicas of the catalog and the other addresses for a token. `muster join`
+    /// detects what kind of daemon answers at each `given` address.
     ///
     /// # Errors
-    /// The state of this host's masters cannot be read.
+    /// Fails if the state of this host's masters cannot be read.
     pub fn token_addresses(
         &self,
         given: &[String],
@@ -58,8 +58,8 @@ impl CatalogAddressArgs {
         }
     }
 
-    /// Returns the addresses at which other hosts reach the catalog: those that its members have
-    /// registered, behind the named ones that mean the same everywhere.
+    /// Returns the addresses at which other hosts reach the catalog: first the given addresses that
+    /// are valid on every host, then the addresses that its members have registered.
     fn replicas_for_others(&self, keys: Option<&Path>) -> Result<Vec<String>, CommandError> {
         let Some(mut replicas) = self.replicas_or_joined(keys) else {
             return Ok(Vec::new());
@@ -80,7 +80,8 @@ impl CatalogAddressArgs {
         Ok(replicas)
     }
 
-    /// Returns the replicas that are named, or else those of the token with which the host of `keys` has joined.
+    /// Returns the replicas given as options, or else the replicas from the token with which the
+    /// host of `keys` joined.
     pub fn replicas_or_joined(&self, keys: Option<&Path>) -> Option<Vec<String>> {
         self.replicas().or_else(|| joined::catalog(keys))
     }
@@ -103,7 +104,7 @@ impl CatalogClientArgs {
     /// Connects, runs `action` with the client and the time limit, and disconnects.
     ///
     /// # Errors
-    /// Those of `action`; or no address was given, or there are no keys.
+    /// Fails if no address was given, there are no keys, or `action` fails.
     pub fn with_client<T>(
         &self,
         action: impl AsyncFnOnce(&CatalogClient, Duration) -> Result<T, CommandError>,

@@ -158,7 +158,7 @@ pub struct LinkArgs {
 }
 
 impl LinkArgs {
-    /// Adds these options to those of a daemon.
+    /// Applies these arguments to a daemon's options.
     pub fn apply(&self, options: DaemonOptions) -> DaemonOptions {
         DaemonOptions {
             link_rate: self.link_rate,

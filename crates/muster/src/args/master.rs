@@ -95,7 +95,7 @@ impl MasterAddressArgs {
     /// Runs `action` with the address at which the master answers, and with the user's certificate.
     ///
     /// # Errors
-    /// Those of [`MasterAddressArgs::connect`] and of `action`.
+    /// Returns the errors of [`MasterAddressArgs::connect`] and of `action`.
     pub fn with_address<T>(
         &self,
         action: impl AsyncFnOnce(SocketAddr, &Credentials) -> Result<T, CommandError>,
@@ -106,7 +106,7 @@ impl MasterAddressArgs {
     /// Connects, runs `action` with the client, and disconnects.
     ///
     /// # Errors
-    /// Those of [`MasterAddressArgs::connect`] and of `action`.
+    /// Returns the errors of [`MasterAddressArgs::connect`] and of `action`.
     pub fn with_client<T>(
         &self,
         action: impl AsyncFnOnce(&Client) -> Result<T, CommandError>,

@@ -65,7 +65,7 @@ impl OfferedDataArgs {
         data.chain(writable).chain(remote).collect()
     }
 
-    /// Returns those of a command's words that [`OfferedDataArgs::words`] has made.
+    /// Returns the arguments in `command` that [`OfferedDataArgs::words`] generated.
     pub fn words_among(command: &[String]) -> Vec<String> {
         command
             .iter()

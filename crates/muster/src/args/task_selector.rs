@@ -359,7 +359,7 @@ pub enum BadSelector {
         /// The category.
         name: String,
     },
-    /// Tasks of a command's own federation cannot wait for those of a master.
+    /// Tasks in an embedded federation cannot depend on another master's tasks.
     #[error("only tasks of a running master can be waited for: name its project with --on")]
     NoMaster,
     /// The last submit has not ended, and the master has no task of it.

@@ -27,7 +27,7 @@ enum Kind {
     Same,
     /// Other numbers of the same jobs.
     Limits,
-    /// Other jobs. Those that wait are submitted again.
+    /// The jobs have changed, so pending jobs are resubmitted.
     Jobs,
 }
 

@@ -260,7 +260,7 @@ impl SitePlan {
         }
         let mut wanted = foreman.definition(&[words, self.data.clone()].concat())?;
         wanted.renew_environment()?;
-        // A restart by cron has lost the secrets, such as those of a bucket.
+        // A restart by cron loses secrets, for example a bucket's credentials.
         if manager != Manager::Systemd
             && let (Some(installed), Whereabouts::Process(pid)) =
                 (&foreman.installed, foreman.whereabouts()?)

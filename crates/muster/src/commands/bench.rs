@@ -1,4 +1,5 @@
-//! `muster bench`: measures the performance of Muster's parts, beside the limits of this host.
+//! `muster bench`: measures the performance of Muster's parts and compares it with the limits of
+//! this host.
 
 mod catalog;
 mod dispatch;

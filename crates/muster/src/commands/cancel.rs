@@ -51,7 +51,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     print(&format!("{count}\n"))
 }
 
-/// Tells an owner which open tasks among `all` are those of other people. Returns the tasks to cancel.
+/// Tells an owner which open tasks among `all` belong to other people. Returns the tasks to cancel.
 async fn confirm_others(
     client: &Client,
     all: Vec<TaskRange>,

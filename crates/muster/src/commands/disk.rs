@@ -57,8 +57,8 @@ pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
     print(&text).map(|_| exit)
 }
 
-/// Returns the bytes of each place without those of the places in it. A file with several names
-/// counts once. One that vanishes meanwhile does not count.
+/// Returns the size of each directory, excluding nested `places`. Hard-linked files are counted
+/// once, and files that disappear during the scan are ignored.
 fn measure(places: &[DiskPlace]) -> Vec<u64> {
     let roots: BTreeSet<&Path> = places.iter().map(|place| &*place.path).collect();
     let mut linked = HashSet::new();

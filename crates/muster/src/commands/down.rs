@@ -34,7 +34,7 @@ pub struct DownArgs {
     name: Option<String>,
 }
 
-/// Removes the pools, the foreman and the master, in the order in which results travel.
+/// Removes the pools, then the foreman, then the master, because results flow in that order.
 pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let Some(name) = args
         .name
@@ -185,7 +185,7 @@ fn restoring_commands(
     Ok(commands.join(" && "))
 }
 
-/// Stops the catalog that a second `muster up` has started, once nobody else can need it.
+/// Stops the catalog that a second `muster up` started, once nothing else can need it.
 fn remove_unused_catalog() -> Result<(), CommandError> {
     let catalog = Daemon::catalog()?;
     if let [only] = &services::definition::all(None)?[..]

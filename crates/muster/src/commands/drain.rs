@@ -65,7 +65,7 @@ pub fn drain(args: &DrainArgs) -> Result<ExitCode, CommandError> {
     )
 }
 
-/// Ends drains, and prints those that are left.
+/// Removes drains, and prints the remaining drains.
 pub fn undrain(args: &UndrainArgs) -> Result<ExitCode, CommandError> {
     change(&args.place, DrainChange::Remove, &args.names, 0, 0)
 }

@@ -1,8 +1,8 @@
 //! `muster __local-cluster`: runs the foremen and workers of a federation whose master runs in another process.
 //!
-//! The Python module runs a master in its own process and starts this command beside it. The command restarts foremen
-//! and workers that exit, and exits with its parent process. The end of standard input tells it to stop its children;
-//! after the word `kill` it kills them.
+//! The Python module runs a master in its own process and starts this command beside it. The
+//! command restarts foremen and workers that exit, and exits with its parent process. When its
+//! standard input closes, it stops its children, or kills them if it has read the word `kill`.
 
 use std::io::{BufRead as _, Read as _};
 use std::net::SocketAddr;

@@ -311,7 +311,7 @@ fn explain_dial_error(address: SocketAddr, error: &DialError, steps: &mut Steps)
     }
 }
 
-/// A text for those who run the network.
+/// Returns a request that the user can send to the network administrators.
 fn request_for(address: SocketAddr) -> String {
     let (ip, port) = (address.ip(), address.port());
     format!(

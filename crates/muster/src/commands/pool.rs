@@ -134,7 +134,7 @@ impl PoolArgs {
     }
 }
 
-/// Says so if nobody keeps the pools of a site.
+/// Prints a note if no foreman is running the site's pools.
 fn note_missing_foreman(site: &Site) {
     // One that has just started takes it in a moment.
     let is_free = || site.lock().is_some();

@@ -114,7 +114,7 @@ struct Retry<'a> {
 
 /// Submits the selected tasks again. `Run` parses the recorded arguments of `muster run`.
 pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode, CommandError> {
-    // A submit that has read its arguments from a pipe must not read those of this command.
+    // A submit that read its arguments from a pipe must not read this command's standard input.
     let nothing = File::open("/dev/null").map_err(SystemError)?;
     rustix::stdio::dup2_stdin(nothing).map_err(|error| SystemError(error.into()))?;
     let (name, text) = (args.master.name()?, args.tasks.join(","));
@@ -246,8 +246,11 @@ impl RetryArgs {
         }
     }
 
-    /// Returns the tasks that get other options: not those that have only failed because of others,
-    /// unless they are named. Says which cannot be continued.
+    /// Returns the tasks whose options change, and reports tasks without a checkpoint to continue
+    /// from.
+    ///
+    /// Tasks that failed only because of a predecessor keep their options unless the user names
+    /// them.
     fn changed_tasks(&self, selection: &RetrySelection) -> TaskSet {
         let is_meant = |it: &&TaskRecord| {
             self.changes() != OptionChanges::default()
@@ -270,7 +273,7 @@ impl RetryArgs {
 }
 
 impl Retry<'_> {
-    /// Runs the tasks again, and those that have failed because of them.
+    /// Retries the tasks, and the successors that failed because of them.
     fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
         let is_kept = |it: &&TaskRecord| {
             self.client.keeps_submits()
@@ -310,7 +313,7 @@ impl Retry<'_> {
                 .any(|range| self.superseded.present_in(range).next().is_some())
     }
 
-    /// Submits tasks from here, and leaves those to the master for which that is impossible.
+    /// Resubmits tasks from this host where possible, and leaves the remaining tasks to the master.
     fn submit_again(
         &self,
         tasks: &[&TaskRecord],
@@ -323,9 +326,11 @@ impl Retry<'_> {
         self.repeat(tasks, &submitted, amended)
     }
 
-    /// Reads the submits of those tasks that were submitted here. Sends their files, or with
-    /// `as_new` the tasks of that set themselves. Returns the tasks for which that has worked, with
-    /// their new numbers if they have got any.
+    /// Rereads the submits of the tasks that were submitted from this host, and uploads their
+    /// files.
+    ///
+    /// With `as_new`, resubmits the tasks in that set instead. Returns the tasks for which this
+    /// succeeded, with their new numbers if they have any.
     fn read_again(&self, tasks: &[&TaskRecord], as_new: Option<&TaskSet>) -> NewNumbers {
         // A number is used anew by a new master, so the last submit counts.
         let group_of = |it: &TaskRecord| {
@@ -337,7 +342,7 @@ impl Retry<'_> {
         };
         let known = Vec::from_iter(tasks.iter().filter_map(|it| Some((group_of(it)?, *it))));
         let mut read = NewNumbers::new();
-        // In the order of their numbers, so that a task follows those for which it waits.
+        // Go in task number order, so that each task follows its predecessors.
         for group in known.chunk_by(|a, b| a.0 == b.0) {
             let ((submit, is_changed), _) = group[0];
             // The master runs a task again together with the one that has prevented it.
@@ -373,8 +378,8 @@ impl Retry<'_> {
         read
     }
 
-    /// Lets the master run those of `tasks` again that are not `submitted` under a new number, and
-    /// the tasks that have failed because of any. Returns the new numbers of all.
+    /// Asks the master to retry the `tasks` that were not already `submitted` under a new number,
+    /// and the successors that failed because of any of the tasks. Returns all new numbers.
     fn repeat(
         &self,
         tasks: &[&TaskRecord],
@@ -386,7 +391,7 @@ impl Retry<'_> {
         }
         let mut recorder = SubmitRecorder::begin(self.client, self.name, self.client.master_id())?;
         recorder.hold_results();
-        // The master must know the replaced tasks before it runs those that wait for them.
+        // The master must know the replaced tasks before it runs their successors.
         let mut selected = Vec::from_iter(submitted.iter().map(|(task, new)| (*task, Some(*new))));
         let others = tasks.iter().filter(|it| !submitted.contains_key(&it.task));
         selected.extend(others.map(|it| (it.task, None)));
@@ -394,7 +399,7 @@ impl Retry<'_> {
             .client
             .retry_changed(&selected, &self.changed, self.changes);
         let Some(retried) = self.runtime.block_on(retried)? else {
-            // A master of wire version 1 has only those that were submitted from here.
+            // A master of wire version 1 retries only the tasks that this host has resubmitted.
             return Ok(submitted.clone());
         };
         // It may be asked for one task twice: by its number, and as one that waited for another.
@@ -427,7 +432,7 @@ impl Retry<'_> {
         }
     }
 
-    /// Gives new tasks the descriptions and the runs of those that they repeat.
+    /// Records each new task with the description and the run of the task that it retries.
     fn record_new(
         &self,
         recorder: &mut SubmitRecorder,

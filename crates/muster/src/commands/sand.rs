@@ -1,4 +1,4 @@
-//! `muster sand`: finds which reads of a genome overlap, and how.
+//! `muster sand`: finds and aligns overlapping genome reads.
 
 mod align;
 mod filter;

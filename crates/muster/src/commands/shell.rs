@@ -87,7 +87,7 @@ fn find_running(master: MasterId, task: TaskId) -> Option<TaskPlace> {
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut numbers: Vec<u32> = numbers.filter(|number| *number != own).collect();
-    // The program of the task is older than those that it has started.
+    // The task's main process is older than its children.
     numbers.sort_unstable();
     numbers.into_iter().find_map(|number| {
         let process = Path::new("/proc").join(number.to_string());

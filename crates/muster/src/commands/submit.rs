@@ -104,7 +104,7 @@ async fn send(args: &SubmitArgs, client: &Client, plan: RunPlan) -> Result<ExitC
         .await
 }
 
-/// Estimates the room that an ensemble takes at its master, by the command of its middle task.
+/// Estimates an ensemble's size in the master's queue from the command of its middle task.
 fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     let (ensemble, count) = (&plan.ensemble, plan.new_task_count());
     let argv = Argv::new(&ensemble.command_of(count / 2)).unwrap_or_default();
@@ -133,7 +133,7 @@ fn print_submitted(args: &SubmitArgs, ranges: &[TaskRange]) -> Result<(), Comman
     Ok(())
 }
 
-/// Submits a task that runs when those of `ranges` have ended.
+/// Submits a task that runs when the tasks in `ranges` have ended.
 async fn submit_last(
     client: &Client,
     command: &str,

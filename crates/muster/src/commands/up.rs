@@ -100,7 +100,7 @@ fn prepare_catalog(name: &str, manager: Manager) -> Result<ExitCode, CommandErro
     let is_second = services::projects()?.iter().any(|other| other != name);
     if joined::catalog(None).is_none() {
         if joined::host(None).is_some() {
-            // A master tells those who connect about a catalog that is newer than their token.
+            // Connecting to a master tells this host about a catalog that is newer than its token.
             for project in joined::projects(None) {
                 primary::status(&primary::of_project(&project));
             }

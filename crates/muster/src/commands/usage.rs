@@ -1,4 +1,4 @@
-//! `muster usage`: sums up who has used a site, from the log of its foreman.
+//! `muster usage`: summarises a site's usage from its foreman's log.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

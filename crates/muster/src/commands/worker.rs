@@ -313,7 +313,7 @@ impl WorkerArgs {
             .then_some(parent_state)
     }
 
-    /// Returns the features that were given, and those of the host.
+    /// Returns the features given as options, and the host's detected features.
     fn all_features(&self, gpus: u32) -> BTreeSet<String> {
         let gpus = (gpus > 0).then(gpu_features).into_iter().flatten();
         { self.features.iter().cloned() }

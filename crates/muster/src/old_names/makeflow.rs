@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use muster_frontend::describe::arguments::plain_text;
 use serde_json::Value;
 
-/// Writes options as this program reads them: `-cTYPE`, and those of a file behind `--argv`.
+/// Rewrites `-cTYPE` into a form that `muster` can parse, and expands `--argv` into the options in
+/// its file.
 pub fn expand_arguments(words: Vec<OsString>) -> Vec<OsString> {
     let mut expanded = Vec::new();
     let mut words = words.into_iter();

@@ -62,7 +62,7 @@ pub struct RunPrinter {
     durability: Durability,
     /// The output patterns of each submit, by its first task; none for this command's own.
     patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
-    /// The unsuccessful tasks whose retries are awaited, and those retries.
+    /// The unsuccessful tasks whose retries are awaited, and the retries themselves.
     superseded: [TaskSet; 2],
     /// The description of this command's own submit.
     own: Option<SubmitDescription>,

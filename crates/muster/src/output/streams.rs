@@ -1,4 +1,4 @@
-//! Prints the streams of tasks, one task after the other, in the order in which they end or were submitted.
+//! Prints the output of one task at a time, in order of completion or of submission.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -27,7 +27,7 @@ enum Order {
         next: u64,
         /// Streams of later rows.
         early: BTreeMap<u64, TaggedStreams>,
-        /// Those for which `early` has no room.
+        /// The streams that do not fit in `early`.
         spilled: SpilledStreams,
     },
 }

@@ -38,7 +38,7 @@ pub struct WaitSelection {
     pub(super) watched: TaskSet,
     /// The last task number that was used when they were selected.
     pub(super) last_known: TaskId,
-    /// The tasks that must have succeeded, besides those whose results come.
+    /// The tasks that must succeed, in addition to the tasks whose results are downloaded.
     pub(super) awaited: TaskSet,
     /// The name of the master, if the selection is `all`.
     pub(super) all_of: Option<String>,
@@ -164,11 +164,11 @@ impl WaitSelection {
     }
 }
 
-/// Writes the outputs of those of `tasks` again that a site's storage has not taken, and says so.
-/// Returns the tasks that do this, by the failed ones.
+/// Retries the failed writes of `tasks` to site storage, and tells the user. Returns the new task
+/// for each failed task.
 ///
 /// # Errors
-/// The master cannot be reached.
+/// Fails if the master cannot be reached.
 pub async fn store_kept_outputs(
     client: &Client,
     tasks: &TaskSet,

@@ -1,4 +1,5 @@
-//! The site's end of a session: joins the federation, and runs the code of `muster up` without a master.
+//! The remote side of an ssh session: joins the federation, and runs the code of `muster up`
+//! without a master.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;

@@ -42,7 +42,7 @@ impl Responder {
         let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                // Mostly nobody has asked.
+                // Errors are ignored, because usually no request is pending.
                 tcp.accept()
                     .and_then(|(mut stream, _)| stream.write_all(&number))
                     .ok();

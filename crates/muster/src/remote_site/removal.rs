@@ -1,4 +1,4 @@
-//! The site's end of `muster site remove`.
+//! The remote side of `muster site remove`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

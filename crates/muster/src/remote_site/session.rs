@@ -1,4 +1,4 @@
-//! One ssh login at a site: copies this program there, and talks to it.
+//! An ssh session with a site: uploads the `muster` executable and exchanges messages with it.
 
 use std::fs::File;
 use std::io::{self, BufReader};

@@ -1,4 +1,4 @@
-//! Command lines for the system's `ssh`. They leave the user's configuration in force.
+//! Builds command lines for the system's `ssh`. The user's ssh configuration still applies.
 
 use std::path::Path;
 use std::process::{Command, Stdio};

@@ -19,7 +19,7 @@ pub fn is_available() -> bool {
     })
 }
 
-/// Adds the lines of a service, in the place of those that it had.
+/// Adds a service's lines to the crontab, replacing its previous lines.
 pub fn install(definition: &ServiceDefinition) -> Result<(), CommandError> {
     write(&(without(&read()?, definition) + &lines(definition)))
 }

@@ -101,7 +101,7 @@ pub fn lacks_secrets(pid: u32) -> bool {
     })
 }
 
-/// Returns whether two sets of variables are equal, apart from those that each login changes.
+/// Returns whether two environments are equal, ignoring variables that change with each login.
 pub fn are_alike(first: &Variables, second: &Variables) -> bool {
     let is_compared = |variable: &(&String, &String)| !OF_EACH_LOGIN.contains(&variable.0.as_str());
     first

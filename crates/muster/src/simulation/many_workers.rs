@@ -165,7 +165,7 @@ impl ManyWorkers {
         }
     }
 
-    /// Returns the processor seconds so far.
+    /// Returns the CPU seconds used so far.
     pub fn processor_seconds(&self) -> ByRole {
         self.process_ids()
             .map(|all| all.into_iter().map(seconds_of).sum())
@@ -306,7 +306,7 @@ pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
 const KEYS: &str = "keys";
 /// With thousands in one thread, workers would miss their own time-outs when all dial at once.
 const WORKERS_PER_PROCESS_MAX: u64 = 500;
-/// Real workers do not compete for their parent's processor.
+/// Lowers the workers' priority, because real workers do not compete for their parent's CPU.
 const WORKER_NICENESS: i32 = 10;
 /// The time between the starts of two workers. No batch system is faster.
 const START_INTERVAL: Duration = Duration::from_millis(4);

@@ -1,4 +1,4 @@
-//! Runs commands of this program for a benchmark, with keys and state of their own.
+//! Runs `muster` commands for a benchmark, with separate keys and state.
 
 use std::fs;
 use std::io;

@@ -1,6 +1,6 @@
 //! Measures each role's CPU time per connection, task, file and byte.
 //!
-//! Each phase does one kind of work. What idle connections cost meanwhile is subtracted.
+//! Each phase does one kind of work. The cost of idle connections during the phase is subtracted.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -22,14 +22,14 @@ use super::many_workers::{ByRole, ManyWorkers};
 use super::real_run::await_successes;
 use crate::error::SystemError;
 
-/// What one role has used. Times are processor time, and each is for one item.
+/// The resources that one role has used. Times are CPU time per item.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct RoleCosts {
     pub handshake_us: f64,
     /// For an idle worker in each second.
     pub connection_us: f64,
     pub idle_worker_bytes: f64,
-    /// With its task, and with those that wait.
+    /// Memory per busy worker, including its running task and the waiting tasks.
     pub busy_worker_bytes: f64,
     /// All time during the long tasks, that for connections included.
     pub seconds: f64,
@@ -47,7 +47,7 @@ pub struct RoleCosts {
 /// A federation whose workers are connected, and its measurements so far.
 pub struct CostMeter {
     pub federation: ManyWorkers,
-    /// Those of the master, of all foremen, and of all workers.
+    /// The costs of the master, of all foremen, and of all workers.
     pub roles: [RoleCosts; 3],
     /// The seconds until all workers were connected.
     pub connect_s: f64,

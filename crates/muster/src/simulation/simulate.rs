@@ -1,4 +1,4 @@
-//! Runs simulations on all cores, prints their starts and ends, and measures their times.
+//! Runs and times simulations on all cores, and reports when each starts and finishes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,7 +25,7 @@ pub struct Simulation {
 /// Returns the reports of each simulation under `seeds` seeds. `ended` gets each report in that order, as soon as possible.
 ///
 /// # Errors
-/// Those of `ended`.
+/// Returns the errors of `ended`.
 pub fn simulate_all(
     all: &[Simulation],
     first_seed: u64,

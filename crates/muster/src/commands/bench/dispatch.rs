@@ -1,4 +1,5 @@
-//! `muster bench dispatch`: measures tasks per second, beside the limit of this host.
+//! `muster bench dispatch`: measures tasks per second and compares the rate with the limit of this
+//! host.
 //!
 //! Tasks go from a client through a master, a foreman and a worker, each in its own process, with
 //! journals and TLS. The host's limit is the rate at which two threads can start and wait for the
@@ -67,7 +68,8 @@ struct Measured {
     /// Time from submit to outcome of one no-op task without other load, in milliseconds.
     idle_ms: Idle,
     master_rss_bytes: u64,
-    /// Processor time of each task in microseconds, by the role of the process: `master`, `foreman`, `worker`.
+    /// CPU time per task in microseconds, by the role of the process: `master`, `foreman`,
+    /// `worker`.
     processor_us: BTreeMap<String, f64>,
     failed: u64,
 }

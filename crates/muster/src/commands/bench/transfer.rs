@@ -1,4 +1,5 @@
-//! `muster bench transfer`: measures transfers between two content stores, beside their limits.
+//! `muster bench transfer`: measures transfers between two content stores and compares them with
+//! baselines.
 //!
 //! Both ends have a thread, a content store, mutual TLS and verification, as in production. The same run measures the
 //! QUIC connection alone, TCP with TLS, the local copy that processes of one host use, and reading, hashing and writing
@@ -69,8 +70,8 @@ struct Measured {
     ratio: f64,
     /// Reading, hashing and writing without a connection; absent with a simulated network.
     alone: Option<Speed>,
-    /// The processor time of `contents` relative to `bare` and `alone` together, median of the rounds; absent with a
-    /// simulated network.
+    /// The CPU time of `contents` relative to `bare` and `alone` together, median of the rounds;
+    /// absent with a simulated network.
     of_parts: Option<f64>,
     /// From store to store by a local copy; absent with a simulated network.
     one_host: Option<Speed>,
@@ -90,7 +91,7 @@ struct Speed {
     bytes_per_s: f64,
     /// The rate of the second half of the bytes.
     second_half_bytes_per_s: f64,
-    /// Processor seconds for 10^9 bytes, of both ends and the path.
+    /// CPU seconds per 10^9 bytes, for both endpoints and the network path.
     processor_s_per_gb: f64,
 }
 

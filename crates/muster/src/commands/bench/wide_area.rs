@@ -1,7 +1,7 @@
-//! `muster bench wide-area`: measures shapes of work at a site behind a slow link, and simulates them.
+//! `muster bench wide-area`: measures and simulates workloads at a site behind a slow network link.
 //!
-//! Each run has a new master, foreman and workers on this host. A UDP proxy between master and foreman
-//! delays and limits their packets.
+//! Each measurement has a new master, foreman and workers on this host. A UDP proxy between master
+//! and foreman delays and limits their packets.
 
 use std::fs;
 use std::path::Path;

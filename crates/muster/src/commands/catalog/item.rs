@@ -1,4 +1,4 @@
-//! Items of the catalog, as options select them and as output shows them.
+//! Selects and formats catalog items.
 
 use clap::ValueEnum;
 use muster_proto::catalog::{Filter, KeyKind, Pattern, Value};

@@ -85,7 +85,7 @@ pub enum WritableKind {
     Revocation,
 }
 
-/// An item of the catalog shuts nobody out.
+/// Writing a catalog item does not revoke anyone's access.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "an item in the catalog revokes nothing. On the host with the federation's key, run `muster \

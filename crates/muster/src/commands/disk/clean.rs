@@ -1,5 +1,5 @@
-//! Deletes the files that can be fetched again. A daemon that runs is asked to do so itself,
-//! because only it knows what its tasks need.
+//! Deletes the files that can be fetched again. A running daemon is asked to delete its own files,
+//! because only the daemon knows which files its tasks need.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! Finds the directories in which Muster has files of this user, and says what each is for.
+//! Finds and describes the directories in which Muster stores this user's files.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -30,7 +30,7 @@ mod tests {
 
     use super::*;
 
-    /// The expected times are those of GNU `date -d`.
+    /// The expected times come from GNU `date -d`.
     #[test]
     fn dates_are_local_times_with_daylight_saving() {
         for (text, wanted) in [

@@ -15,7 +15,7 @@ use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
 pub struct StreamPaths {
     /// Of standard input, output and error. Empty ones are returned with the result.
     pub paths: Vec<String>,
-    /// An input option for standard input, if that is a file that goes along.
+    /// The input option that uploads standard input as a file, if needed.
     pub input: Option<String>,
     relays: Vec<Relay>,
     /// Keeps what standard input contained until the process has opened its pipe.
@@ -76,8 +76,10 @@ impl StreamPaths {
         Ok(())
     }
 
-    /// Reads standard input to its end, for a process on another host: into a file in the directory `shared`, which that host
-    /// sees, or into one that goes along. A terminal is not read.
+    /// Saves all of standard input for a process on another host. A terminal is not read.
+    ///
+    /// The file is written to the directory `shared`, which that host can access, or else is
+    /// uploaded.
     pub fn spool(scratch: &Path, shared: Option<String>) -> Result<StreamPaths, CommandError> {
         let none = StreamPaths {
             paths: Vec::new(),

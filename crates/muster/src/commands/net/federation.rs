@@ -33,7 +33,7 @@ struct Registrations {
     members: Vec<Member>,
     /// The addresses of each project's master.
     projects: BTreeMap<String, Vec<String>>,
-    /// Those of each foreman, by `SITE/NAME`.
+    /// The addresses of each foreman, by `SITE/NAME`.
     foremen: BTreeMap<String, Vec<String>>,
 }
 
@@ -402,7 +402,8 @@ fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
     }
 }
 
-/// Judges the foremen that this host reaches. Nobody has to reach a foreman from outside its site.
+/// Checks the foremen that this host can reach. A foreman need not be reachable from outside its
+/// site.
 async fn check_foremen(
     foremen: &BTreeMap<String, Vec<String>>,
     credentials: &Credentials,

@@ -37,11 +37,12 @@ pub enum Reading<'a> {
 }
 
 impl Retry<'_> {
-    /// Sends tasks of one submit again, or their files. Returns those that were sent, each with its
-    /// new number or else its own.
+    /// Resubmits tasks of one submit, or uploads their files again. Returns the tasks that were
+    /// sent, each with its new number if it has one, and otherwise its original number.
     ///
     /// # Errors
-    /// The arguments or the common files of the submit cannot be read, or the master refuses.
+    /// Fails if the arguments or the common files of the submit cannot be read, or the master
+    /// refuses.
     pub(super) fn read_submit(
         &self,
         submit: &RememberedSubmit,
@@ -223,9 +224,10 @@ fn is_later(context: &SubmitContext, task: TaskId) -> bool {
         })
 }
 
-/// Keeps only those rows of the ensemble that the tasks were when they were submitted, and returns
-/// these tasks. Tasks whose arguments came from a pipe or have changed since are left out, and so
-/// are those whose inputs are gone.
+/// Restricts the ensemble to the rows from which the tasks were submitted, and returns these tasks.
+///
+/// A task is left out if its arguments came from a pipe or have changed, or if its inputs are
+/// missing.
 fn select_rows(
     ensemble: &mut Ensemble,
     submit: &RememberedSubmit,
@@ -298,7 +300,8 @@ fn find_lacking_input<'a>(
     };
     let mut gone = record.inputs.iter().filter(is_gone).peekable();
     gone.peek()?;
-    // An option may give such a name to another file. The submit reports errors of those.
+    // An option may give the missing name to another file. Errors in that file are reported when
+    // the task is submitted.
     let (template, tasks) = (
         ensemble.template(files).ok()?,
         ensemble.tasks(files, row..row + 1).ok()?,

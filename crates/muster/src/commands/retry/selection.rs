@@ -23,7 +23,7 @@ use crate::task_list::TaskFilter;
 pub struct RetrySelection {
     /// The tasks that are to run again.
     pub tasks: Records,
-    /// Those of them that were not selected, and have failed because of those that were.
+    /// The entries of `tasks` that were not selected, but failed because of a selected task.
     pub followers: TaskSet,
     /// Whether the user has named them by their numbers.
     pub is_by_number: bool,

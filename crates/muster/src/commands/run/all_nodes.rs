@@ -1,6 +1,6 @@
 //! `--all-nodes`: a worker on each node of the command's batch job.
 //!
-//! Master and foreman are those of an embedded federation. The batch system's launcher starts
+//! The master and the foreman belong to an embedded federation. The batch system's launcher starts
 //! `muster __node-worker` on each node, so that workers and tasks count as parts of the job.
 
 use std::cell::RefCell;
@@ -101,8 +101,8 @@ impl NodeWorkers {
         Ok(())
     }
 
-    /// Waits until all workers are connected, and returns their number. Goes on with a warning if
-    /// some are late. Fails if none comes, or if no node has room for the tasks.
+    /// Waits until all workers are connected, and returns their number. Continues with a warning if
+    /// some are late. Fails if no worker connects, or if no node is large enough for the tasks.
     pub async fn wait_for_start(
         &self,
         client: &Client,

@@ -1,4 +1,5 @@
-//! The federation that runs the tasks: on this host, on the nodes of a batch job, or a running one.
+//! The federation that runs the tasks: embedded on this host, spread over the nodes of a batch job,
+//! or already running.
 
 use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::describe::sandbox_path::local_path;

@@ -1,7 +1,7 @@
 //! The job log of `muster run`: a line for each task that has ended, in the columns of GNU parallel.
 //!
-//! Without `--joblog`, no log is written. Its default path still identifies the command, and may have
-//! the lines of earlier releases.
+//! Without `--joblog`, no log is written. Its default path still identifies the command, and a file
+//! at that path may contain lines written by earlier releases.
 
 use std::collections::{BTreeMap, HashMap};
 use std::env;

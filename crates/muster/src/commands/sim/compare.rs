@@ -159,7 +159,8 @@ fn read_saved(path: &Path) -> Result<Option<String>, SimError> {
     Ok(text.trim_start().starts_with('{').then_some(text))
 }
 
-/// Parses the lines of a file of reports. Those that differ in their seed only are one side.
+/// Parses a file with one report per line. Reports that differ only in their seed form one side of
+/// the comparison.
 fn parse_reports(path: &str, text: &str) -> Result<Vec<Entry>, SimError> {
     let stem = Path::new(path).file_stem().unwrap_or_default();
     let stem = stem.to_string_lossy();

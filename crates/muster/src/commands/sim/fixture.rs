@@ -1,4 +1,4 @@
-//! A report for tests, of a simulation that takes no time.
+//! A test fixture: the report of a very short simulation.
 
 use muster_sim::run::{RunOptions, RunReport, run};
 use muster_sim::scenario::Scenario;

@@ -1,4 +1,4 @@
-//! `muster sim keys`: lists the keys of scenarios, as their manual has them.
+//! `muster sim keys`: lists the keys of scenario files, as documented in the scenario reference.
 
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};

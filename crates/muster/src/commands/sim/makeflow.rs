@@ -1,4 +1,4 @@
-//! `muster sim makeflow`: tells how long a workflow takes.
+//! `muster sim makeflow`: predicts how long a workflow takes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -147,7 +147,7 @@ fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, Comman
         print_warnings((!is_used).then(|| format!("--seconds {text:?} is not used: there is no such rule, or the log has the time of each")));
         given.insert(category, (seconds.ok_or_else(wrong)? * 1e6) as u64);
     }
-    // The sum and the number of those that are known.
+    // The sum and count of the known run times, per category.
     let mut known: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for (rule, time) in &logged {
         if let Some(rule) = makeflow.rules.get(*rule as usize) {

@@ -1,4 +1,4 @@
-//! The replica and the standby of a site, as the first host sees them.
+//! Manages a site's catalog replica and standby master from the federation's first host.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -153,7 +153,8 @@ fn describe_failures(live: &LiveProject) -> Vec<String> {
     lines.collect()
 }
 
-/// Returns a line for each reason why tasks wait: first those that the user has to remove.
+/// Returns a line for each reason why tasks are waiting. Reasons that need the user's action come
+/// first.
 fn describe_waits(live: &LiveProject) -> Vec<String> {
     let phases = live.phases();
     let is_turn = |queue: &WaitingQueue| match queue.reason.wait() {

@@ -177,7 +177,7 @@ pub fn factory(given: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
 }
 
 impl WorkQueueFactoryArgs {
-    /// Returns the options with those that the configuration file has now, or what is wrong with it.
+    /// Returns the options merged with the current configuration file, or the error in that file.
     fn with_file(&self) -> Result<Result<WorkQueueFactoryArgs, String>, FileError> {
         let Some(path) = &self.config_file else {
             return Ok(Ok(self.clone().with_extra_options()));

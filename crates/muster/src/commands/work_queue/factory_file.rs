@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::WorkQueueFactoryArgs;
 
-/// Returns the options with those of the file's `contents`, or says what is wrong with the file.
+/// Returns the options merged with the file's `contents`, or describes the error in the file.
 pub(super) fn apply_file(
     args: &WorkQueueFactoryArgs,
     path: &Path,

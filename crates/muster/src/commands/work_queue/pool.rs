@@ -133,7 +133,8 @@ impl FactoryPool {
             // No user can resume this pool, and its workflow would wait for ever.
             return Err(SystemError(std::io::Error::other(reason)).into());
         }
-        // The tasks of a workflow's other factories need what only those have.
+        // Tasks meant for a workflow's other factories need a resource that only their workers
+        // have.
         let is_for_other = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
         Ok((!pool.misfit.is_empty() && !is_for_other)
             .then(|| format!("no job is submitted for some tasks: {}", pool.misfit)))
