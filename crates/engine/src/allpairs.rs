@@ -1,4 +1,4 @@
-//! Compares each file of one set with each of another.
+//! Compares every file in one set with every file in another set.
 //!
 //! Pairs are computed in blocks, either by local threads or by `muster` processes on workers.
 //! Finished results are in the output file, so repeating the command resumes an interrupted run.
@@ -28,7 +28,7 @@ use crate::{Place, Reporter, Unsupported};
 use compare::{CompareFunction, frames, read_block, write_block};
 use sets::Sets;
 
-/// The options of a run.
+/// The options of an all-pairs comparison.
 #[derive(Debug)]
 pub struct AllPairsOptions {
     /// The files that list the members of both sets.

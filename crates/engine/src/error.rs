@@ -2,7 +2,7 @@
 
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 
-/// An option of another program that this one does not have.
+/// An option of the emulated tool that Muster does not support.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is not supported; see `--help` for what is supported")]
 pub struct Unsupported(pub String);

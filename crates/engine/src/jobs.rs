@@ -1,5 +1,4 @@
-//! Jobs of workflow commands: shell commands with their files, run by processes of this host or by
-//! workers.
+//! Runs the jobs of a workflow, locally or on workers. A job is a shell command with its files.
 //!
 //! The caller receives job completions and signals as [`WorkflowJobEvent`]s on one channel.
 
@@ -31,13 +30,13 @@ pub struct WorkflowJob {
     pub number: u64,
     /// The command, for a shell.
     pub command: String,
-    /// Variables beyond those of this process.
+    /// Environment variables to add to this process's environment.
     pub environment: Arc<[(String, String)]>,
     /// The files that it reads.
     pub inputs: Vec<JobFile>,
     /// The files that it must make.
     pub outputs: Vec<JobFile>,
-    /// The names at workers of those outputs that stay at their site if it succeeds.
+    /// The sandbox names of the outputs that stay at the site if the job succeeds.
     pub staying: Vec<String>,
     /// Whether it writes files that are not among its outputs.
     pub has_side_effects: bool,

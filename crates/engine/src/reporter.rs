@@ -1,6 +1,7 @@
 //! The interface through which an engine talks to the user.
 
-/// Shows the messages and the progress of a workflow. Texts come with control characters escaped.
+/// Shows the messages and the progress of a workflow. Control characters in the messages are
+/// already escaped.
 pub trait Reporter {
     /// Shows a message that stays.
     fn message(&self, text: &str);

@@ -1,7 +1,7 @@
-//! Finds which reads of a genome overlap, and how.
+//! Finds and aligns overlapping genome reads.
 //!
-//! Each step is a list of blocks. They are computed by threads here, or by this program at workers.
-//! Their results are written in order.
+//! Each step is divided into blocks, which are computed by local threads or by `muster` processes
+//! on workers. The results are written in block order.
 
 pub mod align;
 mod fasta_text;
@@ -16,9 +16,11 @@ use std::path::Path;
 use muster_frontend::FileError;
 use muster_sand::reads::{ReadsError, read_fasta, write_packed};
 
-/// Packs reads in FASTA. Returns their number, and that of the reads that got a number behind their
-/// name because it was taken. The defaults are standard input and output.
-/// With `name_part`, only that part of a name with commas is kept, counted from 0.
+/// Converts FASTA reads to the packed format. Returns the number of reads, and how many got a
+/// numeric suffix because their name was a duplicate.
+///
+/// The files default to standard input and output. With `name_part`, only that part of a
+/// comma-separated name is kept, counted from 0.
 ///
 /// # Errors
 /// Fails if the input is invalid, or a file cannot be used.

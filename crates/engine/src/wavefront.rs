@@ -1,6 +1,6 @@
 //! Computes a table in which each cell depends on its left, lower and diagonal neighbours.
 //!
-//! At workers, blocks of cells are computed by this program, which gets the borders of its block.
+//! On workers, a `muster` process computes each block of cells from the block's borders.
 
 mod table;
 
@@ -20,7 +20,7 @@ use crate::{Place, Reporter, Unsupported, find_program};
 
 use table::{CellFunction, Values, WavefrontTable};
 
-/// The options of a run.
+/// The options of a wavefront computation.
 #[derive(Debug)]
 pub struct WavefrontOptions {
     /// The program that computes a cell.

@@ -1,4 +1,4 @@
-//! Keeps the lists of the catalog up to date, for the page of the federation.
+//! Polls the catalog for the lists on the federation page.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Shows a running project: in a browser ([`web`]) or in a terminal ([`top`]).
 //!
-//! Both ask the master through a [`ProjectFollower`], and only while they are looked at. The pages,
-//! figures and metrics that they show are computed by `muster_report::live`, without IO.
+//! Both ask the master through a [`ProjectFollower`], and only while someone is viewing them. The
+//! pages, figures and metrics that they show are computed by `muster_report::live`, without IO.
 //!
 //! # Where to change what
 //!

@@ -36,7 +36,8 @@ impl Poll {
         Some(Duration::from_micros(self.clock.now().since(at).0))
     }
 
-    /// Has the loop ask, unless the last answer is younger than `age_max`. Returns whether it asks.
+    /// Requests a poll unless the last answer is newer than `age_max`. Returns whether a poll was
+    /// requested.
     pub fn request(&self, age_max: Duration) -> bool {
         let is_old = self.age().is_none_or(|age| age >= age_max);
         if is_old && !self.is_wanted.replace(true) {
@@ -45,7 +46,7 @@ impl Poll {
         is_old
     }
 
-    /// Does the same and waits for the answer. Returns whether there is a recent one.
+    /// Like `request`, but waits for the answer. Returns whether a recent answer is available.
     pub async fn refresh(&self, age_max: Duration, patience: Duration) -> bool {
         let answered = self.answered.notified();
         !self.request(age_max) || timeout(patience, answered).await.is_ok()

@@ -1,4 +1,4 @@
-//! Keeps what views know of one project up to date.
+//! Polls a project's master for the data that the views show.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::convert::Infallible;
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::poll::Poll;
 
-/// A connection to a master, which is made again after any error, and the last answers.
+/// A connection to a master that reconnects after any error and caches the latest replies.
 #[derive(Debug)]
 pub struct ProjectFollower {
     location: MasterLocation,
@@ -45,7 +45,7 @@ impl ProjectFollower {
         }
     }
 
-    /// Asks the master whenever a reader wants it.
+    /// Polls the master whenever a reader requests fresh data.
     pub async fn run(&self) -> Infallible {
         let overviews = self.overview.serve(async || {
             if let Err(error) = self.ask_overview().await {

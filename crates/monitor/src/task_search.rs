@@ -1,4 +1,4 @@
-//! Finds the tasks that a view lists, and what it shows of one task.
+//! Looks up tasks for the list views, and the details of a single task.
 
 use std::time::Duration;
 

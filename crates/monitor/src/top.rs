@@ -27,7 +27,7 @@ use crate::task_search::describe_task;
 use player::Player;
 use view::{Page, View};
 
-/// Shows a project until the user leaves.
+/// Shows a project until the user quits.
 ///
 /// # Errors
 /// Fails if the terminal cannot be used.
@@ -38,7 +38,7 @@ pub async fn show_project(follower: &ProjectFollower) -> Result<(), SystemError>
     }
 }
 
-/// Replays the event log of the project `name` until the user leaves.
+/// Replays the event log of the project `name` until the user quits.
 ///
 /// # Errors
 /// Fails if the log cannot be read, or the terminal cannot be used.

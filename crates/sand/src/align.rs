@@ -13,7 +13,7 @@ mod vector;
 pub use scalar::ScoreMatrix;
 pub use vector::Aligner;
 
-/// What is sought.
+/// The kind of alignment to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
     /// The best alignment of any parts, after Smith and Waterman.
@@ -46,7 +46,7 @@ pub enum AlignmentStep {
     Start = 3,
 }
 
-/// An alignment. Places are numbers of bases from 0.
+/// An alignment of two reads. Positions are counted in bases from 0.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Alignment {
     /// The lengths of the reads.

@@ -11,7 +11,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::reads::Read;
 
-/// How pieces are chosen.
+/// Settings for choosing the k-mers that are compared.
 #[derive(Clone, Debug)]
 pub struct Pieces {
     /// Their length, up to 32.
@@ -47,7 +47,8 @@ struct Minimizer {
 }
 
 impl Pieces {
-    /// Reads pieces that are no minimizers: lines `>COUNT PIECE`, as `meryl` writes them.
+    /// Reads k-mers that must not be used as minimizers, from `>COUNT PIECE` lines as `meryl`
+    /// writes them.
     ///
     /// # Errors
     /// Fails if the input cannot be read.
@@ -162,7 +163,8 @@ fn bases_in_pieces(bases: &[u8]) -> impl Iterator<Item = u64> {
     full.iter().copied().chain(moved).map(u64::from)
 }
 
-/// Returns the pairs among `first`; or, if there are `second` reads, the pairs of one of each. These have the numbers that follow.
+/// Returns the candidate pairs within `first`, or between `first` and `second` if `second` is not
+/// empty. The reads in `second` are numbered after the reads in `first`.
 pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candidate> {
     let mut minimizers = Vec::new();
     for (number, read) in (0..).zip(first.iter().chain(second)) {

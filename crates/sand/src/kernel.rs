@@ -22,7 +22,7 @@ pub enum Kind {
     Band,
 }
 
-/// What is written.
+/// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
     /// Messages for Celera 5.
@@ -36,7 +36,7 @@ pub enum Format {
     Scores,
 }
 
-/// What is sought, and how it is written.
+/// The alignment settings and the output format.
 #[derive(Clone, Copy, Debug)]
 pub struct KernelOptions {
     /// How reads are aligned.
@@ -60,7 +60,7 @@ impl Default for KernelOptions {
     }
 }
 
-/// Pairs that cannot be aligned.
+/// An error while aligning pairs.
 #[derive(Debug, thiserror::Error)]
 pub enum KernelError {
     /// The list cannot be read.

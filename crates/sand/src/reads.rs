@@ -9,7 +9,7 @@
 
 use std::io::{self, BufRead, Read as _, Write};
 
-/// A read.
+/// A genome read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Read {
     /// Its name.
@@ -20,7 +20,7 @@ pub struct Read {
     pub metadata: Vec<u8>,
 }
 
-/// Reads that cannot be read.
+/// An error while parsing reads.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadsError {
     /// The file cannot be read.
@@ -124,7 +124,7 @@ pub fn read_all(input: &mut impl BufRead) -> Result<Vec<Read>, ReadsError> {
     Ok(reads)
 }
 
-/// Writes a read packed, with `more` behind its metadata.
+/// Writes a read in the packed format, with `more` appended to its metadata.
 ///
 /// # Errors
 /// Fails if the output cannot be written.
@@ -241,7 +241,7 @@ mod tests {
         assert!(matches!(fasta("@a\nACGT"), Err(ReadsError::Start(start)) if start == "@a"));
     }
 
-    /// The bytes are those of the original.
+    /// The expected bytes match the original SAND.
     #[test]
     fn a_packed_read_has_words_of_eight_bases() {
         let reads = fasta(">a x\nGCCCCCCCTCCCC").unwrap();

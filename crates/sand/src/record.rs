@@ -1,4 +1,4 @@
-//! Writes overlaps in the formats of Celera's assembler, and for people.
+//! Writes overlaps in the Celera Assembler's formats, and in a human-readable format.
 
 use std::io::{self, Write};
 

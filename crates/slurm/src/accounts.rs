@@ -1,6 +1,7 @@
 //! `sacctmgr` and `sshare`: list the user.
 //!
-//! Muster accepts any account. So the user has none here: workflow systems refuse all but those that are listed, if there are some.
+//! Muster accepts any account name. These commands list no accounts, because workflow systems
+//! reject every unlisted account unless the list is empty.
 
 use anyhow::{Result, ensure};
 use clap::Parser;

@@ -1,4 +1,4 @@
-//! One job with its number: its variables, and the files of its streams.
+//! A numbered job, with its environment variables and the files for its standard streams.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,7 +13,7 @@ use crate::host::{host_name, os_string};
 use crate::job::{Element, SbatchJob};
 use crate::spool::SpooledJob;
 
-/// The variable by which `srun` knows its job. Some workflow systems remove those of Slurm.
+/// The variable that tells `srun` its job. Some workflow systems remove Slurm's own variables.
 pub const VARIABLE: &str = "MUSTER_SLURM_JOB";
 
 /// A job, or one job of an array.

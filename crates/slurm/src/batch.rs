@@ -1,7 +1,7 @@
-//! The task of a job: starts its script at a worker, and carries out what commands ask of it.
+//! The task that runs a job's script on a worker and handles requests from the Slurm commands.
 //!
-//! The worker enforces the limits, tells all processes of a cancelled job to exit, and ends those
-//! that the script leaves behind.
+//! The worker enforces the limits, tells all processes of a cancelled job to exit, and kills any
+//! processes that the script leaves behind.
 
 use std::env;
 use std::fs::File;
@@ -32,7 +32,7 @@ pub const NAME: &str = "batch";
 pub enum ScriptEnd {
     Exit(i32),
     Signal(i32),
-    /// Its run was interrupted, and it may not run again.
+    /// The job's attempt was interrupted, and the job must not run again.
     Interrupted,
 }
 

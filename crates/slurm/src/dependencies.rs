@@ -65,7 +65,7 @@ impl Dependencies {
         Ok(found)
     }
 
-    /// Returns those of one job.
+    /// Returns the dependencies of one job or array element.
     pub fn of_element(&self, element: Option<Element>) -> Result<ThinVec<Dependency>> {
         let indexes = element.map_or(0..=u32::MAX, |element| element.index..=element.index);
         let all = self

@@ -1,4 +1,5 @@
-//! The options of `sbatch` and `srun` that mean nothing for a job on one host of Muster.
+//! The `sbatch` and `srun` options that are ignored because they have no effect on a single-host
+//! job.
 
 use clap::{Arg, ArgAction};
 

@@ -1,4 +1,4 @@
-//! The commands of Slurm on a master of Muster, for workflow systems that know Slurm.
+//! Emulates Slurm's commands on top of a Muster master, for workflow systems that support Slurm.
 //!
 //! A job is a task that runs in the user's directory, and has the task's number. `sbatch` saves the script in the `spool`, and submits
 //! a task with the job's description (`job`). At a worker the task is `batch`, which starts the script and passes signals on.
@@ -44,7 +44,8 @@ pub use sbatch::read_directives;
 /// The argument behind which the program names one of these commands to itself.
 const INTERNAL: &str = "__slurm";
 
-/// Runs the command that the arguments of this process name, and returns its exit code; none if it is none of Slurm's.
+/// Runs the Slurm command that this process's arguments name, and returns its exit status. Returns
+/// `None` if they do not name a Slurm command.
 pub fn run(mut words: Vec<OsString>) -> Option<u8> {
     let is_internal = words.get(1).is_some_and(|word| word == INTERNAL);
     if is_internal {

@@ -1,4 +1,4 @@
-//! Reads jobs from a master's records of tasks, and gives them the states of Slurm.
+//! Reads jobs from a master's task records, and maps their states to Slurm's job states.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -63,7 +63,7 @@ pub async fn list_open(client: &Client) -> Result<Vec<JobWithState>> {
     Ok(jobs_of(found.into_iter().rev().flatten()))
 }
 
-/// Returns the records of a range. Those of ended tasks that are no jobs are left out.
+/// Returns the task records in a range, except finished tasks that are not Slurm jobs.
 async fn records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskRecord>> {
     let mut found = Vec::new();
     while first <= last {
@@ -135,7 +135,8 @@ impl JobWithState {
     }
 
     pub fn state(&self) -> State {
-        // Workers hold tasks ahead, so the job says when it has begun. Those of other users cannot.
+        // Workers prefetch tasks, so only the job's own files show that it has started. The files
+        // of other users' jobs cannot be read.
         let has_begun = || {
             self.run().map_or_else(
                 || !self.allocation.files().script().exists(),

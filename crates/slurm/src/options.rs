@@ -212,7 +212,8 @@ impl JobOptions {
         given.filter_map(|(name, value)| Some((format!("SLURM_{name}"), value?.to_string())))
     }
 
-    /// Returns the variables that `--export` selects. Those by which programs and the master are found always go along.
+    /// Returns the variables that `--export` selects. The variables needed to find programs and the
+    /// master are always passed on.
     pub fn environment(&self) -> BTreeMap<String, String> {
         let items = split_unquoted(self.export.as_deref().unwrap_or("ALL"));
         let is_selected = |name: &str| {

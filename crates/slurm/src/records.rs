@@ -1,4 +1,4 @@
-//! Records the jobs that this computer submits, so that a number of a lost job is an error (M11).
+//! Records the jobs that this computer submits, so that referring to a lost job is an error (M11).
 
 use anyhow::{Context as _, Result, bail};
 use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmitRecorder};

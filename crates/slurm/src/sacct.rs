@@ -1,4 +1,4 @@
-//! `sacct`: lists jobs and their steps, those that have ended included.
+//! `sacct`: lists jobs and their steps, including finished jobs.
 
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;

@@ -218,7 +218,8 @@ async fn remove_forgotten(client: &Client, base: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the variables that all jobs of the submit have, without those of a job from which it is made.
+/// Returns the environment that all jobs of the submit share, without the variables of an enclosing
+/// job.
 fn environment(args: &Args) -> Result<BTreeMap<String, String>> {
     let mut variables = args.options.environment();
     variables.retain(|name, _| !name.starts_with("SLURM") || name == "SLURM_CONF");
@@ -285,7 +286,7 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
 /// Returns the options that the `#SBATCH` lines of a script give.
 ///
 /// # Errors
-/// They are no valid options of `sbatch`.
+/// Fails if the lines are not valid `sbatch` options.
 pub fn read_directives(script: &[u8]) -> Result<Vec<String>> {
     let directives = directives(&os_text::encode(script))?;
     let of_script: Args = crate::parse(&[&["sbatch".to_owned()], &directives[..]].concat())?;

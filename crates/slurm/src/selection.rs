@@ -138,7 +138,7 @@ impl JobSelection {
     }
 }
 
-/// Returns the states, or without any those of jobs that have not ended.
+/// Returns `states`, or the states of unfinished jobs if `states` is empty.
 pub fn or_open(states: Vec<String>) -> Vec<String> {
     if states.is_empty() {
         vec!["PD".to_owned(), "R".to_owned()]

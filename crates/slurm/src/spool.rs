@@ -1,9 +1,9 @@
 //! The files that a job shares with the commands: its script, its state, its steps, and requests to
 //! it.
 //!
-//! Each `sbatch` has a directory within the marker of the working directory. Only the user can read
-//! that, and each worker that can run the job sees it. So neither scripts nor environments reach
-//! the master.
+//! Each `sbatch` call has a directory inside the working directory's in-place marker. Only the user
+//! can read the marker, and every worker that can run the job can access it. Scripts and
+//! environments therefore never reach the master.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,7 +26,7 @@ pub struct Launch {
     pub place: InPlace,
 }
 
-/// The latest run of a job.
+/// The latest attempt of a job. Despite its name, this type does not describe a `muster run`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Run {
     pub host: String,
@@ -109,7 +109,7 @@ impl SpooledJob {
         }
     }
 
-    /// The directory of this run of the job.
+    /// The directory of this attempt of the job.
     pub fn directory(&self) -> &Path {
         &self.own
     }

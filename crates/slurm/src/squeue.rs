@@ -1,4 +1,4 @@
-//! `squeue`: lists jobs that wait or run.
+//! `squeue`: lists pending and running jobs.
 
 use anyhow::{Result, ensure};
 use clap::Parser;

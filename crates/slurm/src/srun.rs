@@ -1,4 +1,5 @@
-//! `srun`: runs a step at once within its job or task. Otherwise it first gets a place by `muster exec`.
+//! `srun`: runs a job step. Inside a job or task, the step starts immediately. Elsewhere, `srun`
+//! first obtains a slot through `muster exec`.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -270,7 +271,7 @@ fn task_variables(
 ) -> Result<BTreeMap<String, String>> {
     let mut variables = args.options.environment();
     if allocation.job.spool.is_empty() {
-        // They are those of the worker's own job.
+        // These variables describe the batch job in which the worker itself runs.
         variables.retain(|name, _| !name.starts_with("SLURM"));
     }
     variables.extend(allocation.variables()?);

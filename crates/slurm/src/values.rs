@@ -1,4 +1,4 @@
-//! The values of options, as Slurm writes them.
+//! Parses option values in Slurm's syntax.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Task generators: they name the next tasks of a workflow, given the results so far.
+//! Task generators, which choose a workflow's next tasks from the results so far.
 //!
 //! A generator does no IO, has no clock, and draws its random numbers from a seed. The caller
 //! submits the tasks and hands back their results; `examples/replica-exchange` shows how.

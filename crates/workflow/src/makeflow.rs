@@ -48,7 +48,7 @@ pub struct Makeflow {
     pub context: RuleContext,
 }
 
-/// What may change the result of any rule, though the workflow does not say it.
+/// Settings outside the workflow file that may change the result of any rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleContext {
     /// The wrappers, and a hash of the variables and wrappers of the workflows above.
@@ -103,7 +103,7 @@ pub struct RuleFile {
     pub name_there: Option<Box<str>>,
 }
 
-/// What a rule needs, as far as it is said.
+/// The resources that a rule requests. Each is optional.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuleResources {
     /// Cores.
@@ -112,7 +112,7 @@ pub struct RuleResources {
     pub memory: Option<u64>,
     /// Disk in megabytes.
     pub disk: Option<u64>,
-    /// Graphics processors.
+    /// The number of GPUs.
     pub gpus: Option<u64>,
     /// Run time in seconds.
     pub wall_time: Option<u64>,
@@ -120,7 +120,7 @@ pub struct RuleResources {
     pub mpi_processes: Option<u64>,
 }
 
-/// Names of files, each once.
+/// A table of interned file names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FileNames {
     names: Vec<Arc<str>>,
@@ -128,7 +128,7 @@ pub struct FileNames {
 }
 
 impl FileNames {
-    /// Returns the place of a name, which is added if it is new.
+    /// Returns the index of a name, adding the name if it is new.
     pub fn add(&mut self, name: &str) -> u32 {
         if let Some(place) = self.places.get(name) {
             return *place;
@@ -140,12 +140,12 @@ impl FileNames {
         place
     }
 
-    /// Returns the place of a known name.
+    /// Returns the index of a known name.
     pub fn find(&self, name: &str) -> Option<u32> {
         self.places.get(name).copied()
     }
 
-    /// Returns a name.
+    /// Returns the name at an index.
     pub fn name(&self, place: u32) -> &str {
         &self.names[place as usize]
     }
@@ -155,12 +155,12 @@ impl FileNames {
         self.names.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether the table is empty.
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
 
-    /// The names in the order of their places.
+    /// Iterates over the names in index order.
     pub fn iter(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(|name| &**name)
     }
@@ -190,7 +190,7 @@ impl RuleResources {
         })
     }
 
-    /// Returns these, and what `other` says beyond them.
+    /// Returns these resources, with unset values taken from `other`.
     pub fn or(self, other: RuleResources) -> RuleResources {
         RuleResources {
             cores: self.cores.or(other.cores),
@@ -204,7 +204,7 @@ impl RuleResources {
 }
 
 impl Rule {
-    /// Its command as it is shown: that of the shell, or the workflow.
+    /// Returns the rule's shell command or nested workflow, formatted for display.
     pub fn command(&self) -> String {
         match &self.action {
             Action::Command(command) => command.clone(),
@@ -217,7 +217,7 @@ impl Rule {
         }
     }
 
-    /// Returns the value of a variable of its process.
+    /// Returns the value of a variable in the rule's environment.
     pub fn variable(&self, name: &str) -> Option<&str> {
         let found = self.environment.iter().rfind(|(known, _)| known == name);
         found.map(|(_, value)| value.as_str())
@@ -231,7 +231,7 @@ impl Rule {
 }
 
 impl Makeflow {
-    /// What a rule needs: what it says itself, and what its category says.
+    /// Returns a rule's resources, with its category's resources as defaults.
     pub fn resources(&self, rule: &Rule) -> RuleResources {
         let category = self.categories.get(&rule.category).copied();
         rule.resources.or(category.unwrap_or_default())

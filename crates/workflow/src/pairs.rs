@@ -17,7 +17,7 @@ pub struct Pairs {
 pub type PairBlock = Vec<(usize, Range<usize>)>;
 
 impl Pairs {
-    /// All pairs of so many members each.
+    /// Creates all pairs of two sets with `width` and `height` members.
     pub fn new(width: usize, height: usize) -> Pairs {
         Pairs {
             width,
@@ -28,9 +28,10 @@ impl Pairs {
         }
     }
 
-    /// Takes out one of each two cells that have the same files in the other order. `places` has for
-    /// each member the first place of its file in the other set. Of equal sets, the cells stay whose
-    /// column is not beyond their row.
+    /// Removes one cell from each pair of cells that compare the same files in opposite order.
+    ///
+    /// The argument gives, for each member, the first index of its file in the other set. If the
+    /// sets are equal, the remaining cells have a column no greater than their row.
     pub fn take_mirrored(&mut self, [in_second, in_first]: &[Vec<Option<usize>>; 2]) {
         let first_places = Vec::from_iter(in_second.iter().map(|place| in_first[(*place)?]));
         for (row, mirrored) in in_first.iter().enumerate() {
@@ -47,7 +48,7 @@ impl Pairs {
         self.open
     }
 
-    /// Takes a cell out: it is known.
+    /// Removes a cell whose value is already known.
     pub fn take(&mut self, column: usize, row: usize) {
         let is_open = &mut self.is_open[row * self.width + column];
         self.open -= usize::from(*is_open);

@@ -1,5 +1,5 @@
-//! Replica exchange: copies of one system at a ladder of temperatures, which trade places by
-//! Metropolis' rule.
+//! Replica exchange: simulates copies of one system at a ladder of temperatures, and swaps them
+//! according to the Metropolis criterion.
 //!
 //! Each round runs every replica once at its temperature, then tries to swap neighbours on the
 //! ladder: the even pairs (0-1, 2-3, ...) in even rounds, the odd pairs in odd rounds. A hot
@@ -34,8 +34,8 @@ pub struct ExchangePlan {
 
 /// A replica exchange ensemble between two rounds.
 ///
-/// It promises that rung `i` always has temperature `i` of the ladder and exactly one replica. The caller owes each
-/// round's energies in the order of its tasks.
+/// Rung `i` always has temperature `i` of the ladder and exactly one replica. The caller must
+/// supply each round's energies in task order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Exchange {
     plan: ExchangePlan,
@@ -61,7 +61,8 @@ impl Exchange {
         }
     }
 
-    /// Names the tasks of this round, one a rung, coldest first. Asking twice gives the same tasks.
+    /// Returns this round's tasks, one per rung, coldest first. Repeated calls return the same
+    /// tasks.
     pub fn round_tasks(&self) -> Vec<RoundTask> {
         let temperatures = self.plan.ladder.temperatures();
         let tasks = self.replicas.iter().zip(temperatures).enumerate();
@@ -154,10 +155,11 @@ impl Exchange {
         }
     }
 
-    /// Says whether the ensemble behaves as physics demands, or what does not, a sentence each.
+    /// Checks that the ensemble is physically plausible. Returns one sentence for each violation.
     ///
-    /// The mean energy must rise from rung to rung (a fall within twice its standard error is chance) and beyond doubt
-    /// from the coldest to the hottest; every pair of neighbours must have swapped, and must have refused to.
+    /// The mean energy must rise from rung to rung, although a fall within twice the standard error
+    /// is tolerated. It must rise significantly from the coldest rung to the hottest. Every pair of
+    /// neighbours must have both accepted and rejected a swap.
     pub fn check_physics(&self) -> Result<(), Vec<String>> {
         let faults = physics::faults(self.plan.ladder.temperatures(), &self.energies, &self.pairs);
         if faults.is_empty() {
@@ -199,7 +201,7 @@ impl Exchange {
     }
 }
 
-/// One run of the external program: one replica at one temperature.
+/// A task that simulates one replica at one temperature for one round.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RoundTask {
     /// Counted from 0.

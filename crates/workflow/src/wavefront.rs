@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug)]
 pub struct Wavefront {
     width: usize,
-    /// For each row, the number of its first cells that are known, and of those that are taken or known.
+    /// For each row, how many leading cells are known, and how many are known or being computed.
     rows: Vec<(usize, usize)>,
     /// Rows in which a cell may be ready.
     ready: BTreeSet<usize>,

@@ -1,4 +1,4 @@
-//! Runs cargo, and reads from it where the workspace and its artifacts are.
+//! Runs cargo, and asks it for the paths of the workspace and its artifacts.
 
 use std::env::consts::{DLL_PREFIX, DLL_SUFFIX, EXE_SUFFIX};
 use std::ffi::OsString;

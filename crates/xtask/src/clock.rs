@@ -1,4 +1,4 @@
-//! The one place of this package that reads a clock: steps and comparisons are timed for people.
+//! Times steps and comparisons for display. No other module in this package reads a clock.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Checks that need a kernel of their own. `cargo xtask guest` tries cgroup v2 and `muster service`
-//! under systemd, and `cargo xtask soak nfs` tries NFS with a quota.
+//! Checks that need a kernel of their own. `cargo xtask guest` tests cgroup v2 and `muster service`
+//! under systemd, and `cargo xtask soak nfs` tests NFS with a quota.
 
 use std::env;
 use std::path::PathBuf;

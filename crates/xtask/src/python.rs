@@ -196,7 +196,7 @@ fn summary(name: &str, lines: &[String]) -> String {
     )
 }
 
-/// Builds and tests archives and wheels for these processors, by default for this host's.
+/// Builds and tests archives and wheels for these CPU architectures, by default for this host's.
 pub fn release(processors: &[&str]) -> Result<ExitCode> {
     let mut command = Command::new("python3");
     command

@@ -123,8 +123,8 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
     let package = env::var("CARGO_PKG_NAME").unwrap_or_default();
     let new_command = || {
         let mut command = Command::new(program);
-        // Without nextest the tests of a binary share a process. Those that fork, or count what
-        // their process does, need it for themselves. Tests of real processes mostly wait.
+        // Without nextest the tests of a binary share a process. Tests that fork or measure their
+        // own process must run alone. Tests of real processes mostly wait.
         let threads = if package == PROCESS_TESTS { "8" } else { "1" };
         command.env("RUST_TEST_THREADS", threads);
         command
@@ -141,7 +141,7 @@ pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
     Ok(steps::exit_code(status))
 }
 
-/// Runs a test program without privileges, and then those of its tests that need root.
+/// Runs a test binary without privileges, and then reruns as root the tests that need root.
 fn run_as_both_users(
     toolchains: &Toolchains,
     new_command: impl Fn() -> Command,

@@ -29,7 +29,7 @@ pub struct SkipLog {
 pub enum SkipPolicy {
     /// All, on a developer's machine.
     Any,
-    /// Those with these names, in the continuous integration.
+    /// Only skips with these names, in continuous integration.
     Listed(BTreeSet<String>),
 }
 
@@ -77,7 +77,7 @@ impl SkipLog {
         Ok(log)
     }
 
-    /// Lists the skipped cases, and marks those that the policy refuses.
+    /// Lists the skipped cases, and marks the cases that the policy does not allow.
     pub fn report(&self, policy: &SkipPolicy) -> SkipReport {
         let mut text = format!("skipped test cases: {}\n", self.reasons.len());
         for (name, reason) in &self.reasons {

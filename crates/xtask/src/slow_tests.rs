@@ -1,4 +1,4 @@
-//! Divides the tests into those of `cargo xtask test` and those of `cargo xtask test --slow`.
+//! Divides the tests between `cargo xtask test` and `cargo xtask test --slow`.
 
 /// Parts of the names of Rust tests, and pytest's names of files or tests.
 const LIST: &str = include_str!("../../../.config/slow-tests.txt");
@@ -8,9 +8,9 @@ const LIST: &str = include_str!("../../../.config/slow-tests.txt");
 pub enum TestSelection {
     /// Both of the following.
     All,
-    /// Those that the list does not name.
+    /// The tests that are not listed as slow.
     Quick,
-    /// Those that it names.
+    /// The tests that are listed as slow.
     Slow,
 }
 

@@ -1,7 +1,8 @@
 //! `cargo xtask test`: the quick tests, the slow tests, or the tests of one crate.
 //!
-//! One build of the workspace, in the profile `dev`, makes the tests, the program `muster` and the extension for Python. The tests
-//! of real processes find the program through `MUSTER_BIN`, and pip packs the extension as it is.
+//! A single `dev` build of the workspace produces the tests, the `muster` executable and the Python
+//! extension. Tests with real processes find the executable through `MUSTER_BIN`, and pip packages
+//! the extension without rebuilding it.
 
 use std::process::{Command, ExitCode};
 
@@ -26,7 +27,7 @@ pub const SIMULATOR: &str = "muster-sim";
 /// The Cargo profile with optimisation and debug assertions.
 pub const OPTIMISED_PROFILE: &str = "optimised";
 
-/// Runs the quick steps, the slow ones, or those for the one crate that is named, and ends with a summary of the tests.
+/// Runs the quick tests, the slow tests or the named crate's tests, and then prints a summary.
 pub fn run(names: &[&str]) -> Result<ExitCode> {
     require_python()?;
     match names {

@@ -1,4 +1,4 @@
-//! Reads sets: files with the path of a member on each line.
+//! Reads set files, which list one path per line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -114,7 +114,7 @@ impl BatchWorkers {
         let counted =
             Counted::from_iter(options.map(|_| (format!("{OPTIONS_RESOURCE}{}", self.started), 1)));
         let own = options.map(|options| {
-            // Those of HTCondor are lines of a submit file.
+            // HTCondor's options are lines of a submit file.
             if self.system == "condor" && !options.starts_with('-') {
                 Vec::from_iter(
                     options

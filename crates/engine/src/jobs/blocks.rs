@@ -1,4 +1,4 @@
-//! Computes blocks of a large result: by threads of this process, or by jobs at workers.
+//! Computes a large result in blocks, either on local threads or as jobs on workers.
 
 use std::fmt;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};

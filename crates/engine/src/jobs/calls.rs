@@ -1,4 +1,4 @@
-//! Calls programs whose output is a result.
+//! Runs the user's program and captures its output as a result.
 
 use std::ffi::OsStr;
 use std::io::Read as _;

@@ -160,7 +160,8 @@ impl JobManager {
         })
     }
 
-    /// Cancels those of these jobs that no worker has. A lost master is reported as an event.
+    /// Cancels the given jobs unless a worker already has them. A lost master is reported as an
+    /// event.
     pub fn take_back_waiting(&self, jobs: impl Iterator<Item = u64>) {
         let mut numbers: BTreeSet<u64> = jobs.map(number_of).collect();
         if let Ok(running) = self
@@ -459,7 +460,7 @@ fn pass_on(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
         match state.wait_for_ended(WAIT) {
             Ok(_) => {}
             Err(failed) => {
-                // Nobody listens when the command ends.
+                // The receiver is gone if the command is exiting.
                 events.send(WorkflowJobEvent::ManagerFailed(failed)).ok();
                 return;
             }

@@ -1,4 +1,4 @@
-//! Passes signals on as events.
+//! Converts signals into events.
 
 use std::sync::mpsc::Sender;
 use std::thread;

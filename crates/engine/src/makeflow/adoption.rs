@@ -32,8 +32,11 @@ struct Adopted {
 }
 
 impl Engine<'_> {
-    /// Takes over the rules that an earlier run has submitted and whose files have not come, and
-    /// cancels the other tasks of that run. Then submits all rules that can wait there. Refuses a workflow for which the master has no room.
+    /// Adopts the rules that an earlier run submitted and whose outputs are not downloaded yet, and
+    /// cancels that run's other tasks.
+    ///
+    /// Then submits all rules that can wait at the master. Rejects a workflow that exceeds the
+    /// master's capacity.
     pub fn adopt_rules(&mut self) -> Result<(), CommandError> {
         let logged = self.log.take_tasks();
         let Some(master) = self.options.place.master() else {

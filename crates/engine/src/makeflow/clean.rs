@@ -1,4 +1,4 @@
-//! Removes what a workflow has made.
+//! Deletes the files that a workflow created.
 
 use std::ffi::OsString;
 use std::fs;

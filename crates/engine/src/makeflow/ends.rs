@@ -30,7 +30,8 @@ impl Engine<'_> {
             && !self.is_local(number)
             && !self.staying_outputs(number).is_empty()
         {
-            // Many small files travel in archives, which do not stay at a site.
+            // Large numbers of small files are transferred in archives, which cannot stay at a
+            // site.
             self.site_files.too_many.insert(number);
             self.site_files.needs_pass = true;
             self.skip(number, Skipped::Dependency);

@@ -25,7 +25,7 @@ pub struct HostFiles<'a> {
 /// What the workflow itself writes.
 struct OwnFiles<'a> {
     names: BTreeSet<&'a str>,
-    /// The devices and inodes of those that exist, since a directory may have several names.
+    /// The device and inode of each existing file, because a directory may have several names.
     inodes: BTreeSet<(u64, u64)>,
 }
 

@@ -149,8 +149,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Returns the variables of a rule. One that has those of this process is also told what it may
-    /// use, as workers tell a sandbox.
+    /// Returns a rule's environment variables. A rule that inherits this process's environment also
+    /// gets the resource variables that a worker would set in a sandbox.
     fn environment(
         &self,
         number: u32,
@@ -194,8 +194,10 @@ impl Engine<'_> {
             .filter(|_| matches!(self.options.place.workers, Workers::Batch { .. }))
     }
 
-    /// Adds what has to happen where a rule runs. Outputs that do not travel are checked there, and
-    /// cleared of what a lost attempt has left. A sandbox must lack the directories that the rule makes.
+    /// Wraps a rule's command with the steps that must run on the same host.
+    ///
+    /// Outputs that are not transferred are checked on that host, and leftovers from a lost attempt
+    /// are deleted. Directories that the rule creates must not already exist in its sandbox.
     pub fn guarded_command(&self, number: u32, command: &str, running: &RunningRule<'_>) -> String {
         let (mut before, mut after) = (String::new(), String::new());
         for output in &self.makeflow.rules[number as usize].outputs {

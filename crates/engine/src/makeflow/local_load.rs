@@ -1,4 +1,4 @@
-//! Limits the rules on this host by the cores and the memory that they state.
+//! Limits how many rules run locally at once, based on the cores and memory that they request.
 
 use muster_workflow::makeflow::RuleResources;
 

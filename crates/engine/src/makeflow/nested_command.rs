@@ -1,4 +1,4 @@
-//! The command by which a rule runs another workflow.
+//! Builds the command that runs a nested workflow.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,8 @@
 //! Limits the depth of nested workflows while they run.
 //!
-//! Each nested workflow is a process, here or at a worker. It learns of those above it from its
-//! environment. [`super::nesting_check`] refuses most endless workflows before they start.
+//! Each nested workflow is a process, either local or on a worker. Its environment tells it about
+//! the enclosing workflows. [`super::nesting_check`] refuses most endless workflows before they
+//! start.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};

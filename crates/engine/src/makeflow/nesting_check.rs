@@ -42,7 +42,7 @@ struct Invocation {
 struct Search {
     /// The invocations from the top to the present one.
     stack: Vec<Invocation>,
-    /// Those that were read, with their depths.
+    /// The invocations that were already read, with their depths.
     visited: BTreeSet<(usize, Invocation)>,
     /// Outputs of rules, and new names of inputs. A rule will see other contents there.
     generated: BTreeSet<PathBuf>,

@@ -211,9 +211,11 @@ impl<'a> Outputs<'a> {
         Ok(other.filter(|_| is_own))
     }
 
-    /// Notes that a rule begins. `own_directory` returns the directory above an output that the rule
-    /// makes itself. Returns lines for the log: for all outputs with `is_again`, and else for those
-    /// that `# BEGIN` does not describe.
+    /// Records that a rule is starting, and returns the lines to log.
+    ///
+    /// `own_directory` returns the ancestor directory of an output that the rule creates itself.
+    /// With `is_again`, the lines cover all outputs. Otherwise they cover only the outputs that
+    /// `# BEGIN` does not describe.
     pub fn begin(
         &mut self,
         rule: u32,
@@ -271,7 +273,7 @@ impl<'a> Outputs<'a> {
                 }
                 // A shared file system may show it later.
                 Err(_) if has_succeeded => continue,
-                // What was set aside comes back as the rule's directory.
+                // Files that were moved aside are restored in a directory that belongs to the rule.
                 Err(_) => {
                     let names = aside(&path).exists().then(|| name_hash(top));
                     Owned::only(owned.levels, BTreeSet::from_iter(names))

@@ -146,6 +146,6 @@ impl Engine<'_> {
 /// Inputs of a rule that is submitted with a later one that it follows. One with more waits until
 /// it is ready, because they would be looked at once for each of them.
 const FOLLOWER_INPUTS_MAX: usize = 64;
-/// Inputs of a rule that is submitted before those that make them have ended. The master adds the
-/// name and digest of each to its task, which has to fit a frame.
+/// The maximum number of inputs of a rule that is submitted before its producers finish. The master
+/// adds each input's name and digest to the task, which must fit in a frame.
 const PREDECESSORS_MAX: usize = LISTED_FILES_MAX;

@@ -32,7 +32,7 @@ pub struct RunningRule<'a> {
 }
 
 impl<'a> Engine<'a> {
-    /// Starts the rules that are ready, as far as there is room.
+    /// Starts as many ready rules as the limits allow.
     pub fn start_ready(&mut self) -> Result<(), CommandError> {
         let remote_max = self.options.place.max_remote.unwrap_or(REMOTE_MAX);
         loop {
@@ -191,5 +191,5 @@ impl<'a> Engine<'a> {
 
 /// Rules that workers have at a time if the user says nothing.
 const REMOTE_MAX: usize = 10_000;
-/// Ready rules among which one is sought that has room.
+/// How many ready rules are searched for a rule that fits the free resources.
 const LOOK_AHEAD: usize = 100;

@@ -17,7 +17,7 @@ use super::{open, open_or_stdin, reads_error};
 use crate::jobs::{Calls, JobFile, WorkflowJob};
 use crate::{Place, Reporter};
 
-/// The options of a run.
+/// The options of the alignment step.
 #[derive(Debug)]
 pub struct AlignOptions {
     /// The pairs that the filter has found.

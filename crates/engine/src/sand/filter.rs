@@ -16,7 +16,7 @@ use super::{open, reads_error};
 use crate::jobs::{Calls, JobFile, WorkflowJob};
 use crate::{Place, Reporter};
 
-/// The options of a run.
+/// The options of the filter step.
 #[derive(Debug)]
 pub struct FilterOptions {
     /// The packed reads.
@@ -59,7 +59,8 @@ impl PieceOptions {
     }
 }
 
-/// Compares the reads of one file with each other, or with those of a second one. Returns the pairs.
+/// Compares the reads of one file with each other, or with the reads of a second file. Returns the
+/// pairs.
 ///
 /// # Errors
 /// Fails if a file cannot be read.

@@ -200,7 +200,7 @@ impl CellFunction {
         }
     }
 
-    /// Computes the file of a cell from those of its neighbours.
+    /// Computes a cell's file from its neighbours' files.
     pub fn compute_file(&self, x: usize, y: usize, calls: &Calls) -> (Vec<u8>, Option<String>) {
         let files = [
             value_file(x - 1, y),

@@ -368,7 +368,7 @@ const HELP: [&str; 11] = [
     "Esc        back",
     "q, Ctrl-C  leave",
 ];
-/// The notes, and the reasons to wait, for which there is room.
+/// How many notes, and how many reasons for waiting, fit on the screen.
 const NOTES_SHOWN: usize = 4;
 const REASONS_SHOWN: usize = 3;
 const BAR_LETTERS: usize = 16;

@@ -89,7 +89,7 @@ impl View {
         }
     }
 
-    /// Whether this key leaves the program. Otherwise it is to be [pressed](Self::press).
+    /// Returns whether this key quits `muster top`. Pass other keys to [`press`](Self::press).
     pub fn is_end(&mut self, key: KeyCode) -> bool {
         !self.is_typing && (key == KeyCode::Char('q') || key == KeyCode::Esc && !self.go_back())
     }
@@ -215,7 +215,7 @@ impl View {
         workers.iter().find(|worker| worker.key == self.chosen)
     }
 
-    /// Its tasks, those that have run longest first.
+    /// Returns the selected worker's tasks, longest-running first.
     pub fn worker_tasks(&self) -> Vec<WorkerTask> {
         let mut tasks = self
             .worker()

@@ -9,7 +9,7 @@ use hyper::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use muster_node::daemon::host_name;
 use muster_node::runtime::SystemError;
 
-/// The token and the names by which the server is called.
+/// The access token, and the host names that the server accepts.
 #[derive(Debug)]
 pub struct Access {
     token: String,
@@ -27,7 +27,7 @@ pub enum AccessRefusal {
 }
 
 impl Access {
-    /// Makes the access to the pages of a project, with a new token if none is given.
+    /// Creates the access rules for a project's pages. Generates a token if none is given.
     ///
     /// # Errors
     /// Fails if the system provides no random numbers.
@@ -59,7 +59,7 @@ impl Access {
         format!("http://{}/?token={}", self.address, self.token)
     }
 
-    /// The header by which a browser keeps the token.
+    /// Returns the header value that stores the token in a browser cookie.
     pub fn cookie(&self) -> String {
         format!(
             "{}={}; Path=/; HttpOnly; SameSite=Strict",

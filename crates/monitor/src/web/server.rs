@@ -22,7 +22,7 @@ use super::ServedProjects;
 use super::access::{Access, AccessRefusal};
 use super::body::PageBody;
 
-/// The server of the pages.
+/// The HTTP server of the dashboard.
 #[derive(Debug)]
 pub struct Server {
     views: ServedProjects,

@@ -7,7 +7,7 @@ use wide::{i8x16, i16x16};
 
 use super::{Alignment, AlignmentStep, Method, OUTSIDE, ScoreMatrix, best_end, trace};
 
-/// Aligns reads. It keeps its memory from one pair to the next.
+/// Aligns reads, reusing its buffers from one pair to the next.
 #[derive(Debug, Default)]
 pub struct Aligner {
     /// The scores of this diagonal and the two before it.

@@ -1,6 +1,6 @@
-//! Finds the directories that a command makes itself, and that must not be there before it runs.
+//! Finds the directories that a command creates itself, which must not exist before it runs.
 
-/// Returns a name without `./` before it and slashes behind it.
+/// Strips a leading `./` and trailing slashes from a name.
 pub fn plain_name(name: &str) -> &str {
     let plain = name.trim_start_matches("./").trim_end_matches('/');
     if plain.is_empty() { name } else { plain }

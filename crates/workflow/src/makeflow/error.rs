@@ -1,8 +1,8 @@
-//! What is wrong with a workflow's text, and where.
+//! Syntax errors in a workflow, with their positions.
 
 use std::fmt;
 
-/// Something that cannot be read.
+/// An error in a workflow's text, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyntaxError {
     /// The line, from 1.
@@ -17,7 +17,7 @@ pub struct SyntaxError {
     pub is_over_limit: bool,
 }
 
-/// What is wrong, before its place in the text is known.
+/// An error whose position in the text is not known yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Problem {

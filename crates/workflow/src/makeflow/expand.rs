@@ -14,11 +14,11 @@ use crate::makeflow::error::Problem;
 /// The variables that a text may name.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
-    /// Those of the rule.
+    /// The rule's variables.
     pub rule: Option<&'a BTreeMap<String, String>>,
-    /// Those of the workflow.
+    /// The workflow's variables.
     pub workflow: &'a BTreeMap<String, String>,
-    /// Those of the process.
+    /// Looks up a variable in the process's environment.
     pub process: &'a dyn Fn(&str) -> Option<String>,
     /// Counts what their values add.
     pub budget: &'a ExpansionBudget,

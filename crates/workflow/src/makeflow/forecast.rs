@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use super::{Collection, Graph, Makeflow, Schedule};
 
-/// How long the rules of a workflow take, and what follows.
+/// Predicts a workflow's duration from the run times of its rules.
 #[derive(Debug)]
 pub struct Forecast<'a> {
     makeflow: &'a Makeflow,
@@ -15,7 +15,7 @@ pub struct Forecast<'a> {
 }
 
 impl<'a> Forecast<'a> {
-    /// `run_times` has the time of each rule in microseconds.
+    /// Creates a forecast. `run_times` holds each rule's run time in microseconds.
     pub fn new(makeflow: &'a Makeflow, graph: &'a Graph, run_times: &'a [u64]) -> Forecast<'a> {
         Forecast {
             makeflow,
@@ -24,7 +24,7 @@ impl<'a> Forecast<'a> {
         }
     }
 
-    /// Returns when the workflow ends if so many rules run at a time.
+    /// Returns the workflow's duration if `jobs` rules run at a time.
     pub fn end(&self, jobs: usize) -> u64 {
         let none = vec![false; self.run_times.len()];
         let mut schedule = Schedule::new(self.makeflow, self.graph, &none, Collection::None);
@@ -45,7 +45,7 @@ impl<'a> Forecast<'a> {
         }
     }
 
-    /// Returns the rules that decide how long the workflow takes at least, and that time.
+    /// Returns the rules on the critical path, and the path's duration.
     pub fn critical_path(&self) -> (Vec<u32>, u64) {
         let mut ends = vec![0; self.run_times.len()];
         for rule in self.graph.order() {

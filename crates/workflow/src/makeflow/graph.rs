@@ -1,10 +1,10 @@
-//! Which rule makes which file, and which rules need it.
+//! The dependency graph: which rule produces each file, and which rules read it.
 
 use std::collections::BTreeSet;
 
 use super::{Makeflow, SyntaxError};
 
-/// The rules of a workflow by their files.
+/// The dependency graph of a workflow's rules and files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Graph {
     /// The rule that makes each file.
@@ -17,7 +17,7 @@ pub struct Graph {
     pub needed: Vec<Vec<u32>>,
 }
 
-/// Rules that cannot run in any order.
+/// The reason why a workflow's rules have no valid order.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GraphError {
     /// Two rules make a file.
@@ -126,7 +126,8 @@ impl Graph {
                 }
             }
         }
-        // Each rule that is left needs another one that is left. Who goes from one to the next comes back.
+        // Every remaining rule depends on another remaining rule, so following the dependencies
+        // leads to a cycle.
         let mut rule = u32::try_from(missing.iter().position(|missing| *missing > 0)?).ok()?;
         let mut path = Vec::new();
         loop {
@@ -139,15 +140,15 @@ impl Graph {
         }
     }
 
-    /// Returns the rules in an order in which each follows those that it needs, and one branch is complete before the next begins. So
-    /// few files are needed at a time.
+    /// Returns the rules in dependency order, completing one branch before starting the next so
+    /// that few files are needed at a time.
     pub fn order(&self) -> Vec<u32> {
         let mut order = Vec::with_capacity(self.needed.len());
         let mut is_known = vec![false; self.needed.len()];
         let numbers = 0..u32::try_from(self.needed.len()).unwrap_or(u32::MAX);
         let last = numbers.filter(|rule| self.followers[*rule as usize].is_empty());
         for last in last {
-            // The rule, and how many of those that it needs are in order.
+            // Each entry is a rule and the number of its dependencies that are already ordered.
             let mut open = vec![(last, 0)];
             is_known[last as usize] = true;
             while let Some((rule, next)) = open.last_mut() {

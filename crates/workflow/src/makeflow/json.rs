@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::expand::ExpansionBudget;
 use super::{Action, DEFAULT_CATEGORY, Makeflow, Rule, RuleFile, RuleResources};
 
-/// A value that is no part of a workflow.
+/// A JSON value that is not valid in a workflow.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {message}")]
 pub struct InvalidWorkflow {

@@ -1,6 +1,7 @@
-//! JX: JSON with variables, operators, functions and lists that are computed.
+//! JX: JSON with variables, operators, functions and list comprehensions.
 //!
-//! [`evaluate`] returns plain JSON. A workflow's own `define` has variables for all that follows.
+//! [`evaluate`] returns plain JSON. A workflow's `define` section sets variables for the rest of
+//! the workflow.
 
 mod decimals;
 mod estimate;
@@ -22,7 +23,7 @@ pub use decimals::Decimals;
 use parse::{Expression, Item, Operation, parse};
 use value::{SLOT_BYTES, Value};
 
-/// What an expression may read beside its variables.
+/// The external data that an expression may read in addition to its variables.
 pub trait External {
     /// Returns the contents of a file.
     ///
@@ -40,7 +41,7 @@ pub trait External {
 /// Variables by name.
 pub type Variables = BTreeMap<String, Json>;
 
-/// Evaluates a workflow in JX, with the variables of its `define`. Those in `given` take their place.
+/// Evaluates a JX workflow. Variables in `given` override the workflow's `define` section.
 ///
 /// # Errors
 /// Fails if the text cannot be read or evaluated, or exceeds one of the [limits](super::limits).
@@ -96,7 +97,7 @@ impl Usage {
 }
 
 impl Evaluator<'_> {
-    /// Evaluates the text. Variables that exist take the place of those in its `define`.
+    /// Evaluates the document. Existing variables override its `define` section.
     fn document(&mut self) -> Result<Value, SyntaxError> {
         let expression = parse(self.text)?;
         if let Expression::Object(fields) = &expression {

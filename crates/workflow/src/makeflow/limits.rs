@@ -1,9 +1,9 @@
-//! The limits of workflows. They leave room for a million rules; `docs/reference/makeflow.md` lists
+//! Size limits for workflows, high enough for a million rules. `docs/reference/makeflow.md` lists
 //! them.
 
 use super::error::Problem;
 
-/// The greatest allowed amount of something.
+/// An upper limit on one quantity in a workflow.
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
     /// The amount.

@@ -4,8 +4,9 @@
 //! <µs since 1970> <rule> <state> <job> <waiting> <running> <complete> <failed> <aborted> <all>
 //! ```
 //!
-//! Other lines begin with `#`, and the original passes over those that it does not know. Numbers in
-//! them are hexadecimal, except times, rules and tasks. A `name` is a [`name_hash`].
+//! Other lines begin with `#`, and the original Makeflow ignores any that it does not recognise.
+//! Numbers in these lines are hexadecimal, except times, rules and tasks. A `name` is a
+//! [`name_hash`].
 //!
 //! | line | meaning |
 //! |---|---|
@@ -39,7 +40,7 @@ pub enum RuleState {
     Aborted = 4,
 }
 
-/// What a log says. Files are known by their [`name_hash`].
+/// The parsed contents of a log. Files are identified by their [`name_hash`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Logged {
     /// The last success of each rule, by its fingerprint.
@@ -79,7 +80,7 @@ pub struct Inherited {
     pub files: BTreeMap<u64, Option<Success>>,
 }
 
-/// The end of a rule that has succeeded.
+/// The log entry for a rule that succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Success {
     /// Microseconds since 1970.
@@ -104,7 +105,8 @@ pub struct RuleStamp {
     pub read_us: u64,
 }
 
-/// What a rule has made at the place of an output. Only that is removed before it runs again.
+/// The files that a rule created at an output's path. Only these files are deleted before the rule
+/// runs again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owned {
     /// The rule has made the directory so many levels above the output, too.
@@ -144,7 +146,7 @@ impl RuleStamp {
 }
 
 impl Owned {
-    /// Returns that of a rule that has made just these paths.
+    /// Returns the entry for a rule that created only these paths.
     pub fn only(levels: usize, names: BTreeSet<u64>) -> Owned {
         Owned {
             levels,
@@ -154,7 +156,7 @@ impl Owned {
         }
     }
 
-    /// Returns that of a rule that has made a file or link.
+    /// Returns the entry for a rule that created a file or symbolic link.
     pub fn file() -> Owned {
         Owned {
             is_file: true,
@@ -167,7 +169,7 @@ impl Owned {
         self.names.contains(&name_hash(path)) == self.is_listed
     }
 
-    /// Returns its line, for this output.
+    /// Returns the log line for this output.
     pub fn line(&self, output: &str) -> String {
         let kind = if self.is_file {
             "file"
@@ -243,7 +245,7 @@ pub struct RuleTask {
 }
 
 impl RuleTask {
-    /// Returns its line, for the rule with this fingerprint.
+    /// Returns the log line for the rule with this fingerprint.
     pub fn line(&self, fingerprint: u64) -> String {
         let key = self.key.as_deref().unwrap_or_default();
         format!(
@@ -263,7 +265,7 @@ pub struct RuleAtSite {
 }
 
 impl RuleAtSite {
-    /// Returns its line, for the rule with this fingerprint.
+    /// Returns the log line for the rule with this fingerprint.
     pub fn line(&self, fingerprint: u64) -> String {
         self.task.line(fingerprint).replacen("TASK", "SITE", 1)
     }
@@ -291,7 +293,7 @@ fn whole_lines(text: &str) -> impl Iterator<Item = &str> {
         .filter(|line| line.ends_with('\n') && !line.ends_with(CUT))
 }
 
-/// Reads a log. A line that is cut or unknown is passed over.
+/// Parses a log, skipping truncated and unknown lines.
 pub fn read(text: &str) -> Logged {
     let mut reader = Reader::default();
     for line in whole_lines(text) {
@@ -381,7 +383,8 @@ impl Reader {
         Some(())
     }
 
-    /// Notes that a run has completed, and has compared its files at sites with those that were read.
+    /// Records that a run has completed, and has checked its files at sites against the versions
+    /// that its rules read.
     fn mark_checked(&mut self) {
         for rule in std::mem::take(&mut self.unchecked) {
             let task = self.logged.site_tasks.entry(rule);
@@ -423,7 +426,7 @@ impl Reader {
         Some(())
     }
 
-    /// The states are those of the original: 1 expected, 2 there, 3 no longer needed, 4 removed.
+    /// Reads one of Makeflow's file states: 1 expected, 2 present, 3 no longer needed, 4 removed.
     fn read_file_state(&mut self, name: u64, at_us: u64, state: &str) {
         let (logged, success) = (
             &mut self.logged,
@@ -449,12 +452,13 @@ impl Reader {
     }
 }
 
-/// Returns the line with the run time of a rule at a worker. Its state "running" includes its wait.
+/// Returns the log line with a rule's run time on a worker. The time in the "running" state is
+/// longer, because it includes queueing.
 pub fn run_time_line(rule: u32, us: u64) -> String {
     format!("# RAN {rule} {us}\n")
 }
 
-/// Returns how long each rule ran that has succeeded, in microseconds.
+/// Returns the run time of each successful rule, in microseconds.
 pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
     let (mut started, mut times) = (BTreeMap::new(), BTreeMap::new());
     for line in text.lines() {
@@ -483,8 +487,8 @@ pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
     times
 }
 
-/// Returns a line for a change of a rule, whose job has this number. `counts` are the rules that wait, run, are complete, have failed
-/// and were ended.
+/// Returns the log line for a rule's state change. `counts` holds the numbers of waiting, running,
+/// complete, failed and aborted rules.
 pub fn line(now_us: u64, rule: u32, state: RuleState, job: u64, counts: [usize; 5]) -> String {
     let [waiting, running, complete, failed, aborted] = counts;
     let all: usize = counts.iter().sum();
@@ -494,7 +498,7 @@ pub fn line(now_us: u64, rule: u32, state: RuleState, job: u64, counts: [usize; 
     )
 }
 
-/// Returns a number that another command, other inputs or other outputs change.
+/// Returns a hash of a rule's command, inputs and outputs.
 pub fn fingerprint(makeflow: &Makeflow, rule: &Rule) -> u64 {
     let mut hash = TextHash::default();
     hash.add(&rule.command());
@@ -508,7 +512,7 @@ pub fn fingerprint(makeflow: &Makeflow, rule: &Rule) -> u64 {
     hash.0
 }
 
-/// Returns the number by which the log knows a file.
+/// Returns the hash that identifies a file in the log.
 pub fn name_hash(name: &str) -> u64 {
     let mut hash = TextHash::default();
     hash.add(plain_name(name));

@@ -11,7 +11,8 @@ use super::{
 };
 use crate::makeflow::error::Problem;
 
-/// Reads a workflow. `process` returns variables of the process, which count if the workflow has none of that name.
+/// Parses a workflow. `process` looks up environment variables, which apply unless the workflow
+/// defines the same name.
 ///
 /// # Errors
 /// Fails if the text is not a valid workflow.
@@ -419,7 +420,7 @@ impl<'a> Parser<'a> {
         Ok(files)
     }
 
-    /// Returns the exported variables, and those that say what the rule needs.
+    /// Returns the exported variables, and the variables that state the rule's resources.
     fn environment(
         &mut self,
         own: &BTreeMap<String, String>,

@@ -17,7 +17,7 @@ pub enum Collection {
     AtCount(u32),
 }
 
-/// The rules of a workflow that are left.
+/// Tracks a workflow's remaining rules, and decides which may start.
 #[derive(Debug)]
 pub struct Schedule {
     /// The place of each rule in the order.
@@ -30,7 +30,7 @@ pub struct Schedule {
     /// The first place of a rule that has not ended.
     first: usize,
     collection: Collection,
-    /// The rules that still need each file; none for those that stay.
+    /// How many rules still need each file, or `None` for files that are kept.
     uses: Vec<Option<u32>>,
     unneeded: Vec<u32>,
     /// Bytes that rules out of turn may write.
@@ -179,7 +179,7 @@ impl Schedule {
         self.states[rule as usize] == State::Waiting
     }
 
-    /// Notes that a rule has not run, because one failed that it needs.
+    /// Records that a rule did not run because a dependency failed.
     pub fn hold(&mut self, rule: u32) {
         self.set_state(rule, State::Waiting);
     }
@@ -190,7 +190,7 @@ impl Schedule {
         self.ready.insert(self.places[rule as usize]);
     }
 
-    /// Notes that a rule has failed for good. Those that need its files do not run.
+    /// Records that a rule has failed permanently. Rules that need its outputs do not run.
     pub fn fail(&mut self, rule: u32) {
         self.set_state(rule, State::Failed);
         self.advance();

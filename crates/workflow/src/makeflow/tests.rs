@@ -144,7 +144,7 @@ proptest! {
         }
     }
 
-    /// Each rule runs once, after those whose files it needs.
+    /// Each rule runs once, after the rules that produce its inputs.
     #[test]
     fn rules_run_in_an_order_that_their_files_allow(needs in proptest::collection::vec(proptest::collection::btree_set(0_usize..30, 0..4), 1..30)) {
         let rule = |(number, needs): (usize, &std::collections::BTreeSet<usize>)| {

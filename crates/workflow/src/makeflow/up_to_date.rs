@@ -18,7 +18,7 @@ pub trait Files {
     fn entries(&mut self, directory: &str) -> Vec<(String, FileState)>;
 }
 
-/// What shows that a file has changed.
+/// The attributes used to detect that a file has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileState {
     /// Its size.
@@ -29,7 +29,7 @@ pub struct FileState {
     pub is_directory: bool,
 }
 
-/// What shows that something below a directory has changed.
+/// The attributes used to detect a change anywhere inside a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DirectoryState {
     /// The sums of [`FileState::hashes`] of its files.
@@ -126,7 +126,7 @@ pub fn up_to_date(
     statuses
 }
 
-/// Returns the last success of a rule, whoever has logged it.
+/// Returns a rule's last success, whether Muster or the original Makeflow logged it.
 pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option<Success> {
     let (rule, inherited) = (&makeflow.rules[number as usize], &logged.inherited);
     // Numbers shift when rules are added, so the names of outputs count where the log has them.
@@ -352,7 +352,8 @@ fn sources<'a>(
 }
 
 impl FileState {
-    /// Returns hashes of it and its name: with the exact time, and with whole seconds.
+    /// Returns two hashes of the file's state and name: one with the exact time, and one with whole
+    /// seconds.
     pub fn hashes(self, name: &str) -> [u64; 2] {
         let mut hash = TextHash::default();
         hash.add(name);
@@ -361,7 +362,7 @@ impl FileState {
         hashes.map(|hash| hash.0)
     }
 
-    /// Whether it has not changed after a time in microseconds since 1970.
+    /// Returns whether the file is unchanged since `at_us`, in microseconds since 1970.
     pub fn is_older_than(&self, at_us: u64) -> bool {
         self.modified_ns / 1_000 <= i128::from(at_us) + i128::from(SLACK_US)
     }

@@ -50,7 +50,7 @@ fn escape(text: &str) -> String {
     text.replace('\\', "\\\\").replace('"', "\\\"")
 }
 
-/// Returns a workflow as JSON, which is one as well.
+/// Converts a workflow to JSON that is itself a valid workflow.
 pub fn to_json(makeflow: &Makeflow) -> Value {
     let rules = makeflow.rules.iter().map(|rule| rule_json(makeflow, rule));
     let categories = makeflow.categories.iter().map(|(name, resources)| {
@@ -121,7 +121,7 @@ fn resources_json(resources: super::RuleResources) -> Value {
     Value::Object(known.collect())
 }
 
-/// What a workflow allows: how many rules follow each other, and how many run side by side.
+/// A workflow's depth and width: how many rules run in sequence, and how many can run in parallel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
     /// Rules.

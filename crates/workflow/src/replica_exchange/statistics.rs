@@ -22,12 +22,12 @@ impl Statistics {
         self.count
     }
 
-    /// Returns the mean; 0 of no numbers.
+    /// Returns the mean, or 0 if no numbers were added.
     pub fn mean(&self) -> f64 {
         self.mean
     }
 
-    /// Returns the standard deviation of the population the numbers are a sample of; 0 of fewer than two numbers.
+    /// Returns the sample standard deviation, or 0 for fewer than two numbers.
     pub fn standard_deviation(&self) -> f64 {
         if self.count < 2 {
             0.0
@@ -36,7 +36,8 @@ impl Statistics {
         }
     }
 
-    /// Returns the standard error of the mean, as if the numbers were independent; 0 of fewer than two numbers.
+    /// Returns the standard error of the mean, as if the numbers were independent, or 0 for fewer
+    /// than two numbers.
     pub fn standard_error(&self) -> f64 {
         if self.count < 2 {
             0.0

@@ -1,6 +1,7 @@
-//! An oscillator in the plane stands for the protein: its potential energy at temperature T is
-//! distributed as exp(-E/T)/T, so its mean is T, its spread is T, and neighbours T and rT accept 2
-//! / (1 + r) of their swaps.
+//! Tests replica exchange with a two-dimensional oscillator instead of a protein.
+//!
+//! The potential energy at temperature T is distributed as exp(-E/T)/T, so its mean and standard
+//! deviation are both T. Neighbours at T and rT accept 2 / (1 + r) of their swaps.
 
 use super::*;
 

@@ -1,11 +1,16 @@
 //! `cargo xtask compare --files`: moves the same files to the same tasks with `cp`, Muster and similar systems, and compares the times.
 //!
-//! Each task reads a large file that all tasks share and a small one of its own, and returns a small one. Sites of workers stand for campuses, and all are
-//! on this machine. The reference is `cp` in a shell, which makes the copies of a hierarchy: the shared file to each site and from there to
-//! each worker, each task's own file over site and worker into a sandbox, and its output back, with one program for each core. It has no queue,
-//! network, hashes or journal. `fs::copy` does the same without starting programs. A federation runs before its time begins, with empty caches in each
-//! round. Workers of a site share their files on disk; sites use the network. All systems run as an ordinary user. All outputs are
-//! compared byte by byte.
+//! Each task reads one large shared file and one small file of its own, and returns a small file.
+//! The workers are grouped into sites, which all run on this machine.
+//!
+//! The baseline is `cp` in a shell, with one process per core. It makes the same copies as a
+//! hierarchy: the shared file to each site and then to each worker, each task's own file through
+//! site and worker into a sandbox, and the output back. It has no queue, network, hashing or
+//! journal. `fs::copy` makes the same copies without starting processes.
+//!
+//! A federation is started before timing begins, with empty caches in each round. The workers of a
+//! site share files on disk, while sites use the network. All systems run as an ordinary user, and
+//! all outputs are compared byte by byte.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,4 +1,5 @@
-//! HyperQueue, from its Python package: that has no `hq` command, but starts a local server with one worker.
+//! Measures HyperQueue through its Python package, which has no `hq` command but can start a local
+//! server with one worker.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The table that a comparison ends with.
+//! The results table of a comparison.
 
 use std::fmt::Write as _;
 

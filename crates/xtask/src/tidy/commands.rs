@@ -1,4 +1,4 @@
-//! Finds commands of the command line that are imported by anything but `main.rs`.
+//! Checks that only `main.rs` imports the modules of `muster` commands.
 
 use super::{File, Finding};
 

@@ -1,4 +1,5 @@
-//! Checks `docs/reference/guarantees.md`: the code cites only guarantees that stand there, and the tests that it names exist.
+//! Checks that every guarantee cited in the code is listed in `docs/reference/guarantees.md`, and
+//! that the tests named on that page exist.
 
 use std::collections::BTreeSet;
 

@@ -1,11 +1,11 @@
-//! What may not stand in a file, found line by line in its text.
+//! Searches source files line by line for forbidden text.
 
 use super::{File, Finding, dependencies};
 
 const LINES_MAX: usize = 800;
 
-/// Words that may not stand in any Rust file, each with what to do. They are written in halves, so that this file
-/// does not find itself.
+/// Strings that must not appear in any Rust file, each with advice. They are split in two so that
+/// the check does not flag this file.
 const FORBIDDEN: [(&str, &str); 5] = [
     (
         concat!("todo", "!("),
@@ -144,7 +144,7 @@ fn homes(file: &File) -> Vec<Finding> {
         .collect()
 }
 
-/// Tells whether `folder` stands in `line` as the beginning of a path, and not inside a longer one.
+/// Returns whether `folder` appears in `line` at the start of a path, not inside a longer path.
 fn starts_path(line: &str, folder: &str) -> bool {
     let is_inside = |c: char| c.is_ascii_alphanumeric() || "_-.}".contains(c);
     line.match_indices(folder)

@@ -1,6 +1,7 @@
 //! Formats floating-point numbers.
 
-/// How such a number becomes text. Names of files depend on it, so a workflow keeps its way.
+/// The format of floating-point numbers. A workflow keeps its format across runs, because file
+/// names depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Decimals {
     /// As `%.16g` of C: `1`, `0.3`, `1e-05`.

@@ -1,4 +1,5 @@
-//! Lower bounds for comprehensions, so that one that cannot fit is refused before it fills memory.
+//! Estimates the minimum size of a comprehension, so that an oversized list is rejected before it
+//! fills memory.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,7 +14,7 @@ pub(super) struct LeastSize {
     pub bytes: u64,
 }
 
-/// Estimates an item by those of its loops whose lengths are known before they run.
+/// Estimates an item's minimum size from the loops whose lengths are known before evaluation.
 pub(super) fn least_size(item: &Item, variables: &BTreeMap<Rc<str>, Value>) -> LeastSize {
     Estimator {
         variables,

@@ -9,7 +9,7 @@ use crate::makeflow::SyntaxError;
 use crate::makeflow::error::Problem;
 use crate::makeflow::limits::{self, JX_FETCH_DEPTH, JX_ITEMS};
 
-/// The steps that reading a file or directory counts as, beside those for its contents.
+/// The fixed cost in steps of reading a file or directory, in addition to the cost of its contents.
 const READ_STEPS: u64 = 150;
 
 impl Evaluator<'_> {

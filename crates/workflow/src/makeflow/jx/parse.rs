@@ -1,4 +1,4 @@
-//! Reads expressions.
+//! Parses JX expressions.
 
 use std::rc::Rc;
 
@@ -226,7 +226,7 @@ impl Parser<'_> {
                 whole = self.lookup(at, whole)?;
             } else if self.rest().starts_with('.') {
                 self.at += 1;
-                // The first argument stands before the function.
+                // The first argument precedes the function name.
                 let name = self.name()?;
                 self.expect("(")?;
                 let mut arguments = vec![whole];

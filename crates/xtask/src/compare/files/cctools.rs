@@ -1,10 +1,13 @@
-//! Work Queue and TaskVine, both driven by `makeflow`: the load is a Makeflow of one rule for each task.
+//! Measures Work Queue and TaskVine, both driven by `makeflow` with one rule per task.
 //!
-//! Work Queue comes from Debian's package. TaskVine is in no package of Debian: it takes part if its `vine_worker` is in
-//! the path and a `makeflow` of the same release beside it. The sources of cctools build with gcc in a minute; what they
-//! install belongs at the end of the path, for Work Queue's programs have the same names. It has no foremen, but its workers pass files to each
-//! other. So that both have a standing federation as Muster has, all rules wait for a first one, which takes as long as
-//! managers need to hear of every worker; the clock starts when that one has ended.
+//! Work Queue comes from Debian's package. Debian does not package TaskVine, so it is measured only
+//! if `vine_worker` is in `PATH`, next to a `makeflow` of the same release. The cctools sources
+//! build with gcc in a minute. Put that installation at the end of `PATH`, because its executables
+//! have the same names as Debian's. TaskVine has no foremen, but its workers transfer files to each
+//! other.
+//!
+//! As with Muster, start-up is not timed. All rules depend on a first rule that lasts long enough
+//! for every worker to connect, and the clock starts when that rule finishes.
 
 use std::env;
 use std::fmt::Write as _;

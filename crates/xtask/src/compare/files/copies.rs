@@ -1,4 +1,4 @@
-//! The measure: the copies that a hierarchy makes, and nothing else but the tasks.
+//! The baseline: only runs the tasks and makes the file copies that a hierarchy would make.
 
 use std::fs;
 use std::num::NonZero;

@@ -1,4 +1,5 @@
-//! Muster's own turn: a standing federation on loopback, and one `muster run` for the whole load.
+//! Measures Muster: one `muster run` submits the whole workload to a running federation on
+//! loopback.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -141,7 +142,7 @@ impl<'a> Federation<'a> {
         Ok(sites)
     }
 
-    /// Returns the bytes that the master has sent to each site so far, with those of the protocols.
+    /// Returns the bytes that the master has sent to each site so far, including protocol overhead.
     fn sent(&self) -> Result<BTreeMap<String, u64>> {
         sent(&self.status()?)
     }

@@ -1,4 +1,4 @@
-//! The table that a comparison of files ends with.
+//! The results table of the file transfer comparison.
 
 use std::fmt::Write as _;
 
