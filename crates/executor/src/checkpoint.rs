@@ -1,7 +1,7 @@
 //! Saves and restores the snapshots of tasks with checkpoints.
 //!
-//! `named_state` decides whether a run has saved anything, `restore` puts a snapshot back into a
-//! sandbox, and this module makes one from what was collected.
+//! `named_state` decides whether an attempt has saved anything, `restore` copies a snapshot into a
+//! sandbox, and this module builds a snapshot from the collected files.
 
 mod layout;
 mod named_state;
@@ -25,7 +25,7 @@ pub(crate) struct SavedFiles {
     /// Outputs that are returned only after a success, and files that no option names.
     pub outputs: Vec<ReturnedFile>,
     pub layout: Layout,
-    /// The names of those files, until they are collected.
+    /// The paths of the files that no option names, until they are collected.
     pub undeclared: Vec<RelPath>,
 }
 

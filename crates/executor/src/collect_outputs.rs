@@ -59,8 +59,8 @@ pub(super) struct OutputSources<'a> {
 ///
 /// What was found in the sandbox of a run.
 pub(super) struct CollectedOutputs {
-    /// The outputs in declared order, those of one declaration by name; then an archive of what
-    /// needs one.
+    /// The outputs in declaration order, sorted by name within a declaration. An archive of the
+    /// packed entries comes last.
     pub outputs: Vec<ReturnedFile>,
     pub dropped: Vec<DroppedFile>,
     pub missing: Vec<MissingOutput>,
@@ -76,7 +76,7 @@ pub(super) fn collect(
     let has_succeeded = *reason == ExitReason::Exited(0);
     let mut collector = Collector {
         sources,
-        // Nobody takes the outputs of an attempt that another follows.
+        // The user does not collect the outputs of an attempt that is followed by another attempt.
         direct_dir: (run.direct_dir()).filter(|_| has_succeeded && run.checkpoint.is_none()),
         excluded: ExcludedPaths::new(&run.excluded_paths),
         bytes_left: run.output_bytes_max,
@@ -484,8 +484,8 @@ impl Collector<'_> {
         self.sources.staged.is_unchanged(&name.as_bytes(), found)
     }
 
-    /// Returns a regular file: by itself, or packed with others if there are many. Small ones are
-    /// packed first, and large ones when the result has no room for their names.
+    /// Collects a regular file, either separately or packed if there are many files. Small files
+    /// are packed first; large files are packed when their names no longer fit into the result.
     fn take_file(
         &mut self,
         dir: BorrowedFd<'_>,

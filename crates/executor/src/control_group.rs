@@ -47,7 +47,7 @@ enum Version {
 }
 
 impl ControlGroup {
-    /// Makes the group of a slot, and moves this process into it.
+    /// Creates a slot's cgroup, and moves this process into it.
     pub fn join(slot_dir: &str) -> Self {
         let hash = blake3::hash(slot_dir.as_bytes()).to_hex();
         let name = format!("{PREFIX}{}", &hash[..12]);
@@ -66,7 +66,8 @@ impl ControlGroup {
         }
     }
 
-    /// Gives the slot a share of the processors for this many cores. It may use more while others do not need theirs.
+    /// Sets the slot's CPU share to this many cores. The slot may use more while other slots are
+    /// idle.
     pub fn set_cores(&mut self, cores_milli: u32) {
         if let Some(control) = &mut self.processors
             && control.cores_milli != cores_milli
@@ -104,7 +105,8 @@ impl ControlGroup {
         bytes_max.is_some()
     }
 
-    /// Returns the memory at which the kernel has ended a process of the present task, if it has.
+    /// Returns the memory use at which the kernel killed a process of the current task, if it
+    /// killed any.
     pub fn exceeded_memory(&self) -> Option<u64> {
         let control = self.memory.as_ref()?;
         let bytes_max = control.bytes_max?;
@@ -178,7 +180,8 @@ impl Version {
     }
 }
 
-/// Removes the groups of slots whose processes have ended, and makes room for groups where version 2 needs that.
+/// Removes the cgroups of slots whose processes have exited. With cgroup v2, also prepares the
+/// parent cgroup for having children.
 pub(super) fn tidy() {
     make_room();
     let unified = unified_parent();

@@ -1,5 +1,5 @@
-//! Moves files between a sandbox and the directory that a command on this host shares with its
-//! workers. [`DirectInput`] describes the way of these files.
+//! Moves files between a sandbox and the directory that a `muster` command shares with its workers
+//! on the same host. [`DirectInput`] describes how these files are passed.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

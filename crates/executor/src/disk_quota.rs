@@ -1,5 +1,5 @@
-//! Limits the disk space and the number of files of a task, measured while it runs and once more at
-//! its end.
+//! Limits a task's disk space and number of files. Both are measured while the task runs, and once
+//! more after it exits.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::CString;
@@ -196,7 +196,8 @@ fn file_id(found: &Stat) -> FileId {
 
 /// Least time between two checks.
 const CHECK_INTERVAL: Span = Span::secs(1);
-/// Each check is followed by a pause of this many times its duration: large sandboxes cost 2 % of a processor.
+/// The pause after each check, as a multiple of the check's duration. A large sandbox therefore
+/// costs 2 % of one CPU.
 const PAUSE_FACTOR: u64 = 50;
 /// Greatest nesting of directories; each level holds a descriptor.
 const DEPTH_MAX: usize = 256;

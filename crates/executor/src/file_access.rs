@@ -14,7 +14,7 @@ use muster_proto::protection::Protection;
 use muster_proto::sort::IndexSort as _;
 use serde::{Deserialize, Serialize};
 
-/// What the tasks of a worker may reach.
+/// The files that a worker's tasks may access.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileAccess {
     /// The means.
@@ -109,7 +109,8 @@ impl Restriction {
         }
     }
 
-    /// Whether it also keeps the signals of a task among its own processes, where the kernel can.
+    /// Whether a task may also signal only its own processes, if the kernel supports this
+    /// restriction.
     pub fn scopes_signals(&self) -> bool {
         self.protection != Protection::Namespace
     }

@@ -42,8 +42,8 @@ pub struct ForkServerConfig {
     pub kept_dir: Option<PathBuf>,
     /// The best confinement that may be tried, usually [`Confinement::MountNamespace`].
     pub confinement: Confinement,
-    /// Whether [`Confinement::UserNamespace`] may be tried. Setuid programs do not work in it, and files of other users belong to
-    /// nobody.
+    /// Whether [`Confinement::UserNamespace`] may be tried. In a user namespace, setuid programs do
+    /// not work, and other users' files appear to belong to the user `nobody`.
     pub user_namespace: bool,
     /// The size of the worker's cache. Unpacked directories that no task uses take no more.
     pub cache_bytes_max: u64,
@@ -139,8 +139,11 @@ impl ForkServer {
         live_output::read_output(&slots.join(slot.to_string()), source, from)
     }
 
-    /// Starts the supervisor of a slot and waits until it is ready, a few hundred microseconds. An earlier supervisor
-    /// of the slot is dead by then, with all its processes. If that fails, it is tried once more after a repair.
+    /// Starts a slot's supervisor and waits until it is ready, which takes a few hundred
+    /// microseconds.
+    ///
+    /// Any earlier supervisor of the slot, and all its processes, are dead by then. A failed start
+    /// is retried once after a repair.
     ///
     /// # Errors
     /// Fails if this host cannot run tasks at present.
@@ -291,7 +294,7 @@ impl RunningServer {
     }
 }
 
-/// Creates a directory for its owner only, and those above it, unless they exist.
+/// Creates a directory that only its owner can access, and any missing parents.
 fn create_directory(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new()
         .recursive(true)

@@ -1,8 +1,8 @@
-//! Function servers: programs that stay in a slot and handle one call after another.
+//! Function servers: long-lived processes that stay in a slot and handle one call after another.
 //!
-//! The standard input of a server is a socket for both directions; `docs/internals/servers.md`
-//! specifies the bytes. A server is trusted no more than a task: before the slot runs anything
-//! else, the server and all processes that it started are killed.
+//! A server's standard input is a bidirectional socket; `docs/internals/servers.md` specifies the
+//! protocol. A server is as untrusted as a task, so the server and all its descendants are killed
+//! before the slot runs anything else.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -34,7 +34,7 @@ pub(super) struct FunctionServer {
     /// The answer, as far as it has been received.
     answer: [u8; ANSWER_BYTES],
     answer_read: usize,
-    /// Processor time that it had used before the call.
+    /// The CPU time that the server had used before the call.
     cpu_time_before: Span,
 }
 
@@ -48,7 +48,7 @@ pub(super) enum CallState {
         code: i32,
         /// Whether it accepts another call.
         is_reusable: bool,
-        /// Processor time of the call, without that of processes which the server has started.
+        /// The CPU time of the call, excluding the server's child processes.
         cpu_time: Span,
     },
     /// The server cannot run any call on this host.

@@ -148,7 +148,8 @@ fn place_of(directory: &OwnedFd) -> io::Result<(u64, u64)> {
     Ok((found.st_dev, found.st_ino))
 }
 
-/// The right of one attempt to write to the user's directory: a name of its supervisor's file. It ends when this is dropped.
+/// An attempt's right to write to the user's directory, held as a name of its supervisor's
+/// heartbeat file. Dropping the claim releases it.
 pub(super) struct RunClaim {
     beat: Option<Heartbeat>,
     marker: OwnedFd,

@@ -1,4 +1,4 @@
-//! An input directory that is worth placing once for many runs.
+//! Input directories that are unpacked once and reused by many attempts.
 //!
 //! A directory is transferred as archives of its small files plus separate large files. Together
 //! they form a **tree**, named by a digest of all parts. A worker shares one copy of a tree among

@@ -3,12 +3,14 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-/// Counts what processes have read and written that this one has reaped, and those that they have.
+/// Counts the bytes read and written by this process's reaped children and their reaped
+/// descendants.
 ///
-/// The kernel adds it to what this process has read and written itself, which is subtracted.
+/// The kernel's total includes this process's own IO, which is subtracted.
 #[derive(Debug)]
 pub(super) struct IoCounter {
-    /// What the kernel says of this process with those that it has reaped, and of its only thread; none on systems that do not count.
+    /// The kernel's counters for this process including reaped children, and for its only thread.
+    /// `None` on systems without IO accounting.
     files: Option<[File; 2]>,
     counted: [u64; 2],
 }

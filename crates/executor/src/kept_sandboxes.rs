@@ -1,4 +1,4 @@
-//! Keeps copies of the sandboxes of failed tasks for some time, so that people can look at them.
+//! Keeps copies of the sandboxes of failed tasks for a limited time, for debugging.
 
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};

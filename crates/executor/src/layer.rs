@@ -1,10 +1,10 @@
 //! Gives a task a writable view of large inputs without copying them.
 //!
-//! The store's own files lie in a directory beside the sandbox, under the names of the inputs. An
-//! overlay is mounted on the sandbox: it shows these files and those of the sandbox as one
-//! directory. What a task writes goes to the sandbox, and the first write to an input copies it
-//! there. Shared trees are further lower layers. The mount exists in the supervisor's own mount
-//! namespace only, and ends with it.
+//! The store's files are linked into a directory beside the sandbox, under their input names. An
+//! overlay mounted on the sandbox merges that directory with the sandbox. A task's writes go to the
+//! sandbox, and the first write to an input copies the input there. Shared trees are additional
+//! lower layers. The mount exists only in the supervisor's mount namespace, so it disappears with
+//! the supervisor.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;

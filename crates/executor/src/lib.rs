@@ -1,5 +1,4 @@
-//! Runs task processes: fork server, sandboxes, limits and outputs. No process of a task survives
-//! its end.
+//! Runs task processes: fork server, sandboxes, limits and outputs. No process outlives its task.
 //!
 //! ```text
 //! worker ─── fork server ─┬─ supervisor of slot 0 ─── processes of a task
@@ -18,7 +17,7 @@
 //! not.
 //!
 //! Start reading at [`ForkServer`], then at `slot_supervisor`, the main loop of a supervisor.
-//! `docs/decisions/0002-slot-supervisor.md` records the reasons, and what tasks notice of it.
+//! `docs/decisions/0002-slot-supervisor.md` explains this design and how it affects tasks.
 //!
 //! # Where to change what
 //!

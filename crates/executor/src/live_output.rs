@@ -1,7 +1,7 @@
-//! Reads what a running task writes.
+//! Reads the output of a task while the task is running.
 //!
-//! The task may change its files meanwhile. So only regular files inside the slot are opened,
-//! through no symbolic link and no mount point.
+//! Because the task may change its files at any time, only regular files inside the slot are
+//! opened, without following symbolic links or crossing mount points.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};

@@ -1,7 +1,7 @@
 //! Messages between a worker and its slot supervisors.
 //!
-//! Both ends are the same executable, so frames have no versions: a length in four bytes,
-//! little-endian, and a postcard value.
+//! Both sides are the same executable, so frames are not versioned. A frame is a four-byte
+//! little-endian length followed by a postcard value.
 
 mod logged_run;
 
@@ -83,6 +83,9 @@ pub enum Confinement {
 }
 
 /// One execution of a command in the sandbox of a slot.
+///
+/// In this crate's identifiers, "run" means an attempt (one execution of a task), not an invocation
+/// of `muster run`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunSpec {
     /// The worker's identifier of the run, unique among unfinished runs.
@@ -138,7 +141,7 @@ pub struct RunSpec {
     pub output_bytes_max: u64,
 }
 
-/// The part of a run that concerns checkpoints.
+/// An attempt's checkpoint settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointSpec {
     /// The snapshot from which it continues; empty for the first attempt.
@@ -149,7 +152,7 @@ pub struct CheckpointSpec {
     pub shares_signals: bool,
 }
 
-/// What many runs have in common: text that is long beside the rest.
+/// Settings that many attempts share, kept separately because they are comparatively large.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSpec {
     /// Program and arguments, if all runs have the same, such as the calls of a function server.
@@ -164,7 +167,7 @@ pub struct SharedSpec {
     pub prefers_bash: bool,
     /// Cores that they ask for, in thousandths.
     pub cores_milli: u32,
-    /// The numbers of the processors that they may use; all if there are none.
+    /// The CPUs that the attempts may use. An empty list allows all CPUs.
     pub processors: Vec<u32>,
     /// The directory of their direct inputs and outputs, if they belong to a command on this host.
     pub direct_dir: Option<Vec<u8>>,
@@ -172,7 +175,7 @@ pub struct SharedSpec {
     pub file_access: Option<Arc<crate::file_access::FileAccess>>,
 }
 
-/// A run in the user's directory.
+/// The settings of an attempt that runs in the user's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunInPlace {
     /// The directory.
@@ -182,8 +185,8 @@ pub struct RunInPlace {
 }
 
 impl RunSpec {
-    /// Returns a run of `argv` with an empty environment, no files, no time limit, no time to exit, and the greatest other
-    /// limits.
+    /// Creates an attempt that runs `argv` with an empty environment, no files, no time limit, no
+    /// grace period, and all other limits at their maximum.
     pub fn new(run_id: u64, argv: Argv) -> Self {
         Self {
             run_id,
@@ -241,7 +244,7 @@ impl RunSpec {
     }
 }
 
-/// The result and the resource usage of a run.
+/// The result and resource usage of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(from = "logged_run::LoggedRun")]
 pub struct FinishedRun {
@@ -251,9 +254,9 @@ pub struct FinishedRun {
     pub reason: ExitReason,
     /// Wall time from the start of the program to its end.
     pub wall: Span,
-    /// Processor time in user mode, of the program and the processes it left behind.
+    /// User CPU time of the program and of the processes that it left behind.
     pub user: Span,
-    /// Processor time in the kernel, likewise.
+    /// System CPU time of the same processes.
     pub system: Span,
     /// The most memory that its processes had together, as far as it was measured, in bytes; at least the supervisor's own, some
     /// 3 MiB.
@@ -268,7 +271,7 @@ pub struct FinishedRun {
     pub stdout: CapturedStream,
     /// Standard error.
     pub stderr: CapturedStream,
-    /// The collected outputs, in declared order; those of one pattern or directory by name.
+    /// The collected outputs in declaration order, sorted by name within a pattern or directory.
     pub outputs: Vec<ReturnedFile>,
     /// Some of what it has written and is not collected.
     pub dropped_files: Vec<DroppedFile>,
@@ -326,7 +329,7 @@ impl FinishedRun {
     }
 }
 
-/// The reason why a run ended.
+/// The reason why an attempt finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExitReason {
     /// The program exited with this code.
@@ -337,7 +340,7 @@ pub enum ExitReason {
     TimedOut,
     /// It was cancelled. Its outputs are not wanted.
     Cancelled,
-    /// It was told to exit. Its outputs are those that it saved.
+    /// The program was asked to exit. The outputs are the files that it saved.
     Stopped,
     /// It was recalled before it started.
     Recalled,

@@ -10,8 +10,8 @@ use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 
 use rustix::process::Pid;
 
-/// Returns those of `processes` that read, at any distance, the output of one that handles SIGTERM,
-/// and have nothing to save themselves.
+/// Returns the filters among `processes`: processes that directly or indirectly read the output of
+/// a process that handles SIGTERM, and that have no state of their own to save.
 pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
     if processes.len() < 2 {
         return Vec::new();

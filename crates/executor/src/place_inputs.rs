@@ -1,4 +1,4 @@
-//! Places the inputs of a run in its sandbox, and finds those that the run has damaged.
+//! Places an attempt's inputs in its sandbox, and afterwards detects inputs that it has corrupted.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,8 +206,8 @@ impl Sandbox {
         unpack_archive(store, run, self.work.as_fd(), input, select)
     }
 
-    /// Finds inputs that were written to since they were staged at `staged_ms`, a wall time. The store removes those
-    /// whose contents no longer match their digests. Returns these digests.
+    /// Checks inputs that were modified after `staged_ms`, a wall-clock time. Removes files that no
+    /// longer match their digests from the store, and returns these digests.
     ///
     /// Some large inputs are links to the store's own read-only files. A task that changes the permissions, or runs as
     /// root, can write to them, and can remove the name through which it did. So the files in the store are checked:

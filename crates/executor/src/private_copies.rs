@@ -1,4 +1,4 @@
-//! Private copies of large inputs, kept from one run of a slot to the next.
+//! Private copies of large inputs, which a slot reuses from one attempt to the next.
 //!
 //! Tasks get copies because they may modify their inputs, and because each input keeps its original
 //! permissions and modification time. Copying a large file every time would take longer than most
@@ -326,7 +326,7 @@ fn is_same(a: &Stat, b: &Stat) -> bool {
 
 /// Name of the copies' directory within the slot.
 pub(super) const COPIES_DIR: &CStr = c"copies";
-/// Greatest number of copies in a slot, beyond those of the current run.
+/// The maximum number of copies in a slot, excluding the current attempt's copies.
 const COUNT_MAX: usize = 256;
 /// Removed copies that a slot remembers.
 const USED_ONCE_MAX: usize = 4 * COUNT_MAX;

@@ -65,10 +65,11 @@ pub(super) fn kill_trees(roots: Vec<Pid>) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends SIGTERM once to each descendant of this process, and continues those that are stopped.
+/// Sends SIGTERM once to each descendant of this process, and resumes stopped descendants.
 ///
-/// All are listed before the first signal, so a program that a signal handler starts gets none.
-/// The `spared` get none either; the others are then signalled one by one.
+/// All processes are listed before the first signal, so a process started by a signal handler is
+/// not signalled. Processes in `spared` are skipped; if there are any, the rest are signalled
+/// individually.
 pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
     let mut known = BTreeSet::new();
     let mut targets = Vec::new();

@@ -14,8 +14,8 @@ use rustix::mount::UnmountFlags;
 
 use super::open_within::open_within;
 
-/// Removes the directory `path` with its contents. A missing directory is no error. Links within the path are
-/// followed, a link at its end is not.
+/// Removes the directory `path` recursively. A missing directory is not an error. Symbolic links in
+/// `path` are followed, except in the last component.
 pub fn remove_tree(path: &Path) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
     let name = CString::new(name.as_encoded_bytes())?;

@@ -1,7 +1,8 @@
 //! Keeps the latest results of a slot in files.
 //!
-//! Results gather for some milliseconds on their way to the master. If a command and its workers
-//! are killed meanwhile, a later command finds them here and does not run these tasks again.
+//! Results are batched for a few milliseconds on their way to the master. If a `muster` command and
+//! its workers are killed during that time, a later command finds the results here and does not
+//! rerun the tasks.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! The sandbox of a slot: the directories of its tasks, empty at every start.
+//! A slot's sandbox: the directories in which its tasks run. They are emptied between tasks.
 //!
 //! ```text
 //! slots/0/           the slot
@@ -6,8 +6,8 @@
 //!         box/here/  the working directory instead, of a task with inputs beside it (`../shared.dat`)
 //!         tmp/       TMPDIR
 //!         out  err   standard output and standard error
-//!         copies/    private copies of large inputs, kept for later runs
-//!         trees/     copies of input directories, kept for later runs
+//!         copies/    private copies of large inputs, kept for later attempts
+//!         trees/     copies of input directories, kept for later attempts
 //!         layer/     links to large inputs that the sandbox shows; see `layer.rs`
 //! ```
 
@@ -397,7 +397,8 @@ impl Sandbox {
             false
         })?;
         if has_entries {
-            // Whoever leaves files once does so again: a mark would cost more than it saves.
+            // Later tasks will probably leave files too, so a clean mark would cost more than it
+            // saves.
             return remove_tree::remove_contents(self.top.as_fd());
         }
         self.clean_top.set(self.slot.as_fd(), SANDBOX_DIR);

@@ -1,4 +1,4 @@
-//! Gives a file of a sandbox a second name, also on file systems without hard links.
+//! Hard-links a sandbox file, with a fallback for file systems without hard links.
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! The trees of a worker, each unpacked once and shown to tasks as the lower layer of an overlay.
+//! A worker's input trees. Each tree is unpacked once and mounted as the lower layer of an overlay.
 //!
 //! ```text
 //! trees/BYTES-DIGEST/       a complete tree; locked shared by each slot that has it mounted
@@ -6,8 +6,8 @@
 //!       BYTES-DIGEST.old/   one that is being removed
 //! ```
 //!
-//! The locks are on the directories themselves, and end with their processes. No tree is synced, so
-//! a worker removes all when it starts.
+//! The locks are held on the directories themselves, and are released when their process exits.
+//! Trees are not synced to disk, so a worker removes all trees when it starts.
 
 use std::fs::{self, File};
 use std::io;
@@ -47,8 +47,11 @@ impl SharedTrees {
         }
     }
 
-    /// Returns a directory that has `tree` under the name `place`, and stays until it is closed.
-    /// Builds it first, or waits for the slot that does. Returns none if the disk has no locks.
+    /// Returns a directory that contains `tree` under the name `place`, and exists until it is
+    /// closed.
+    ///
+    /// Builds the tree if needed, or waits for the slot that is building it. Returns `None` if the
+    /// file system does not support locks.
     pub fn open(
         &self,
         store: &ContentStore,

@@ -1,5 +1,5 @@
-//! Short names for long paths. A socket's path has at most 107 bytes, and programs make sockets in
-//! TMPDIR.
+//! Short aliases for long paths. They are needed because programs create sockets in TMPDIR, and a
+//! socket's path is limited to 107 bytes.
 
 use std::fs;
 use std::io;

@@ -1,17 +1,18 @@
 //! The main loop of a slot supervisor. It runs one task at a time, and reports a result when all
 //! processes of the task are dead.
 //!
-//! The worker sends runs over a socket. `execute` takes each through these steps:
+//! The worker sends attempts over a socket. `execute` takes each attempt through these steps:
 //!
 //! 1. It places the inputs in the sandbox, and prepares the software.
 //! 2. It starts the program, or sends a call to the slot's function server.
 //! 3. `wait_for_end` enforces the limits, reads the worker's messages, and kills what the task
 //!    leaves.
 //! 4. `build_result` stores the streams, the outputs and a checkpoint.
-//! 5. `clean_up` empties the sandbox for the next run.
+//! 5. `clean_up` empties the sandbox for the next attempt.
 //!
-//! `execute_in_place` does the same without a sandbox. `docs/decisions/0002-slot-supervisor.md`
-//! says why each slot has a process, and `0004-queued-runs.md` why runs are queued in it.
+//! `execute_in_place` performs the same steps without a sandbox.
+//! `docs/decisions/0002-slot-supervisor.md` explains why each slot has a process, and
+//! `0004-queued-runs.md` explains why attempts are queued in that process.
 
 mod end_task;
 mod full_disk;
@@ -95,7 +96,7 @@ struct SlotSupervisor<'a> {
     /// The permissions that new files of tasks do not get.
     umask: Mode,
     group: ControlGroup,
-    /// The processors on which this process and its tasks run; all if there are none.
+    /// The CPUs on which this process and its tasks run. An empty list allows all CPUs.
     processors: Vec<u32>,
     io: IoCounter,
     clock: Clock,
@@ -416,7 +417,7 @@ impl<'a> SlotSupervisor<'a> {
         Ok(Some(finished))
     }
 
-    /// Gives the next task its part of the processors.
+    /// Gives the next task its share of the CPUs.
     fn give_processors(&mut self, shared: &SharedSpec) -> io::Result<()> {
         self.group.set_cores(shared.cores_milli);
         if self.processors != shared.processors {

@@ -1,8 +1,8 @@
-//! A slot's own copies of trees, kept from one run to the next while they are unchanged.
+//! A slot's private copies of input trees, reused between attempts as long as they are unchanged.
 //!
-//! A tree is moved into the sandbox for a run, and out of it afterwards. Before each use, all its
-//! entries are compared with the stamps that they had when they were unpacked. The change time is
-//! part of a stamp, and no task can set that.
+//! A tree is moved into the sandbox for an attempt, and moved out afterwards. Before each use,
+//! every entry is compared with the stamp (file metadata) recorded when it was unpacked. A stamp
+//! includes the change time, which a task cannot set.
 
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
@@ -27,9 +27,9 @@ pub(super) const SLOT_TREES_DIR: &CStr = c"trees";
 /// The trees of one slot.
 #[derive(Default)]
 pub(super) struct SlotTrees {
-    /// Those in the directory of idle trees, the last used at the end.
+    /// The trees in the idle directory, with the most recently used tree last.
     idle: Vec<SlotTree>,
-    /// Those in the sandbox.
+    /// The trees in the sandbox.
     placed: Vec<SlotTree>,
 }
 
@@ -125,8 +125,10 @@ impl SlotTrees {
         })
     }
 
-    /// Moves the trees out of the sandbox whose directories the run has left alone. All processes of
-    /// its task are dead. Keeps idle trees of at most `bytes_max`, beyond those of this run.
+    /// Moves trees out of the sandbox if the attempt left their directories unchanged.
+    ///
+    /// All of the task's processes must be dead. Older idle trees are evicted while the total
+    /// exceeds `bytes_max`.
     pub fn reclaim(&mut self, places: TreePlaces<'_>, bytes_max: u64) -> io::Result<()> {
         let earlier = self.idle.len();
         for tree in std::mem::take(&mut self.placed) {

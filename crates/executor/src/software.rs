@@ -11,8 +11,8 @@
 //!          DIGEST.complete  exists while the environment is usable
 //! ```
 //!
-//! No lock is converted or waited for. A slot that does not get one releases the other and tries
-//! again later, so slots cannot deadlock. The locks of a slot that dies end with it.
+//! Locks are never upgraded or waited for. A slot that cannot get one lock releases the other and
+//! retries later, so slots cannot deadlock. The kernel releases the locks of a slot that dies.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -148,7 +148,7 @@ impl SoftwareDir {
         Ok(Preparation::Unpacked(environment))
     }
 
-    /// Removes the oldest environments that no slot uses, to make room for one more.
+    /// Removes the oldest unused environments so that one more can be added.
     fn remove_unused(&self) {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let marks = entries.map(|entry| entry.path());

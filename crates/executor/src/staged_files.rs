@@ -1,5 +1,5 @@
-//! Remembers the files of a sandbox as they were when its program started, to tell later which ones
-//! it has written.
+//! Records the state of a sandbox's files when the program starts, to detect later which files the
+//! program has written.
 
 use std::collections::{HashMap, HashSet};
 use std::os::fd::{BorrowedFd, OwnedFd};

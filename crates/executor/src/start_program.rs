@@ -1,4 +1,4 @@
-//! Starts the programs of tasks, as a shell does: scripts without `#!` run by `sh`.
+//! Starts a task's program the way a shell does. For example, a script without `#!` is run by `sh`.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -259,7 +259,8 @@ fn position_of(path: &str) -> Option<u64> {
     position.trim().parse().ok()
 }
 
-/// Merges the variables of a task: those of the worker, those that name the sandbox, those of the user. Later ones win.
+/// Merges a task's environment from the worker's variables, the sandbox's paths and the user's
+/// variables. Later sources take precedence.
 fn merge_environment<'a>(
     run: &'a RunSpec,
     sandbox: Option<(&'a str, &'a str)>,

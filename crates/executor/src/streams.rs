@@ -134,7 +134,7 @@ pub(super) const STDOUT_FILE: &CStr = c"out";
 /// Name of the file of standard error within the slot.
 pub(super) const STDERR_FILE: &CStr = c"err";
 
-/// Room for some error messages: one block.
+/// Space for a few error messages: one disk block.
 const ERROR_BYTES: u64 = 4_096;
 
 /// The file of one stream.
@@ -157,8 +157,8 @@ pub(super) fn is_cut_short(stream: &CapturedStream, run: &RunSpec) -> bool {
         || stream.file.is_none() && stream.bytes > stream.tail.len() as u64
 }
 
-/// Returns whether a stream exceeds the limit of its run, or has taken more than half of the space on
-/// the disk of `near`. So a task that prints without end leaves room for the others.
+/// Returns whether a stream exceeds the attempt's limit, or uses more than half of the space on the
+/// disk of `near`. This keeps a task that prints endlessly from filling the disk.
 fn is_too_long(bytes: u64, run: &RunSpec, near: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(bytes > run.stream_bytes_max || bytes > STREAM_BYTES_MAX && bytes > free_bytes(near)?)
 }

@@ -57,8 +57,8 @@ pub(super) fn enter_mount_namespace(confinement: Confinement) -> Mounts {
     rustix::mount::mount_change("/", flags).map_or(Mounts::None, |()| mounts)
 }
 
-/// Makes sure that the PIDs in `/proc` are those of this process's PID namespace. After
-/// `unshare --pid` they are not, and signals would go to the wrong processes.
+/// Ensures that `/proc` belongs to this process's PID namespace. After `unshare --pid` it does not,
+/// and signals would go to the wrong processes.
 pub(super) fn ensure_own_proc() -> io::Result<()> {
     let own = std::process::id().to_string();
     if std::fs::read_link("/proc/self").is_ok_and(|found| found.as_os_str() == own.as_str()) {
@@ -109,7 +109,8 @@ pub(super) struct ProcessSettings<'a> {
     pub umask: Mode,
     /// Its standard streams, if they are not this process's.
     pub streams: [Option<BorrowedFd<'a>>; 3],
-    /// Limits of resources: number, soft limit, hard limit. Those that may not be set stay as they are.
+    /// Resource limits as (resource, soft limit, hard limit). Limits that cannot be set are left
+    /// unchanged.
     pub limits: &'a [(u8, u64, u64)],
     /// The ruleset of [`create_signal_scope`], if the process is to be restricted by it.
     pub signal_scope: Option<BorrowedFd<'a>>,
@@ -288,9 +289,9 @@ pub(super) struct ExitedProcess {
     pub pid: i32,
     /// Its exit code, or the signal that killed it.
     pub code: Result<i32, i32>,
-    /// Processor time in user mode, in microseconds.
+    /// User CPU time, in microseconds.
     pub user_us: u64,
-    /// Processor time in the kernel, in microseconds.
+    /// System CPU time, in microseconds.
     pub system_us: u64,
     /// Greatest resident size, in bytes.
     pub rss_bytes_max: u64,
@@ -446,7 +447,7 @@ unsafe fn close_listed(first: RawFd, last: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the processor time that a running process has used; zero if it has exited.
+/// Returns the CPU time that a running process has used, or zero if it has exited.
 pub(super) fn cpu_time(pid: Pid) -> Span {
     let mut clock = 0;
     let mut time = MaybeUninit::<libc::timespec>::uninit();
@@ -481,7 +482,7 @@ pub(super) fn take_pending_sigterm() -> bool {
     unsafe { libc::sigtimedwait(&set, std::ptr::null_mut(), &timeout) == libc::SIGTERM }
 }
 
-/// Lets this process and those that it starts from now on run on these processors only; on all if there are none.
+/// Sets the CPU affinity of this process and its future children. An empty list allows all CPUs.
 pub(super) fn run_on(processors: &[u32]) -> io::Result<()> {
     let mut set = CpuSet::new();
     match processors {

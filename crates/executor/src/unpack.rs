@@ -104,7 +104,7 @@ impl<'a> Unpacker<'a> {
         Self { select, ..self }
     }
 
-    /// Applies `umask` to entries with default permissions, as those of outputs have.
+    /// Applies `umask` to entries with default permissions, such as the entries of output archives.
     pub fn masking(self, umask: Mode) -> Self {
         Self { umask, ..self }
     }
@@ -374,7 +374,7 @@ impl EntryExtensions {
                 b"path" => self.name = Some(extension.value_bytes().to_vec()),
                 b"linkpath" => self.link = Some(extension.value_bytes().to_vec()),
                 b"mtime" => self.modified_ns = archive::parse_time(extension.value_bytes()),
-                // A length that the header has no room for: 8 GiB and more.
+                // A size that does not fit into the header: 8 GiB or more.
                 b"size" => return Err(ArchiveFault::Irregular.into()),
                 _ => {}
             }

@@ -136,5 +136,6 @@ fn kilobytes(process: Pid, file: &str, key: &str) -> Option<u64> {
 const INTERVAL_MIN: Span = Span::millis(50);
 /// The longest time between two checks.
 const INTERVAL_MAX: Span = Span::millis(500);
-/// Each check is followed by a pause of this many times its duration: a task of thousands of processes costs 2 % of a processor.
+/// The pause after each check, as a multiple of the check's duration. A task with thousands of
+/// processes therefore costs 2 % of one CPU.
 const PAUSE_FACTOR: u64 = 50;

@@ -1,4 +1,4 @@
-//! Finds out whether a run has changed the files that its `--checkpoint` names.
+//! Detects whether an attempt has changed the files named by `--checkpoint`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,5 +1,5 @@
-//! Puts a snapshot into a sandbox that has its inputs. What it restores counts as written by the
-//! run.
+//! Restores a snapshot into a sandbox whose inputs are already in place. Restored files are treated
+//! as if the attempt had written them.
 
 use std::ffi::CString;
 use std::io::{self, Read};
@@ -41,7 +41,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Puts the named files of the last snapshot in the place of those of a save that was cut short.
+    /// Replaces the named files of an interrupted save with their versions from the last snapshot.
     pub(crate) fn restore_named(&mut self, store: &ContentStore, run: &RunSpec) {
         let named: Vec<PathPattern> = named_outputs(run)
             .map(|it| PathPattern::new(it.name.as_str()))

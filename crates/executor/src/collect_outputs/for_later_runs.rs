@@ -1,5 +1,5 @@
-//! Collects files that only later runs get: the rest of a snapshot, and the unchanged inputs in
-//! output directories.
+//! Collects files that only later attempts or tasks receive: the remaining files of a snapshot, and
+//! the unchanged inputs in output directories.
 
 use std::collections::HashMap;
 use std::fs::File;

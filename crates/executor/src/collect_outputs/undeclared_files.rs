@@ -16,8 +16,8 @@ use crate::message::RunSpec;
 use crate::remove_tree;
 
 impl Collector<'_> {
-    /// Finds some of the files that the task has written and no declaration names. Hidden ones and those that Python keeps
-    /// for itself do not count.
+    /// Finds some of the undeclared files that the task has written. Hidden files and Python's
+    /// cache files are ignored.
     pub(super) fn find_unnamed(&self, run: &RunSpec) -> io::Result<Vec<DroppedFile>> {
         let mut found = Vec::new();
         let mut pending = vec![String::new()];

@@ -1,5 +1,5 @@
-//! Hides directories below empty file systems, and makes the kernel's settings read-only, in a
-//! mount namespace of the task's own.
+//! Gives a task a private mount namespace, in which directories are hidden by mounting empty file
+//! systems over them and kernel settings are read-only.
 
 use std::fs::{self, File};
 use std::io;

@@ -2,8 +2,8 @@
 
 use super::PathPattern;
 
-/// Patterns as in a `.gitignore`: one with a slash before its end begins at the current directory,
-/// and any other matches a name at any depth.
+/// Exclusion patterns as in `.gitignore`. A pattern with a slash before its end is anchored at the
+/// current directory; any other pattern matches a name at any depth.
 #[derive(Clone, Debug, Default)]
 pub struct ExcludedPaths(Vec<Exclusion>);
 

@@ -1,4 +1,5 @@
-//! The encoded form of a finished run. Result logs outlive a worker, so it stays readable.
+//! The serialized form of a finished attempt. The format must stay compatible, because result logs
+//! outlive the worker that wrote them.
 
 use muster_proto::legacy::outputs::{self, ListLayout, OutputEntry};
 use muster_proto::outcome::{CapturedStream, Interruption};

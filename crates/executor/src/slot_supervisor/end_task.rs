@@ -115,8 +115,8 @@ impl SlotSupervisor<'_> {
         }
     }
 
-    /// Reaps the children that have exited, and returns whether the task has ended. It ends with
-    /// its last process. Those that outlive the program have a moment to exit, or the grace time.
+    /// Reaps exited children, and returns whether the task's last process has exited. Processes
+    /// that outlive the program get a short delay or the grace period to exit.
     fn reap_children(&mut self, run: &RunSpec, program: &mut RunningProgram) -> io::Result<bool> {
         sys::drain_signals(self.signals.as_fd());
         let rest = program.reap_all()?;

@@ -1,4 +1,4 @@
-//! Decides whether a run has lacked disk space, whatever its program reports (W4).
+//! Decides whether an attempt ran out of disk space, regardless of what its program reports (W4).
 
 use std::io;
 

@@ -1,4 +1,5 @@
-//! The end of a run with checkpoints: whether it was interrupted, and whether it has saved.
+//! Finishes an attempt that uses checkpoints: determines whether it was interrupted, and whether it
+//! saved its state.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -116,7 +117,8 @@ impl SlotSupervisor<'_> {
         })
     }
 
-    /// Reads what a snapshot needs besides the outputs, before those are taken from the sandbox.
+    /// Reads what a snapshot needs besides the outputs, before the outputs are moved out of the
+    /// sandbox.
     pub(super) fn prepare_snapshot(&self, run: &RunSpec) -> SavedFiles {
         if run.in_place.is_some() || named_outputs(run).next().is_none() {
             return SavedFiles::default();

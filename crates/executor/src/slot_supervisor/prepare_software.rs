@@ -1,5 +1,5 @@
-//! Prepares the software of a run. The supervisor handles messages while it waits for another slot
-//! or for `conda-unpack`, so such a run can be cancelled.
+//! Prepares an attempt's software. The supervisor keeps handling messages while it waits for
+//! another slot or for `conda-unpack`, so the attempt can still be cancelled.
 
 use std::io;
 use std::os::fd::AsFd;

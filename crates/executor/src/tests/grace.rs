@@ -1,4 +1,4 @@
-//! After SIGTERM every process of a task has the whole grace time.
+//! Tests that every process of a task gets the full grace period after SIGTERM.
 
 use super::*;
 

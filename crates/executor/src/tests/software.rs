@@ -1,4 +1,4 @@
-//! Environments and images that tasks bring along.
+//! Tests of packed environments and container images that are shipped with tasks.
 
 use super::*;
 

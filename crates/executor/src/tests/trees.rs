@@ -1,5 +1,5 @@
-//! Tests of input directories that are placed once. The oracle is a run whose directory is too
-//! small to be a tree, and so is unpacked anew.
+//! Tests of input directories that are unpacked once. The reference is an attempt whose directory
+//! is too small to be cached as a tree, and is therefore unpacked every time.
 
 use muster_proto::outcome::Resource;
 use muster_proto::rng::Rng;

@@ -1,5 +1,5 @@
-//! Tasks that change their inputs: the store keeps its contents or detects the damage, and the next
-//! task gets intact inputs.
+//! Tests of tasks that modify their inputs: the stored files stay intact or the damage is detected,
+//! and the next task gets intact inputs.
 
 use super::Needs::Root;
 use super::*;

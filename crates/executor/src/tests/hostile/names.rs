@@ -1,4 +1,5 @@
-//! Hostile names of files: they are refused when they are decoded, or stay inside the sandbox.
+//! Tests of malicious file names, which must be rejected during decoding or stay inside the
+//! sandbox.
 
 use muster_proto::InvalidPath;
 use muster_proto::limits::{PART_BYTES_MAX, PATH_BYTES_MAX};

@@ -1,4 +1,4 @@
-//! Hostile entries in place of an output.
+//! Tests of tasks that leave a malicious directory entry where an output is expected.
 
 use super::MissingReason::{Absent, BadName, Link, SpecialFile, Unreadable};
 use super::Needs::{Mounts, OrdinaryUser, Root};
