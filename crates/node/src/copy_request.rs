@@ -1,4 +1,5 @@
-//! Asks a master about copies of its state: for a mirror, a backup, a hand-over, or its process.
+//! Sends replication requests to a master: for a mirror, a backup, a hand-over, or information
+//! about the master's process.
 
 use std::net::SocketAddr;
 

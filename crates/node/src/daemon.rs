@@ -1,9 +1,9 @@
 //! Runs `muster master`, `muster foreman`, `muster worker` and the catalog replica: a state machine
 //! with its state directory and its links.
 //!
-//! A daemon locks its state directory, so that no two processes share one. It finds there its
-//! identity, its journal and its store. It writes its port file when it accepts connections and
-//! removes it when it stops.
+//! A daemon locks its state directory so that no other process can use it. The directory holds the
+//! daemon's identity, journal and store. The daemon writes its port file once it accepts
+//! connections, and removes the file when it stops.
 
 mod catalog;
 mod compacting_journal;
@@ -94,7 +94,7 @@ impl DaemonOptions {
 pub struct Discovery {
     /// Addresses of the catalog's replicas. If empty, the daemon neither registers nor looks up anything.
     pub catalog: Vec<String>,
-    /// The addresses that it registers. If empty, those that the system reports.
+    /// The addresses to register. If empty, they are detected automatically.
     pub advertise: Vec<String>,
 }
 
@@ -145,7 +145,7 @@ pub enum DaemonError {
     /// The event loop ended.
     #[error(transparent)]
     Drive(#[from] DriverError),
-    /// The facts in its journal are not those of one replica.
+    /// The records in the journal do not describe a single replica.
     #[error("the journal in {} does not belong to a single catalog replica", .0.display())]
     Misfit(PathBuf),
     /// A new storage would found a second catalog.

@@ -4,10 +4,10 @@
 //! frames, transfers, timers, journal ──inputs──> state machine ──outputs──> frames, records, fetches, local effects
 //! ```
 //!
-//! [`run`] owns the machine. A turn takes one input and then whatever else has arrived, up to a
-//! limit; starts every output without waiting for it; and ends with one batch for the journal and
-//! one wake-up for each link that got frames. Slow work (disks, transfers, handshakes, processes)
-//! happens in other tasks and threads, whose results come back as inputs. So no turn ever blocks.
+//! [`run`] owns the state machine. Each turn handles the inputs that have arrived, up to a limit,
+//! and starts every output without waiting for it. The turn then sends one batch to the journal and
+//! wakes each link that has new frames. Slow work (disks, transfers, handshakes, processes) runs in
+//! other async tasks and threads, whose results arrive as inputs, so a turn never blocks.
 //!
 //! Every queue is bounded. While the machine is behind, the readers of links wait; a peer that does
 //! not read is disconnected. `link_task` runs links, `link_table` holds them, `journal_writer` owns
@@ -80,7 +80,7 @@ pub struct DriverConfig<M, L, H> {
     pub observer: Option<Observer<M>>,
     /// Performs the effects that only this role has.
     pub effects: H,
-    /// The results of those effects. The creator of the channel bounds it.
+    /// The results of `effects`. The caller chooses the channel's capacity.
     pub local_inputs: mpsc::Receiver<L>,
     /// A future that ends when the machine is to drain; see [`listen_for_shutdown`].
     pub shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -90,7 +90,7 @@ pub struct DriverConfig<M, L, H> {
     pub drain_timeout: fn(&M) -> Duration,
 }
 
-/// What a master's driver shares with the tasks that make copies of its state.
+/// The state that a master's driver shares with the async tasks that mirror and back up the master.
 #[derive(Debug)]
 pub struct Copies {
     /// Gets the records, and limits the acknowledgements.
@@ -99,7 +99,7 @@ pub struct Copies {
     pub links: mpsc::Sender<Link>,
 }
 
-/// The parents to dial, and those that are linked.
+/// The parents to dial, and the parents that are connected.
 #[derive(Debug)]
 pub struct Parents {
     /// The current list of parents. Each is dialled again and again until it is no longer listed.
@@ -115,7 +115,7 @@ pub struct Parents {
     pub addresses: AddressBook,
 }
 
-/// The projects that a site serves; all, unless it says otherwise.
+/// The projects that a site serves. By default, it serves all projects.
 #[derive(Clone, Debug, Default)]
 pub struct ProjectRules {
     /// Only these.
@@ -125,7 +125,8 @@ pub struct ProjectRules {
 }
 
 impl ProjectRules {
-    /// Whether a peer may bring tasks. A foreman may bring those of any project, and each is checked.
+    /// Returns whether a peer may send tasks. A foreman may send tasks of any project, so these are
+    /// checked individually.
     fn allow(&self, peer: &Peer) -> bool {
         peer.role != Role::Master || self.allow_project(&peer.name)
     }
@@ -167,7 +168,7 @@ impl Parents {
     }
 }
 
-/// An address that somebody has given, and what it was when the process started.
+/// A configured address, and what it resolved to at startup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenAddress {
     /// `HOST:PORT`.
@@ -262,7 +263,7 @@ pub struct Acceptor {
     pub owner: Option<String>,
 }
 
-/// Performs the effects that only one role has. Results come back through [`DriverConfig::local_inputs`].
+/// Performs role-specific effects. Results are returned through [`DriverConfig::local_inputs`].
 pub trait LocalEffects<C> {
     /// Starts `effect` without waiting for it.
     fn perform(&mut self, effect: C);
@@ -294,7 +295,8 @@ pub enum DriverError {
     Journal(#[from] JournalLost),
 }
 
-/// Runs `machine` until it is stopped and drained, or until the drain timeout. Returns it in its last state.
+/// Runs `machine` until it is stopped and drained, or until the drain timeout. Returns the state
+/// machine in its final state.
 ///
 /// All its records are durable then, unless the disk failed until the end.
 ///

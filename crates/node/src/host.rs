@@ -1,5 +1,5 @@
-//! The resources that this process may use: those of its batch job, if it runs in one, else of the
-//! host.
+//! Detects the resources that this process may use: the allocation of its batch job, or the whole
+//! host outside a job.
 
 mod batch_program;
 mod features;
@@ -35,7 +35,8 @@ pub fn cores() -> u32 {
     cores.min(u32::try_from(job).unwrap_or(u32::MAX)).max(1)
 }
 
-/// Returns the time until the Slurm job of this process ends, if that is known: late releases say it, others are asked.
+/// Returns the remaining time of this process's Slurm job, if known. Recent Slurm releases set
+/// `SLURM_JOB_END_TIME`; otherwise `squeue` is queried.
 pub fn job_time_left() -> Option<Span> {
     if let Some(ends) = variable("SLURM_JOB_END_TIME") {
         let ends_ms = first_number(&ends)?.checked_mul(1_000)?;
@@ -199,7 +200,7 @@ fn attribute(text: &str, name: &str) -> Option<u64> {
     first_number(value.trim())
 }
 
-/// Returns the least memory limit of the cgroups that `groups` lists, and of those above them.
+/// Returns the lowest memory limit among the cgroups in `groups` and their ancestors.
 fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
     let limit = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;

@@ -1,9 +1,9 @@
 //! Manages pools by running the batch system commands that `muster_pool` requests.
 //!
-//! A foreman keeps the pools whose directories are below its state directory, in threads of its own
-//! process. `muster pool` changes the definitions there; the foreman notices it within a second.
-//! What a pool knows of its jobs is stored before each is submitted, so a foreman that was killed
-//! finds them again.
+//! A foreman manages the pools whose directories are below its state directory, using threads in
+//! its own process. `muster pool` edits the definitions there, and the foreman notices changes
+//! within a second. Each job is recorded before it is submitted, so a foreman that was killed finds
+//! its jobs again.
 
 mod batch_command;
 mod directory;

@@ -23,7 +23,7 @@ pub struct Interrupt {
 }
 
 impl Interrupt {
-    /// Registers the handlers: from now on these signals no longer end the process.
+    /// Installs the signal handlers, so that the signals no longer terminate the process.
     ///
     /// # Errors
     /// Fails if the operating system refuses the request.
@@ -43,7 +43,7 @@ impl Interrupt {
     }
 }
 
-/// The system does not provide what a command needs to run: threads, signals, sockets.
+/// The operating system could not provide threads, signal handlers or sockets.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot start: {0}")]
 pub struct SystemError(#[source] pub io::Error);

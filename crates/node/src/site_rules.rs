@@ -21,7 +21,7 @@ use crate::host::local_now;
 pub use watch::follow_rules;
 pub use weight::{BadWeight, Weight};
 
-/// The rules as the file has them.
+/// A site's rules as written in the rules file.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RulesFile {
@@ -37,13 +37,13 @@ pub struct RulesFile {
     hours: Vec<Hours>,
     /// The projects that are served: a regular expression for whole names.
     pub projects: Option<String>,
-    /// Those that are not.
+    /// The projects that are not served.
     banned_projects: Option<String>,
     /// The people whose tasks run; all, if it is empty.
     people: Vec<String>,
-    /// Those whose tasks do not.
+    /// The people whose tasks do not run.
     banned_people: Vec<String>,
-    /// Those of the served people who may write to the site's data; all, if it is empty.
+    /// The served people who may write to the site's data. If empty, all of them may.
     writers: Vec<String>,
     /// The weights of projects that share the site; one for each that is not named.
     pub weights: BTreeMap<String, Weight>,
@@ -121,7 +121,7 @@ impl Hours {
     }
 }
 
-/// A site whose work whoever runs the cluster has ended.
+/// An order from the cluster's operator to stop all work at the site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StopOrder {
     /// What happens to the tasks and files at the site.
@@ -154,7 +154,7 @@ impl StopOrder {
         })
     }
 
-    /// Writes it, or removes it.
+    /// Writes the stop order, or removes it if `order` is `None`.
     pub fn write(order: Option<&StopOrder>, state_dir: &Path) -> io::Result<()> {
         let path = order_path(state_dir);
         let Some(order) = order else {
@@ -200,7 +200,7 @@ impl RulesFile {
         Ok(rules)
     }
 
-    /// Returns what a foreman is to do now.
+    /// Returns the rules that currently apply to the foreman.
     pub fn now(&self, order: Option<&StopOrder>) -> ForemanRules {
         let is_open = self.is_open_at(&local_now());
         let contact = self.contact.clone();

@@ -1,8 +1,8 @@
 //! The directories and object stores that a foreman offers as its site's data. All calls block.
 //!
-//! Each file that Muster writes has a *mark*, which says who wrote which version. A directory keeps
-//! it in an extended attribute, and an object store in metadata. Where these do not exist, the
-//! foreman's `ledger` keeps it. A file without a valid mark is never replaced.
+//! Each file that Muster writes has a *mark*, which records the writer and the version. The mark is
+//! an extended attribute in a directory, and metadata in an object store. If neither is supported,
+//! the foreman's `ledger` stores the mark. A file without a valid mark is never overwritten.
 
 mod archive;
 mod directory;
@@ -34,7 +34,7 @@ use directory::Directory;
 use ledger::Ledger;
 pub use rclone::{Remote, rclone_configuration};
 
-/// What a foreman offers under one name.
+/// A directory or object store that a foreman offers under a name.
 #[derive(Clone, Debug)]
 pub struct DataOffer {
     /// The storage.
@@ -158,7 +158,8 @@ struct NewFile<'a> {
 }
 
 impl SiteStorage {
-    /// `writer` tells this foreman from others that offer the same directories.
+    /// Creates a site's storage. `writer` distinguishes this foreman from other foremen that offer
+    /// the same directories.
     pub fn new(
         offers: &BTreeMap<String, DataOffer>,
         store: &Arc<ContentStore>,

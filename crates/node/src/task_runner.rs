@@ -1,10 +1,10 @@
-//! Performs the effects of a worker's state machine: executes runs in slots, and reports their
+//! Performs the effects of a worker's state machine: executes attempts in slots, and reports their
 //! results.
 //!
-//! One task per slot talks to the slot's supervisor. A slot is added when the state machine starts
-//! a run and no slot is idle, and is never removed. A slot whose supervisor died starts a new one
-//! for its next run. The state machine limits the number of runs, so the task runner only has to
-//! find an idle slot.
+//! One async task per slot talks to the slot's supervisor. A slot is added when the state machine
+//! starts an attempt and no slot is idle, and is never removed. If a supervisor dies, its slot
+//! starts a new supervisor for the next attempt. The state machine limits the number of attempts,
+//! so the task runner only has to find an idle slot.
 
 mod free_numbers;
 mod gpus;
@@ -46,7 +46,7 @@ const SLOT_REQUESTS_MAX: usize = 64;
 /// Templates whose runs are recognised: more than usually run at once.
 const SHARED_MAX: usize = 16;
 
-/// Executes the runs of one worker.
+/// Executes the attempts of one worker. In this module's identifiers, "run" means an attempt.
 #[derive(Debug)]
 pub struct TaskRunner {
     fork_server: Arc<ForkServer>,
@@ -54,7 +54,7 @@ pub struct TaskRunner {
     protection: Option<TaskProtection>,
     overlay: OverlayRule,
     gpus: Gpus,
-    /// Processors that no run has; none at all if runs may use any.
+    /// The CPUs not assigned to an attempt. Always empty if attempts are not pinned.
     processors: FreeNumbers,
     /// What the runs of recent templates have in common.
     shared: VecDeque<KnownShared>,
@@ -72,11 +72,11 @@ pub struct TaskRunner {
 #[derive(Debug)]
 struct SlotHandle {
     requests: mpsc::Sender<ToSupervisor>,
-    /// Unfinished runs in the slot: the current one and those queued behind it.
+    /// The number of unfinished attempts in the slot, running or queued.
     runs: usize,
-    /// The graphics processors of its runs, or those that its last run had.
+    /// The GPUs of the slot's current attempts, or of its last attempt.
     gpus: Vec<u32>,
-    /// Its processors, likewise.
+    /// The CPUs of the slot's current attempts, or of its last attempt.
     processors: Vec<u32>,
 }
 
@@ -91,8 +91,8 @@ struct KnownShared {
 }
 
 impl TaskRunner {
-    /// Creates a task runner that uses `fork_server` and reports results through `ended`. Each run has its own of the `processors`, if
-    /// any are given.
+    /// Creates a task runner that uses `fork_server` and reports results through `ended`. If
+    /// `processors` is not empty, each attempt is pinned to its own CPUs from that list.
     pub fn new(
         fork_server: ForkServer,
         base_env: BaseEnv,

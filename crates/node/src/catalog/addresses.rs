@@ -1,4 +1,4 @@
-//! Resolves addresses, and determines those to advertise.
+//! Resolves addresses, and chooses the addresses to advertise.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -27,9 +27,11 @@ pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
     addresses
 }
 
-/// Returns the addresses that a process listening at `local` advertises: the address itself, or, if it is
-/// unspecified, those by which the host reaches `far` and the internet. Without such a route, those
-/// of its interfaces, and only without these the loopback address.
+/// Returns the addresses to advertise for a process that listens at `local`.
+///
+/// A specific address is returned as it is. For an unspecified address, returns the source
+/// addresses of the routes to `far` and to the internet. The fallbacks are the interface addresses,
+/// and finally the loopback address.
 ///
 /// Sends nothing: the operating system only looks up its routes.
 pub fn advertised_addresses(local: SocketAddr, far: &[SocketAddr]) -> Vec<String> {
@@ -80,8 +82,8 @@ pub fn addresses_for_nodes(local: SocketAddr) -> Vec<String> {
     addresses
 }
 
-/// Returns those of `texts` that mean the same on other hosts. Loopback addresses and names without
-/// a domain stay only if there is nothing else.
+/// Returns the addresses in `texts` that are also valid on other hosts. Loopback addresses and
+/// unqualified names are kept only if there is nothing else.
 pub fn for_other_hosts(mut texts: Vec<String>) -> Vec<String> {
     let is_bare = |text: &String| text.parse::<SocketAddr>().is_err() && !text.contains('.');
     let rank = |text: &String| (is_loopback(text), is_bare(text));
@@ -115,8 +117,8 @@ pub fn any_address(port: u16) -> SocketAddr {
     }
 }
 
-/// Returns the first of `addresses` at which a process of one of these roles answers, or else the
-/// first of all. A single address is not tried.
+/// Returns the first of `addresses` at which a process with one of the given roles answers, falling
+/// back to the first address. A single address is returned without probing.
 pub async fn first_that_answers(
     addresses: &[SocketAddr],
     credentials: &Credentials,

@@ -1,8 +1,8 @@
 //! A client of the catalog: sends requests to any replica, and retries until a deadline.
 //!
-//! Commands are numbered within a session, so that one whose response was lost is repeated and
-//! applied once (C10). After the deadline, [`CatalogError`] tells whether a change may still have
-//! happened.
+//! Commands are numbered within a session, so a command whose response was lost can be resent and
+//! is still applied only once (C10). After the deadline, [`CatalogError`] reports whether the
+//! change may have been applied.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,7 +29,8 @@ use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::{BoxFuture, Tasks};
 
-/// A client. Clones share one connection, which is opened at the first request and reopened when needed.
+/// A catalog client. Clones share one connection, which is opened on the first request and reopened
+/// when needed.
 #[derive(Clone, Debug)]
 pub struct CatalogClient {
     requests: mpsc::Sender<PendingRequest>,
@@ -113,7 +114,7 @@ impl CatalogClient {
         CatalogClient::start(members, ClientScope::Catalog, credentials)
     }
 
-    /// Creates a client of the one replica at these addresses.
+    /// Creates a client that only talks to the replica at `addresses`.
     ///
     /// # Panics
     /// As for [`CatalogClient::new`].
@@ -149,7 +150,7 @@ impl CatalogClient {
         }
     }
 
-    /// Returns the address from which the catalog sees this process, once it has told that.
+    /// Returns this process's address as seen by the catalog, once the catalog has reported it.
     pub fn seen_from(&self) -> watch::Receiver<Option<IpAddr>> {
         self.learned.seen_from.subscribe()
     }

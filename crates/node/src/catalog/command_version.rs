@@ -1,5 +1,7 @@
-//! Raises the catalog's command version once all replicas know the new commands. A replica of an
-//! earlier release cannot take part after that, so it waits until a project needs them.
+//! Raises the catalog's command version once all replicas support the new commands.
+//!
+//! The upgrade is delayed until a project needs these commands, because it excludes replicas of
+//! earlier releases.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The single connection of a client to the catalog: to any replica, or to a leader of an earlier
-//! release when a replica refers to it.
+//! A client's single connection to the catalog. It goes to any replica, or to the leader if the
+//! leader runs an earlier release and a replica redirects the client there.
 //!
 //! A replica that does not answer in time is replaced by the next. Its pending requests are
 //! returned to their callers, which know whether they may be repeated.
@@ -66,7 +66,7 @@ pub(super) struct LearnedFacts {
 pub(super) enum ClientScope {
     /// All of which it learns.
     Catalog,
-    /// Only those that it was given.
+    /// Only the replicas that the client was given.
     Given,
 }
 
@@ -558,7 +558,7 @@ pub(super) fn to_span(patience: Duration) -> Span {
     Span(u64::try_from(patience.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// The number of the request for the members. Those of callers begin with 1.
+/// The request number used to list the members. Callers' requests are numbered from 1.
 const MEMBERS_REQUEST: u64 = 0;
 const MEMBERS_INTERVAL: Span = Span::secs(5);
 /// More than a catalog has.

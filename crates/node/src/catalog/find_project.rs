@@ -1,5 +1,4 @@
-//! Reads what the catalog has about a project: its addresses, its id, and the record of its
-//! primary.
+//! Looks up a project in the catalog: its addresses, its id, and the record of its primary.
 
 use std::net::SocketAddr;
 use std::time::Duration;

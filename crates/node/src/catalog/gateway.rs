@@ -1,5 +1,5 @@
-//! A read-only HTTP gateway: lists projects for `curl` and for the status tools of the Work Queue
-//! family, without names or passwords.
+//! A read-only, unauthenticated HTTP gateway that lists projects for `curl` and for the status
+//! tools of the Work Queue family.
 //!
 //! `/query.json` lists projects, foremen and replicas with the family's field names;
 //! `/query/FILTER` lists the entries for which an expression in base64 is true; `/query.text` is
@@ -54,7 +54,7 @@ pub async fn open_gateway(address: SocketAddr) -> io::Result<Gateway> {
 }
 
 impl Gateway {
-    /// Returns its address.
+    /// Returns the gateway's listening address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }

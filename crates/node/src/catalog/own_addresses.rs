@@ -1,5 +1,5 @@
-//! The addresses that a daemon registers. They are looked up anew each time, because a host may get
-//! another address while the daemon runs.
+//! The addresses that a daemon registers. They are looked up each time, because a host's address
+//! may change while the daemon runs.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +12,7 @@ use super::addresses::{advertised_addresses, is_own_address, resolve};
 /// The sources of a daemon's addresses.
 #[derive(Clone, Debug)]
 pub struct OwnAddresses {
-    /// Those of `--advertise`. If there are any, no other counts.
+    /// The addresses from `--advertise`. If any are given, no other address is used.
     given: Vec<String>,
     /// The address at which it listens.
     local: Option<SocketAddr>,
@@ -53,7 +53,8 @@ impl OwnAddresses {
         addresses
     }
 
-    /// Returns the address from which the catalog sees the daemon, if its host does not have that.
+    /// Returns the daemon's address as seen by the catalog, if it is not an address of this host
+    /// (NAT).
     pub fn translated(&self) -> Option<IpAddr> {
         let listens_everywhere = self.local.is_some_and(|it| it.ip().is_unspecified());
         let seen =

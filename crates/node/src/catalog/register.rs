@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::own_addresses::OwnAddresses;
 use super::{CatalogClient, CatalogError};
 
-/// How a project asks for its name.
+/// A project's claim to its name in the catalog.
 #[derive(Clone, Debug)]
 pub struct Claim {
     /// The project.
@@ -36,8 +36,8 @@ impl Claim {
     }
 }
 
-/// Registers `key` with the current value of `values`, renews it and updates changes. Ends when the sender of
-/// `values` is dropped, and then removes the registration.
+/// Registers `key` with the current value of `values`, renews the registration, and publishes
+/// changes. Unregisters and returns when the sender of `values` is dropped.
 ///
 /// Retries after every error: until the catalog is reachable again, or the name is free. Logs each new error once.
 /// With a claim, it binds the name to a project as soon as the catalog can do that.
@@ -50,8 +50,8 @@ pub async fn keep_claimed(
     keep_registered(client, key, claim, values, None).await;
 }
 
-/// Like [`keep_claimed`]. With `own`, the value gets the present addresses, and a change of these
-/// is registered within seconds.
+/// Keeps a name registered like [`keep_claimed`]. With `own`, the value includes the daemon's
+/// current addresses, and address changes are registered within seconds.
 pub async fn keep_registered(
     client: CatalogClient,
     key: Key,

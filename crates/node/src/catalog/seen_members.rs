@@ -1,7 +1,7 @@
 //! The members of the catalog that any client of this process has seen.
 //!
-//! A daemon makes new clients long after its start, for example when a standby takes over. The
-//! replicas that it was started with may be gone by then.
+//! A daemon creates new clients long after it starts, for example when a standby takes over. The
+//! replicas that were configured at startup may no longer exist by then.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -40,7 +40,7 @@ pub struct CatalogOptions {
     pub waits_to_be_added: bool,
     /// Replicas that clients know. A new storage joins these rather than to found a second catalog: its disk may have been lost.
     pub known: Vec<String>,
-    /// The addresses to advertise; none: those that the system reports.
+    /// The addresses to advertise. If empty, they are detected automatically.
     pub advertise: Vec<String>,
     /// The address of the HTTP gateway, if there is one.
     pub http: Option<SocketAddr>,

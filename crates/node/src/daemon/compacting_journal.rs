@@ -92,7 +92,7 @@ impl<S: RecordedState> CompactingJournal<S> {
         self.journal.durable()
     }
 
-    /// Replaces all records by those of another journal, the last of which has the number `last`.
+    /// Replaces all records with another journal's records, the last of which is numbered `last`.
     pub(super) fn replace(&mut self, records: Vec<Vec<u8>>, last: Lsn) -> Result<(), JournalError> {
         if let Some(thread) = self.running.take() {
             self.finish(thread);
@@ -170,7 +170,7 @@ impl<S> Drop for CompactingJournal<S> {
     }
 }
 
-/// Reads all records of a journal, and writes those that say the same in fewer bytes.
+/// Reads all records of a journal, and writes a smaller, equivalent set of records.
 fn compact<S: RecordedState>(
     compaction: Compaction,
     synced_first: Option<&Path>,

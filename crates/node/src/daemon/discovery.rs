@@ -407,8 +407,10 @@ pub(super) async fn open(
     (client, own)
 }
 
-/// Keeps in `book` the sites that should have a link to a master: all that have been registered for a
-/// while if the master is behind NAT, and otherwise those that serve no project.
+/// Records in `book` which sites should have a link to the master.
+///
+/// If the master is behind NAT, these are all sites that have been registered for a while.
+/// Otherwise, they are the sites that serve no project.
 async fn expect_sites(foremen: watch::Receiver<KnownItems>, own: OwnAddresses, book: AddressBook) {
     let mut before = BTreeSet::new();
     loop {

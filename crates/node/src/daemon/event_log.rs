@@ -1,5 +1,5 @@
-//! The event log of a master: one file of JSON lines beside the journal, with the submits, the ends
-//! and the retries of tasks, and their times.
+//! A master's event log: a JSON Lines file beside the journal that records when tasks were
+//! submitted, finished and retried.
 //!
 //! Each line carries the number of its journal record. After a crash, missing lines are regenerated
 //! from the journal, so the file needs a sync only before compaction drops records. Lines are
@@ -81,7 +81,8 @@ pub(super) struct EventLog {
     /// The length of the file up to its last whole line.
     bytes: u64,
     bytes_max: u64,
-    /// The length at which the older half is dropped: `bytes_max`, or more after the disk had no room for the copy.
+    /// The size at which the older half of the log is dropped. This is `bytes_max`, or more if the
+    /// disk was too full for the last copy.
     drop_at: u64,
     index: Index,
     summary: Summary,
@@ -311,7 +312,7 @@ impl EventLog {
         self.pools = sizes;
     }
 
-    /// Adds a line to those that are written next. Returns the place that it will have.
+    /// Queues a line for the next write, and returns the position that it will have.
     fn append(&mut self, lsn: u64, event: &Event) -> Range<u64> {
         self.append_line(&Line {
             event,
@@ -341,7 +342,7 @@ impl EventLog {
         self.bytes += self.unwritten.len() as u64;
         self.unwritten.clear();
         if self.bytes > self.drop_at {
-            // Not tried again with each line if there is no room for the copy.
+            // Avoid retrying on every line if the disk is too full for the copy.
             self.drop_at = self.bytes + self.bytes_max / 8;
             let half = self.bytes / 2;
             self.drop_lines(|offset, _| offset < half)?;
@@ -423,7 +424,8 @@ fn parse(line: &[u8]) -> Option<IndexedLine> {
 /// Returns a value as a line without control characters besides its end.
 fn to_line(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("plain data has a form in JSON");
-    // JSON escapes only those below the blank. Most lines have no others.
+    // JSON only escapes control characters below the space. Most lines contain no other control
+    // characters.
     if json.bytes().any(|byte| byte >= DELETE) {
         json.replace(char::is_control, "\u{fffd}") + "\n"
     } else {

@@ -62,7 +62,7 @@ pub struct ForemanOptions {
 /// Rules and found files that wait for the foreman.
 const LOCAL_INPUTS_MAX: usize = 16;
 
-/// What a site allows, whatever masters want.
+/// A site's rules, which masters cannot override.
 #[derive(Clone, Debug, Default)]
 pub struct ForemanRules {
     /// Limits on its workers and tasks.
@@ -71,7 +71,8 @@ pub struct ForemanRules {
     pub projects: ProjectRules,
 }
 
-/// Returns the rules of the site as inputs of the foreman, and as those for its parents.
+/// Sends the site's rules to the foreman as inputs, and returns the project rules for its parent
+/// links.
 fn follow_rules(
     rules: watch::Receiver<ForemanRules>,
     weights: watch::Receiver<KnownItems>,

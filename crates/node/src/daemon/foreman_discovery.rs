@@ -1,5 +1,5 @@
-//! A foreman's use of the catalog. It begins as soon as a catalog is known: at the start, or when a
-//! parent tells of one.
+//! Connects a foreman to the catalog as soon as a catalog is known, either at startup or when a
+//! parent announces its address.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub(super) struct ForemanDiscovery {
 
 /// What a foreman's driver gets from the catalog, and gives to it.
 pub(super) struct FoundInCatalog {
-    /// The parents that were given, and those that the catalog names.
+    /// The configured parents, and the parents found in the catalog.
     pub parents: Parents,
     /// Updates the registration as the workers change.
     pub observer: Option<Observer<Foreman>>,

@@ -44,7 +44,7 @@ pub struct MasterOptions {
     pub project: String,
     /// The file that holds its address for this user's commands, while it accepts connections.
     pub register: Option<PathBuf>,
-    /// The addresses that this user's invitations carry; none: those of the host.
+    /// The addresses in this user's invitations. If empty, the host's addresses are used.
     pub advertise: Vec<String>,
     /// Whether it keeps an event log.
     pub keeps_event_log: bool,

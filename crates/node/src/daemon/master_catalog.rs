@@ -1,4 +1,4 @@
-//! A master's use of the catalog at its start: checks its name and its record, and registers.
+//! A master's catalog operations at startup: checking its name and record, and registering.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

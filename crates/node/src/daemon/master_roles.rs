@@ -1,4 +1,4 @@
-//! Runs a master's process: as the primary, as the standby, or as one after the other.
+//! Runs a master process as the primary or the standby, and switches between these roles.
 
 use std::net::SocketAddr;
 use std::pin::Pin;

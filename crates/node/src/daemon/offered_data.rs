@@ -1,4 +1,4 @@
-//! Runs a foreman's reads and writes of its site's data beside the event loop.
+//! Reads and writes site data for a foreman, outside the event loop.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,7 +39,7 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
             (LocalRequest::Log(_), None) => {}
             (LocalRequest::AnswerPools(answer), _) => {
                 if let Some(keeper) = &self.pools {
-                    // The channel has room, because the keeper waits for each answer.
+                    // The channel is never full, because the keeper waits for each answer.
                     keeper.try_send(*answer).ok();
                 }
             }
@@ -58,7 +58,7 @@ pub(super) struct OfferedData {
 #[derive(Debug)]
 struct SharedData {
     storage: SiteStorage,
-    /// The paths of recent inputs, and of those before them.
+    /// The paths of recent inputs, in a current and a previous generation.
     paths: Mutex<[BTreeMap<Digest, RelPath>; 2]>,
     /// The flag that gives up each write.
     aborts: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
@@ -97,7 +97,7 @@ impl OfferedData {
             let found =
                 spawn_blocking(move || shared.storage.import(&path, None, &shared.is_closed)).await;
             let found = found.unwrap_or(Err(DataUnavailable::NoFile));
-            // If the foreman has ended, nobody waits.
+            // If the foreman has stopped, the answer is not needed.
             inputs.send(ForemanInput::Found(request, found)).await.ok();
         });
     }

@@ -1,4 +1,4 @@
-//! Checks at a master's start whether it may have its name in the catalog.
+//! Checks at startup whether a master may register its project name in the catalog.
 
 use std::time::Duration;
 

@@ -39,8 +39,8 @@ impl StoppedMaster {
     }
 }
 
-/// Reads what a foreman keeps for its masters, and changes nothing. Returns `None` if that fails,
-/// for example while the foreman compacts its journal.
+/// Reads a foreman's spool without changing it. Returns `None` on failure, for example while the
+/// foreman compacts its journal.
 pub fn read_spool(state_dir: &Path) -> Option<Spool> {
     let mut spool = Spool::default();
     for record in journal::read(&state_dir.join(JOURNAL_DIR)).ok()? {

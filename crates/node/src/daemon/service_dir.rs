@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 pub const DEFINITION_FILE: &str = "service.json";
 const READY_FILE: &str = "ready";
 
-/// Returns the directory of the service that this process is, if it is one.
+/// Returns this process's service directory, if it runs as a service.
 pub fn own() -> Option<PathBuf> {
     let lock = fs::read_link("/proc/self/fd/0").ok()?;
     let dir = lock
@@ -19,7 +19,7 @@ pub fn own() -> Option<PathBuf> {
     dir.map(Path::to_owned)
 }
 
-/// Says that this process is ready at `address`, if it is a service.
+/// Announces that this process is ready at `address`, if it runs as a service.
 pub fn announce(address: &str) {
     if let Some(dir) = own()
         && let Err(error) = fs::write(
@@ -31,7 +31,7 @@ pub fn announce(address: &str) {
     }
 }
 
-/// Returns the process of a service that was ready last, and its address.
+/// Returns the process id and address that a service last announced.
 pub fn last_ready(dir: &Path) -> Option<(u32, String)> {
     let text = fs::read_to_string(dir.join(READY_FILE)).ok()?;
     let (pid, address) = text.strip_suffix('\n')?.split_once('\n')?;

@@ -1,5 +1,5 @@
-//! The driver of `muster-standby`, which makes the decisions. It mirrors a master's state, and
-//! writes backups in the same format.
+//! Mirrors a master's state, and writes backups in the same format. This is the driver; the state
+//! machines in `muster-standby` make the decisions.
 //!
 //! ```text
 //! event loop ──> MirrorFeed ──> sender ──items──> state_writer ──> the standby's directory

@@ -209,7 +209,7 @@ pub(super) fn write_durably(dir: &Path, name: &str, text: &str) -> io::Result<()
     })
 }
 
-/// This host's name, shortened to what a name may be.
+/// Returns this host's name, shortened to a valid Muster name.
 pub fn host_name() -> String {
     let uname = rustix::system::uname();
     let name = uname.nodename().to_string_lossy().into_owned();

@@ -1,5 +1,5 @@
-//! The log of a foreman: who ran what at the site, and when. Files of JSON lines; a full one is
-//! renamed and kept for 90 days.
+//! A foreman's audit log, which records who ran which task at the site, and when. The JSON Lines
+//! files are rotated when full and kept for 90 days.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

@@ -60,9 +60,9 @@ pub struct WorkerOptions {
     pub cache_bytes_max: u64,
     /// The source of large files.
     pub source: FileSource,
-    /// Its graphics processors, as many as `shape` says.
+    /// The worker's GPUs. Their number matches `shape`.
     pub gpus: Gpus,
-    /// Whether each task has processors of its own.
+    /// Whether each task is pinned to its own CPUs.
     pub is_pinned: bool,
     /// The clock that `ends` refers to.
     pub clock: Clock,
@@ -102,7 +102,7 @@ impl WorkerOptions {
         }
     }
 
-    /// The processors that are given to tasks; none if these may use any.
+    /// Returns the CPUs to assign to tasks, or an empty list if tasks are not pinned.
     fn processors(&self) -> Vec<u32> {
         let usable = if self.is_pinned {
             rustix::thread::sched_getaffinity(None).ok()
@@ -256,8 +256,10 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
     Ok(fork_server)
 }
 
-/// Runs a worker until it is told to stop. If another process has its name, because both were given one or have copies of one
-/// state directory, it starts again under a name of its own.
+/// Runs a worker until it is told to stop.
+///
+/// If another process has the same name, the worker restarts under a new name. This happens if both
+/// were given the same name or use copies of one state directory.
 ///
 /// # Errors
 /// See [`DaemonError`].
@@ -297,7 +299,7 @@ fn load_identity(options: &WorkerOptions, name: Option<&str>) -> Result<Credenti
     state::load_or_issue_identity(&options.common, &wanted, &parents)
 }
 
-/// What other threads may know about a worker's connection to its parent.
+/// The state of a worker's connection to its parent, shared with other threads.
 #[derive(Debug, Default)]
 pub struct ParentState {
     /// Whether the parent is connected.

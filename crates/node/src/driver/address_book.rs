@@ -36,7 +36,7 @@ pub struct ExpectedSites {
 }
 
 impl AddressBook {
-    /// Returns a book that knows these replicas.
+    /// Creates an address book with the given catalog replicas.
     pub fn of_catalog(replicas: Vec<String>) -> AddressBook {
         AddressBook {
             catalog: watch::Sender::new(replicas),
@@ -44,7 +44,7 @@ impl AddressBook {
         }
     }
 
-    /// Puts these replicas before those that are known.
+    /// Adds `replicas` to the front of the list of known replicas.
     pub fn add_replicas(&self, replicas: &[String]) {
         self.catalog.send_if_modified(|known| {
             let is_new = replicas.iter().any(|it| !known.contains(it));

@@ -7,8 +7,9 @@
 //! 3. `tick` lets the machine place tasks and send what the inputs have queued.
 //! 4. `flush` writes one batch to the journal, wakes each link once, and starts transfers.
 //!
-//! `perform` starts each output and waits for none. A frame or a deletion behind a record that is
-//! not durable yet goes to [`PendingEffects`], from which `apply_durable` takes it in a later turn.
+//! `perform` starts each output without waiting for it. A frame or deletion that depends on a
+//! record that is not yet durable is queued in [`PendingEffects`], and `apply_durable` performs it
+//! in a later turn.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -609,7 +610,7 @@ where
             .map_or(durable, |feed| durable.min(feed.limit()))
     }
 
-    /// Whether contents may be removed. A backup needs those that its records name.
+    /// Whether stored files may be deleted. A backup needs the files that its records refer to.
     fn may_delete(&self) -> bool {
         self.feed
             .as_ref()
@@ -678,7 +679,8 @@ where
     }
 
     fn delete_forgotten(&mut self) {
-        // A turn waits for nothing. If the store's queue is full, `wait` wakes up when it has room.
+        // A turn must not block. If the store's queue is full, `wait` wakes up when it has capacity
+        // again.
         let forgotten = self.fetch_queue.take_forgotten();
         match (self.store.try_forget(forgotten.clone()), &self.feed) {
             (Ok(()), Some(feed)) => feed.add_deletions(&forgotten),

@@ -1,10 +1,10 @@
 //! Writes the journal in its own thread. The event loop hands records over and is notified when
 //! they are durable.
 //!
-//! Everything that waits is committed at once (group commit): while one commit is at the disk, the
-//! next batch gathers. A failed commit is retried every second. Until it succeeds no later record
-//! is durable, so nothing is acknowledged (M6). The files that the records name are synced first
-//! (X10).
+//! All pending records are committed together (group commit), and the next batch accumulates while
+//! a commit is in progress. A failed commit is retried every second. Until it succeeds, no later
+//! record is durable, so nothing is acknowledged (M6). Files that the records refer to are synced
+//! first (X10).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -36,7 +36,8 @@ pub trait JournalBackend: Send + 'static {
     /// retried later.
     fn commit(&mut self) -> Result<(), String>;
 
-    /// Replaces all records by these, which get the next numbers, and returns the last of those.
+    /// Replaces all records with `records`, which continue the numbering. Returns the last record
+    /// number.
     ///
     /// # Errors
     /// Returns a readable message after an IO error. The journal then holds either all old records
@@ -172,7 +173,8 @@ impl JournalWriter {
         self.last.0 += 1;
     }
 
-    /// Hands the records of this turn to the thread. If its queue is full, they go with those of the next turn.
+    /// Passes this turn's records to the writer thread. If its queue is full, they are sent with
+    /// the next turn's records.
     pub(crate) fn flush(&mut self) -> Result<(), JournalLost> {
         if self.pending.ends.is_empty() {
             return Ok(());
@@ -205,7 +207,7 @@ impl JournalWriter {
             self.changed().await?;
         }
         let (sender, done) = oneshot::channel();
-        // All jobs are done, so there is room.
+        // All jobs are done, so the queue cannot be full.
         let sent = self.jobs.try_send(Job::Rewrite(records, sender));
         sent.map_err(|_| JournalLost)?;
         let last = done.await.ok();
@@ -287,7 +289,7 @@ fn write_batches(
             if is_closing.load(Ordering::Relaxed) || state.is_closed() {
                 return;
             }
-            // Work in the background may have taken the room, and returns it when it is ended.
+            // Background work may have filled the disk. Stopping that work frees the space.
             backend.maintain();
             redo_log.iter_mut().for_each(RedoLog::clear);
             thread::park_timeout(RETRY_INTERVAL);

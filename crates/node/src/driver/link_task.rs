@@ -1,4 +1,4 @@
-//! Tasks that accept connections and run links.
+//! Async tasks that accept connections and run links.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -347,8 +347,8 @@ impl LinkContext {
         }
     }
 
-    /// Returns whether a link is rate limited. Links of users are not, nor those within a site, from a foreman to its
-    /// workers.
+    /// Returns whether a link is rate limited. User links and links between a foreman and its
+    /// workers are not.
     fn is_rate_limited(&self, link: &Link) -> bool {
         match (self.credentials.peer().role, link.peer().role) {
             (_, Role::User | Role::Submitter | Role::Observer) | (Role::Foreman, Role::Worker) => {

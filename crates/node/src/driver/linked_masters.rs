@@ -1,7 +1,8 @@
-//! Decides between two masters of one name that a foreman can reach, and tells the replaced one.
+//! Chooses between two masters with the same name that a foreman can reach, and notifies the master
+//! that has been replaced.
 //!
-//! A second control link would supersede the first, so the other master is asked on a connection of
-//! its own.
+//! The other master is queried on a separate connection, because a second control link would
+//! supersede the first.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

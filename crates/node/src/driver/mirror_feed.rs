@@ -1,4 +1,5 @@
-//! What a master's event loop shares with the tasks that mirror, back up and fence it.
+//! The state that a master's event loop shares with the async tasks that mirror, back up and fence
+//! the master.
 
 use std::collections::BTreeMap;
 use std::fmt;

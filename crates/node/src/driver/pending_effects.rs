@@ -1,9 +1,9 @@
 //! Effects that wait for the journal.
 //!
-//! Nothing is acknowledged before it is durable. So a state machine puts a frame, or the deletion
-//! of a file, behind the number of a record. The event loop queues it here, and takes it out when
-//! the journal is synced that far, at a standby too. A deletion waits because after a crash the
-//! journal would otherwise name a file that is gone.
+//! Nothing may be acknowledged before it is durable, so a state machine can make a frame or a file
+//! deletion depend on a record number. The event loop queues the effect here, and performs it once
+//! the journal is synced up to that record, including at a standby. Deletions wait because
+//! otherwise the journal could refer to a missing file after a crash.
 
 use std::collections::VecDeque;
 
@@ -51,7 +51,8 @@ impl<E> PendingEffects<E> {
     pub(crate) fn push(&mut self, lsn: Lsn, effect: E) {
         let at = match self.waiting.back() {
             Some((last, _)) if *last > lsn => {
-                // After those of the same record, so that they keep the order in which they came.
+                // Insert after other effects that wait for the same record, to preserve their
+                // order.
                 self.waiting.partition_point(|(held, _)| *held <= lsn)
             }
             Some(_) | None => self.waiting.len(),

@@ -1,4 +1,4 @@
-//! Chooses the files that go to a distant peer together with a frame.
+//! Chooses the files to push to a distant peer together with a frame.
 
 use muster_proto::outcome::AttemptEnd;
 use muster_proto::wire::Frame;

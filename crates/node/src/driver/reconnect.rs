@@ -88,7 +88,7 @@ async fn maintain_link(
     let mut backoff = Backoff::default();
     let mut last_error = String::new();
     let mut address_index = 0;
-    // Those that its name has now.
+    // The addresses that the parent's name currently resolves to.
     let mut addresses = Vec::new();
     // The project of the master that has answered last.
     let mut project: Option<String> = None;

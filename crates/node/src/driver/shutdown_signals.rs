@@ -1,4 +1,4 @@
-//! The signals that end a daemon in an orderly way.
+//! The signals that shut a daemon down gracefully.
 
 use std::fs;
 use std::future::{Future, poll_fn};

@@ -63,7 +63,8 @@ pub(super) fn fill_status(
     reply.notes.extend(notes.into_iter().map(Sentence::from));
 }
 
-/// Names the sites without a link to a master: the `excluding` sites, and those that should have one.
+/// Adds the sites that have no link to the master: the `excluding` sites, and sites that are
+/// expected to connect.
 pub(super) fn add_missing_sites(
     reply: &mut StatusReply,
     addresses: &super::AddressBook,

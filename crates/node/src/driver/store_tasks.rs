@@ -1,5 +1,5 @@
-//! The work on a store beside its transfers: measures its disk, and saves and loads files for the
-//! state machine. The results reach the state machine as [`StoreEvent`]s.
+//! Store operations other than transfers: measuring disk space, and saving and loading files for
+//! the state machine. The results reach the state machine as [`StoreEvent`]s.
 
 use std::io::{self, Read};
 use std::sync::Arc;

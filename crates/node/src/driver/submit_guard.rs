@@ -1,5 +1,5 @@
-//! Refuses submits while the journal cannot be written, except for submits that the state machine
-//! has taken already and that a user repeats on a new link.
+//! Rejects submits while the journal cannot be written. The exception is a submit that the state
+//! machine has already accepted and that a user resends on a new link.
 
 use std::collections::VecDeque;
 

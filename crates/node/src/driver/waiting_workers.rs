@@ -1,7 +1,7 @@
 //! Runs many workers in one process, for benchmarks. Their tasks only wait.
 //!
-//! Each has the real state machine, driver, certificate and connections. They share a store, and
-//! neither measure its disk nor renew their certificates.
+//! Each worker has a real state machine, driver, certificate and connections. The workers share one
+//! store, and neither measure its disk nor renew their certificates.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

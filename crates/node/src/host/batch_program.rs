@@ -12,7 +12,8 @@ pub const SLURM_COMMANDS: [&str; 9] = [
     "sbatch", "squeue", "scancel", "sacct", "srun", "sinfo", "scontrol", "sacctmgr", "sshare",
 ];
 
-/// Returns the program to start for a command of a batch system. For those of Slurm, links to Muster in the search path are skipped.
+/// Returns the executable for a batch system command. For Slurm commands, links to Muster in the
+/// search path are skipped.
 ///
 /// # Errors
 /// Fails if the search path has no such program other than links to Muster.

@@ -27,7 +27,7 @@ fn library_versions(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The greatest level of the x86-64 psABI whose instructions this processor has; 0 for other processors.
+/// Returns the highest x86-64 psABI level that this CPU supports, or 0 on other architectures.
 #[cfg(target_arch = "x86_64")]
 fn processor_level() -> u32 {
     use std::arch::is_x86_feature_detected as has;
@@ -59,7 +59,7 @@ fn processor_level() -> u32 {
     0
 }
 
-/// The minor version of the C library of the oldest systems in use, those of 2014.
+/// The minor version of the C library on the oldest systems in use, which date from 2014.
 const OLDEST_LIBRARY: u32 = 17;
 /// A bound for what a strange `getconf` may say.
 const NEWEST_LIBRARY: u32 = 99;

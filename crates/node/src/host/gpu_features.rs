@@ -3,7 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-/// Returns the names of the features: `sm_80` for NVIDIA's generation 8.0 and each before it, `gfx90a` for AMD's.
+/// Returns the GPU feature names, for example `sm_80` and all earlier generations for NVIDIA's
+/// generation 8.0, or `gfx90a` for an AMD GPU.
 pub fn gpu_features() -> Vec<String> {
     // A driver that does not answer must not keep the worker from starting.
     let mut query = Command::new("timeout");
@@ -37,8 +38,8 @@ fn nvidia_generations(text: &str) -> Vec<String> {
     all.map(|generation| format!("sm_{generation}")).collect()
 }
 
-/// Reads `gfx_target_version 90010`: major version, two digits of the minor one, two of the step, which is a hexadecimal digit. Processors
-/// have 0.
+/// Parses `gfx_target_version 90010`: the major version, two digits for the minor version, and two
+/// for the stepping, which is shown as a hexadecimal digit. CPUs report 0.
 fn amd_target(properties: &str) -> Option<String> {
     let mut lines = properties.lines();
     let version = lines.find_map(|line| line.strip_prefix("gfx_target_version "))?;
@@ -47,7 +48,7 @@ fn amd_target(properties: &str) -> Option<String> {
     Some(format!("gfx{major}{minor}{step:x}"))
 }
 
-/// Where AMD's driver describes processors of all kinds.
+/// The directory in which AMD's driver describes both CPUs and GPUs.
 const KFD_NODES: &str = "/sys/class/kfd/kfd/topology/nodes";
 /// NVIDIA's generations that programs are built for.
 const NVIDIA_GENERATIONS: [u32; 14] = [50, 52, 60, 61, 70, 72, 75, 80, 86, 87, 89, 90, 100, 120];

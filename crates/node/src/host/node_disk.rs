@@ -1,4 +1,4 @@
-//! Finds the disk of a cluster's node, for the files of a worker that ends with its job.
+//! Finds node-local scratch space for a worker that only lives as long as its batch job.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,10 @@ use rustix::fs::StatVfsMountFlags;
 
 use super::{scratch_of, variable};
 
-/// Lists the directories that serve for caches and sandboxes, the best first. That of the batch
-/// system leads, because it is removed even after a crash. Those on file servers come last.
+/// Lists candidate directories for caches and sandboxes, best first.
+///
+/// The batch system's directory comes first, because it is removed even after a crash. Directories
+/// on file servers come last.
 pub fn job_scratch_dirs() -> Vec<PathBuf> {
     let mut usable = Vec::from_iter(
         temporary_dirs()

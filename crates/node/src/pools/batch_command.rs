@@ -27,7 +27,7 @@ pub struct Ran {
 }
 
 impl Ran {
-    /// Returns what it printed.
+    /// Returns the command's output.
     ///
     /// # Errors
     /// Returns the command's error message if the command failed.
@@ -44,7 +44,7 @@ impl Ran {
     }
 }
 
-/// Runs a command with these variables. It is given up after `TIMEOUT`.
+/// Runs a command with the given environment variables, and gives up after `TIMEOUT`.
 pub fn run_command(line: &CommandLine, environment: &BTreeMap<String, String>) -> Ran {
     let command = quote_line(&line.words);
     match try_run(line, environment) {
@@ -147,8 +147,8 @@ fn text_of(file: &mut File) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The variables that select or change what commands list and cancel begin with these. Those of rclone
-/// may hold the site's credentials, which jobs must not inherit.
+/// Prefixes of variables that change which jobs a command lists or cancels. The rclone variables
+/// are included because they may hold site credentials, which jobs must not inherit.
 const FILTERS: [&str; 4] = ["RCLONE_", "SQUEUE_", "SCANCEL_", "SINFO_"];
 /// With these, `sbatch` would submit an array, or not return.
 const ESCAPES: [&str; 2] = ["SBATCH_ARRAY_INX", "SBATCH_WAIT"];

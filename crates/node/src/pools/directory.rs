@@ -31,40 +31,40 @@ impl PoolDir {
         dirs
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Whether there is such a pool.
+    /// Returns whether the pool exists.
     pub fn exists(&self) -> bool {
         self.0.join(DEFINITION).exists()
     }
 
-    /// Reads its definition.
+    /// Reads the pool's definition.
     pub fn definition(&self) -> Result<Definition, FileError> {
         read(&self.0.join(DEFINITION))
     }
 
-    /// Writes its definition.
+    /// Writes the pool's definition.
     pub fn define(&self, definition: &Definition) -> Result<(), FileError> {
         let made = create_private(&self.0);
         made.map_err(|source| FileError::new(&self.0, source))?;
         write(&self.0.join(DEFINITION), definition)
     }
 
-    /// Whether the batch system has said that it would take its jobs.
+    /// Returns whether the batch system has confirmed that it would accept the pool's jobs.
     pub fn is_tried(&self) -> bool {
         self.0.join(TRIED).exists()
     }
 
-    /// Notes that the batch system would take its jobs.
+    /// Records that the batch system would accept the pool's jobs.
     pub fn mark_tried(&self) {
         // Without this file it is asked again.
         fs::write(self.0.join(TRIED), "").ok();
     }
 
-    /// Reads its state; that of a new pool if there is none.
+    /// Reads the pool's state, or returns an initial state if none is stored.
     pub fn state(&self) -> Result<Pool, FileError> {
         let path = self.0.join(STATE);
         if path.exists() {
@@ -74,7 +74,7 @@ impl PoolDir {
         }
     }
 
-    /// Writes its state, and removes files of jobs that are forgotten.
+    /// Writes the pool's state, and removes the files of jobs that are no longer tracked.
     pub fn store(&self, definition: &Definition, pool: &Pool) -> Result<(), FileError> {
         write(&self.0.join(STATE), pool)?;
         let jobs = fs::read_dir(self.place(definition).join(JOBS))
@@ -97,7 +97,8 @@ impl PoolDir {
         Ok(())
     }
 
-    /// Adds what has happened to the event log. Beyond a size, the log begins anew, and the one before it is kept.
+    /// Appends to the pool's event log. The log is rotated at a size limit, and the previous file
+    /// is kept.
     pub fn log(&self, definition: &Definition, events: &[JobEvent]) -> Result<(), FileError> {
         if events.is_empty() {
             return Ok(());
@@ -127,7 +128,7 @@ impl PoolDir {
         part(OLD_EVENTS) + &part(EVENTS)
     }
 
-    /// The directory of what jobs read and write.
+    /// Returns the directory that holds the jobs' input and output files.
     pub fn place(&self, definition: &Definition) -> PathBuf {
         match &definition.job_dir {
             Some(dir) => Path::new(dir).join(definition.job_prefix().trim_end_matches('-')),

@@ -1,4 +1,4 @@
-//! Reads what jobs have written, to show why they start no worker.
+//! Reads the output of batch jobs, to show why they fail to start a worker.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -8,7 +8,7 @@ use muster_pool::{Definition, Job, JobChange, JobEvent, Pool, prolog_failure};
 
 use super::{PoolDir, run_command};
 
-/// Returns the end of what a job has written, or why its host does not say.
+/// Returns the tail of a job's output, or the reason why it cannot be read from the job's host.
 pub fn job_output(dir: &PoolDir, definition: &Definition, number: u64, job: &Job) -> String {
     let name = definition.job_name(number);
     let Some(command) = definition.system.output(definition, &name, job) else {

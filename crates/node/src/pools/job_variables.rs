@@ -1,4 +1,5 @@
-//! The variables that describe the batch job of this process, and apply to no other job or node.
+//! Environment variables that describe this process's batch job, and must not be passed to other
+//! jobs or nodes.
 //!
 //! `sbatch` passes its whole environment on. A job that inherits `SLURM_MEM_PER_CPU` or `TMPDIR`
 //! from the job of its foreman cannot start a step, or writes to a directory that its node lacks.
@@ -11,8 +12,8 @@ use muster_pool::systems::CommandLine;
 
 use crate::host::is_in_batch_job;
 
-/// Whether a variable of a process in a batch job describes that job or its node. Those that
-/// configure the batch system's commands do not.
+/// Returns whether a variable describes the current batch job or its node. Variables that configure
+/// the batch system's commands do not.
 pub fn is_job_variable(name: &str) -> bool {
     let begins_with = |prefixes: &str| prefixes.split(' ').any(|start| name.starts_with(start));
     let is_one_of = |names: &str| names.split(' ').any(|known| name == known);
@@ -21,8 +22,10 @@ pub fn is_job_variable(name: &str) -> bool {
     (begins_with(JOB_PREFIXES) || is_one_of(JOB_NAMES)) && !is_setting
 }
 
-/// Removes the variables of this process's batch job from a command of a pool. `stored` are those
-/// that the pool has added. A script for this host keeps them: its worker runs within the job.
+/// Removes the variables of this process's batch job from a pool's command.
+///
+/// `stored` holds the variables that the pool has added. A script for this host keeps the job's
+/// variables, because its worker runs within the job.
 pub(super) fn remove_job_variables(
     command: &mut Command,
     line: &CommandLine,

@@ -1,5 +1,5 @@
-//! Reads the outputs and the accounting of jobs without a connected worker: why the worker does not
-//! reach its foreman, and why the batch system has ended the job.
+//! Diagnoses batch jobs that have no connected worker. Their output and accounting data show why
+//! the worker cannot reach its foreman, or why the batch system terminated the job.
 
 use std::collections::BTreeMap;
 

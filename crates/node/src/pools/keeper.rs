@@ -1,4 +1,4 @@
-//! Keeps the pools of a foreman or master.
+//! The pool keeper, which manages the pools of a foreman or master.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -52,12 +52,12 @@ impl PoolParent {
         address
     }
 
-    /// The address at which this host reaches it.
+    /// Returns the address at which this host reaches the parent.
     pub fn near_address(&self) -> SocketAddr {
         near_address(self.address())
     }
 
-    /// The addresses at which workers of a pool reach it, with commas between them.
+    /// Returns the comma-separated addresses at which a pool's workers reach the parent.
     pub fn parent_for(&self, definition: &Definition) -> String {
         let address = self.address();
         let with_port = |given: &str| match given.trim_matches(['[', ']']).parse::<IpAddr>() {
@@ -75,8 +75,8 @@ impl PoolParent {
 
 /// The connection from the pool keeper to its own foreman, or to the master of a factory.
 pub trait ParentLink {
-    /// Reports the pools, and asks for the workers and for up to `room` workers' waiting tasks.
-    /// Connects first if needed.
+    /// Reports the pools, and requests the list of workers and enough waiting tasks for `room` more
+    /// workers. Connects first if needed.
     fn ask(
         &mut self,
         parent: &PoolParent,
@@ -87,7 +87,7 @@ pub trait ParentLink {
 
 type SharedSite = Arc<Mutex<SiteLoad>>;
 
-/// Keeps all pools below a directory, those too that are defined later. Returns when `is_over`.
+/// Manages all pools below a directory, including pools defined later, until `is_over`.
 pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl Fn() -> bool) {
     let _lock = loop {
         // `muster pool` holds it for a moment to learn whether anyone keeps the pools.

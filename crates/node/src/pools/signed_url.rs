@@ -1,4 +1,4 @@
-//! Gives each instance of EC2 a fresh URL of a program that is an object in S3.
+//! Gives each EC2 instance a fresh presigned URL for a `muster` executable that is stored in S3.
 
 use std::borrow::Cow;
 use std::io;

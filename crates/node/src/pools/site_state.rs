@@ -1,4 +1,5 @@
-//! What the keepers of a site's pools know together: its tasks and workers, and each other's jobs.
+//! State shared by the keepers of a site's pools: the site's tasks and workers, and each pool's
+//! jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +76,7 @@ impl SiteLoad {
         self.pools.remove(name);
     }
 
-    /// The number of workers that all pools can still start, those on their way included.
+    /// Returns how many more workers all pools can provide, including pending workers.
     pub fn room(&self, now: WallMs) -> u32 {
         let room = |(definition, pool): &(Definition, Pool)| {
             if definition.desired == Desired::Running && !pool.hold.is_on(now) {

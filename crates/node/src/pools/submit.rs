@@ -183,7 +183,7 @@ impl Submitter<'_> {
             fs::remove_file(&link).ok();
             fs::hard_link(&program, &link).or_else(|_| fs::copy(&program, &link).map(drop))?;
             if rustix::process::geteuid().is_root() {
-                // Jobs of root are those of nobody.
+                // Jobs submitted by root run as the user `nobody`.
                 for entry in fs::read_dir(place)? {
                     chown(entry?.path(), Some(NOBODY), None)?;
                 }
@@ -193,8 +193,10 @@ impl Submitter<'_> {
         Ok(())
     }
 
-    /// Issues the identities of a job's workers. Those of several nodes are written to `place`.
-    /// Returns that of a single worker, or for an instance the token by which it gets it.
+    /// Issues the identities of a job's workers.
+    ///
+    /// For a multi-node job, the identities are written to `place`. For a single worker, returns
+    /// its identity, or for a cloud instance the token with which it fetches the identity.
     fn issue_identities(
         &self,
         place: &Path,
@@ -302,7 +304,8 @@ pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Ve
     nodes.into_iter().map(str::to_owned).collect()
 }
 
-/// Asks the batch system whether it would take a job. None if it has no such command.
+/// Asks the batch system whether it would accept a job. Returns `None` if the system has no dry-run
+/// command.
 pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, CommandError> {
     let prepared = submitter.prepare(TRIAL, job)?;
     let submission = submitter.submission(job, &prepared);

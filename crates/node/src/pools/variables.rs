@@ -1,11 +1,11 @@
-//! The variables of a user's shell that pools keep.
+//! Selects the environment variables of a user's shell that are saved with a pool.
 
 use std::collections::BTreeMap;
 use std::env;
 
 use muster_pool::BatchSystem;
 
-/// Those by which programs are found, and reach their servers.
+/// Variables needed to find executables and to connect to their servers.
 const GENERAL: [&str; 17] = [
     "PATH",
     "LD_LIBRARY_PATH",
@@ -25,7 +25,7 @@ const GENERAL: [&str; 17] = [
     "ALL_PROXY",
     "NO_PROXY",
 ];
-/// What those of batch systems begin with.
+/// Prefixes of batch system variables.
 const BATCH_PREFIXES: [&str; 9] = [
     "SLURM_",
     "SBATCH_",
@@ -37,7 +37,7 @@ const BATCH_PREFIXES: [&str; 9] = [
     "LSB_DEFAULT",
     "MUNGE_",
 ];
-/// Those of a batch job in which the shell runs begin with these. They do not apply to other jobs.
+/// Prefixes of variables that describe the shell's own batch job. They do not apply to other jobs.
 const JOB_PREFIXES: [&str; 9] = [
     "SLURM_JOB",
     "SLURM_STEP",

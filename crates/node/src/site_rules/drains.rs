@@ -1,4 +1,4 @@
-//! The drains of a site's operator: a file in the foreman's state directory.
+//! Stores the drain orders of a site's operator in a file in the foreman's state directory.
 
 use std::fs;
 use std::io;
@@ -17,7 +17,7 @@ pub fn read(state_dir: &Path) -> io::Result<Vec<DrainWindow>> {
     }
 }
 
-/// Changes the drains, and returns all of them. Commands that run at once take turns.
+/// Updates the drain orders, and returns the full list. Concurrent updates are serialized.
 ///
 /// # Errors
 /// Fails if the file of drains cannot be locked, read or written.

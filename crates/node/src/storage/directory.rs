@@ -1,4 +1,5 @@
-//! A directory as a site's storage. Reads follow links that stay inside it; writes follow none.
+//! Site storage backed by a directory. Reads follow symbolic links that stay inside the directory;
+//! writes follow no symbolic links.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -20,7 +21,7 @@ use super::{Backend, ExistingFile, ListedFile, NewFile, StampedMark, check_abort
 #[derive(Debug)]
 pub(super) struct Directory {
     pub root: PathBuf,
-    /// Makes the names of unfinished files differ from those of other foremen.
+    /// Distinguishes this foreman's temporary file names from other foremen's.
     pub writer: String,
 }
 

@@ -1,5 +1,5 @@
-//! The marks of files whose storage cannot keep them: a small file for each, in the foreman's
-//! state.
+//! Stores file marks for storage that cannot hold them. Each mark is a small file in the foreman's
+//! state directory.
 
 use std::fs;
 use std::io::{self, Write as _};

@@ -1,7 +1,8 @@
-//! An object store as a site's storage, through the `rclone` program.
+//! Site storage backed by an object store, accessed through `rclone`.
 //!
-//! rclone repeats failed requests and checks uploads by their hashes. Buckets show an object only
-//! when it is whole; on SFTP and FTP rclone renames a partial file.
+//! rclone retries failed requests and verifies uploads by hash. In a bucket, an object only becomes
+//! visible when it is complete; on SFTP and FTP, rclone uploads to a temporary name and renames the
+//! file.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! Tracks the numbers of unused devices.
+//! Tracks which CPU or GPU numbers are free.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ impl FreeNumbers {
         Self(numbers.into_iter().collect())
     }
 
-    /// Takes `count` of them, or as many as there are; those of `former` if they are free: a server that stays in a slot keeps its
-    /// own.
+    /// Takes up to `count` free devices. Prefers the devices in `former`, so that a function server
+    /// that stays in a slot keeps its devices.
     pub fn take(&mut self, count: u32, former: &[u32]) -> Vec<u32> {
         let known = former.iter().filter(|device| self.0.contains(device));
         let others = self.0.iter().filter(|device| !former.contains(device));
@@ -22,7 +22,7 @@ impl FreeNumbers {
         taken
     }
 
-    /// Returns those of a run that has ended.
+    /// Releases the devices of a finished attempt.
     pub fn give_back(&mut self, devices: &[u32]) {
         self.0.extend(devices);
     }

@@ -11,12 +11,12 @@ use crate::host::{is_batch_job, variable};
 const GROUP: &str = "MUSTER_GPU_GROUP";
 const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
-/// On AMD's devices these count among those that [`ROCR`] has left.
+/// On AMD GPUs, these variables index into the devices selected by [`ROCR`].
 const AFTER_ROCR: [&str; 3] = [CUDA, "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
 /// What batch systems tell a job without GPUs: Slurm, and HTCondor.
 const NO_DEVICE: [&str; 4] = ["", "-1", "NoDevFiles", "10000"];
 
-/// The graphics processors of a worker, as the variables name them by which programs are told which ones to use.
+/// A worker's GPUs, as named in variables such as `CUDA_VISIBLE_DEVICES`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gpus {
     /// Each variable with a name for each device.
@@ -26,9 +26,11 @@ pub struct Gpus {
 }
 
 impl Gpus {
-    /// Finds the graphics processors that this process may use: those of its batch job, or else all of the host.
+    /// Finds the GPUs that this process may use: its batch job's GPUs, or else all GPUs of the
+    /// host.
     ///
-    /// `wanted` is their number if the user has given one. It cannot exceed what the job is told.
+    /// `wanted` is the number that the user requested, if any. It cannot exceed the job's
+    /// allocation.
     pub fn detect(wanted: Option<u32>) -> Gpus {
         let devices = Path::new("/dev");
         let all = Gpus::of(&variable, devices, None);
@@ -123,7 +125,7 @@ impl Gpus {
         }
     }
 
-    /// Returns so many of them. Those that are not known get the least numbers that are free.
+    /// Truncates or extends the list to `wanted` GPUs. Added GPUs get the lowest unused numbers.
     fn with_count(mut self, wanted: u32) -> Gpus {
         for (_, names) in &mut self.variables {
             names.truncate(wanted as usize);
@@ -136,7 +138,7 @@ impl Gpus {
         self
     }
 
-    /// Their number.
+    /// Returns the number of GPUs.
     pub fn count(&self) -> u32 {
         let first = self.variables.first();
         first.map_or(0, |(_, names)| names.len() as u32)

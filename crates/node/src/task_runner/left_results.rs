@@ -1,4 +1,4 @@
-//! Reads results that a killed command's worker has left.
+//! Recovers the results that a worker logged before its `muster` command was killed.
 
 use std::path::Path;
 use std::sync::Arc;

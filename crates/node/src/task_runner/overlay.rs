@@ -1,10 +1,11 @@
-//! Decides which runs of an ordinary user's worker get an overlay for their large inputs.
+//! Decides which attempts on an unprivileged worker get an overlay mount for their large inputs.
 //!
-//! Only root can mount one by itself. Others need a user namespace, in which setuid programs fail.
+//! Only root can mount an overlay directly. Other users need a user namespace, in which setuid
+//! programs fail.
 
 use muster_executor::{Confinement, RunSpec, UserNamespace};
 
-/// When a run gets a user namespace so that its large inputs take no copy.
+/// When to give an attempt a user namespace, so that its large inputs need not be copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overlay {
     /// Never.
@@ -60,7 +61,7 @@ pub(super) struct KnownConfinements {
 }
 
 impl KnownConfinements {
-    /// Notes what a new supervisor has got.
+    /// Records the confinement that a new supervisor obtained.
     pub fn note(&mut self, namespace: UserNamespace, confinement: Confinement) {
         *self.of(namespace) = Some(confinement);
     }

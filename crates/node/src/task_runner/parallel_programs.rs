@@ -1,5 +1,4 @@
-//! The variables that keep threads, `mpirun` and `srun` within the cores and the node of their
-//! task.
+//! Environment variables that confine threads, `mpirun` and `srun` to their task's cores and node.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -45,7 +44,7 @@ const DEFAULT_RANKS: [&str; 2] = [
     "OMPI_MCA_orte_set_default_slots",
     "PRTE_MCA_prte_set_default_slots",
 ];
-/// In a batch job, launchers would take its nodes and tasks for those of the task.
+/// In a batch job, launchers would assume that the job's whole allocation belongs to the task.
 const IGNORE_JOB: [(&str, &str); 5] = [
     ("OMPI_MCA_ras", "^slurm,tm,gridengine,lsf"),
     ("PRTE_MCA_ras", "^slurm,pbs,gridengine,lsf"),
@@ -58,7 +57,8 @@ const IGNORE_JOB: [(&str, &str); 5] = [
 #[derive(Debug, Default)]
 pub(super) struct Launchers {
     is_in_job: bool,
-    /// A directory with an `srun` that starts its step on this node, beside those of other tasks.
+    /// A directory with an `srun` wrapper that starts its step on this node, alongside other tasks'
+    /// steps.
     srun_dir: Option<TempDir>,
 }
 
@@ -75,7 +75,8 @@ impl Launchers {
         }
     }
 
-    /// Returns the variables for a task of so many cores. Those that the user has set stay.
+    /// Returns the default variables for a task with `cores` cores. Variables set by the user take
+    /// precedence.
     pub fn defaults(&self, cores: &str) -> impl Iterator<Item = (&'static str, String)> {
         let of_job = IGNORE_JOB.into_iter().filter(|_| self.is_in_job);
         let overlap = self.srun_dir.as_ref().map(|_| ("SLURM_OVERLAP", "1"));
@@ -101,9 +102,11 @@ impl Launchers {
     }
 }
 
-/// Turns a worker's variables into those of a job with one process on one node. What describes the
-/// job stays. The ranks and steps of the launcher that started the worker go, because programs such
-/// as `PyTorch` Lightning and MPI libraries would take them for their own.
+/// Rewrites a worker's variables to describe a job with one process on one node.
+///
+/// Variables that describe the job are kept. The ranks and steps of the worker's launcher are
+/// removed, because `PyTorch` Lightning and MPI libraries, for example, would mistake them for
+/// their own.
 pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
     const STARTS: &str = "PMI_ PMIX_ OMPI_COMM_WORLD_ OMPI_UNIVERSE_ MV2_COMM_WORLD_ MPI_LOCAL PALS_ ALPS_APP_ \
         JSM_NAMESPACE_ FLUX_TASK_ SLURM_STEP SLURM_SRUN_COMM_ SLURM_PMI SLURM_CPU_BIND SLURM_LAUNCH_NODE_ \
@@ -118,10 +121,12 @@ pub(super) fn remove_launcher(variables: &mut Vec<(String, String)>) {
     }
 }
 
-/// Writes a wrapper of the real `srun`. Variables cannot name the node of a step, and those of the
-/// worker's own step would give it the size of the job. The task's options come later, and win,
-/// but the other nodes are excluded.
-/// A job that a task submits inherits the search path, and gets the real `srun` unchanged.
+/// Writes a wrapper around the real `srun`.
+///
+/// A wrapper is needed because variables cannot select a step's node, and the variables of the
+/// worker's own step would give a new step the size of the whole job. The task's options come last
+/// and take precedence, but other nodes stay excluded. A job submitted by a task inherits the
+/// search path; there, the wrapper calls the real `srun` unchanged.
 fn write_srun(job: &str, node: &str) -> Option<TempDir> {
     let real = real_program("srun", None).ok()?;
     let script = format!(

@@ -36,9 +36,10 @@ pub struct BaseEnv {
 /// The variables of a worker's own environment that its tasks inherit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnvSource {
-    /// Those that every program needs.
+    /// Only the variables that every program needs.
     Clean,
-    /// All but Muster's own, and those by which an MPI program would take itself for a part of the worker's job step.
+    /// All variables except Muster's own, and except variables that would make an MPI program join
+    /// the worker's job step.
     Worker,
     /// All: the worker belongs to one command of the user, whose environment it has.
     Command,
@@ -85,7 +86,8 @@ impl BaseEnv {
     }
 }
 
-/// Returns what all runs of the template of `start` have in common. `gpus` are the variables that name their graphics processors.
+/// Returns the settings shared by all attempts with the template of `start`. `gpus` holds the
+/// variables that select their GPUs.
 pub(super) fn shared_spec(
     start: &StartRun,
     base_env: &BaseEnv,
@@ -160,8 +162,8 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
     run
 }
 
-/// Merges the worker's variables and those that describe the attempt. Later ones win, but in the user's directory nothing
-/// replaces what the user has set.
+/// Merges the worker's variables with the variables that describe the attempt. Later values take
+/// precedence, except that a task in the user's directory keeps everything that the user has set.
 fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     let Resources {
         cores_milli,
@@ -198,7 +200,7 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
             all.push((name.to_owned(), value));
         }
     }
-    // Those of this worker's own task, if it is one.
+    // Remove inherited attempt variables, in case this worker itself runs as a task.
     all.retain(|(name, _)| !ATTEMPT_VARIABLES.contains(&name.as_str()));
     for (name, value) in facts {
         let is_fixed = start.in_place.is_some() && !name.starts_with("MUSTER_");

@@ -1,4 +1,4 @@
-//! Tests of transfers: contents arrive complete and verified, or not at all.
+//! Tests that transferred files arrive complete and verified, or not at all.
 
 use std::sync::Arc;
 

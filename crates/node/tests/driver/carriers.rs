@@ -1,6 +1,7 @@
-//! Large files cross a firewall that blocks, cuts or corrupts one kind of stream. Whatever it does,
-//! the received bytes must equal the sent ones, and the firewall's own count tells what has carried
-//! them.
+//! Tests of large transfers through a firewall that blocks, cuts or corrupts one kind of stream.
+//!
+//! The received bytes must always equal the sent bytes. The firewall's counters show which
+//! transport carried them.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! Hostile answers about contents, and user files that change, next to a protected tree.
-//! `crates/testkit/hostile-cases.md` lists the cases.
+//! Tests that malicious replies to file requests, and user files that change, cannot affect a
+//! protected tree. `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;
 use std::os::unix::fs::symlink;

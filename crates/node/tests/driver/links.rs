@@ -1,4 +1,4 @@
-//! Tests of links: hello, frames, effects that wait for a record, and how links end.
+//! Tests of links: the hello exchange, frames, effects that wait for a record, and closing.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};

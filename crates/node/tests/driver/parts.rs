@@ -1,4 +1,4 @@
-//! Tests of large contents: interrupted transfers, corrupt disks, and workers of one site.
+//! Tests of large files: interrupted transfers, disk corruption, and transfers between workers.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};

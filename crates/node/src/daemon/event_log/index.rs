@@ -1,5 +1,5 @@
-//! What the event log holds in memory: the place of each ended task's line, in eight bytes, and
-//! when tasks were submitted.
+//! The event log's in-memory index: the position of each finished task's line (eight bytes per
+//! task), and the times at which tasks were submitted.
 
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};

@@ -1,4 +1,4 @@
-//! The thread that has the event log: it adds events, and answers users.
+//! The thread that owns the event log. It appends events and answers users' queries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -169,7 +169,7 @@ fn merge(
     to_lines(tasks.into_values())
 }
 
-/// Returns the first records as lines, as many as a frame has room for.
+/// Returns as many of the first records as fit into a frame, as lines.
 pub(super) fn to_lines(records: impl IntoIterator<Item = TaskRecord>) -> Vec<String> {
     let mut room = BODY_BYTES_MAX;
     let lines = records

@@ -30,7 +30,7 @@ impl Summary {
         groups
     }
 
-    /// Returns the samples that end after a time, as many as a frame has room for.
+    /// Returns as many samples ending after `after_ms` as fit into a frame.
     pub fn samples_after(&self, after_ms: u64) -> Vec<LoadSample> {
         let (samples, mut bytes) = (self.history.samples().iter(), 0);
         let later = samples.skip_while(|sample| sample.at_ms <= after_ms);

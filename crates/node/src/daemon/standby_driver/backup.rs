@@ -1,6 +1,6 @@
-//! Backups of a running master: writes one to a file, checks it, and restores it.
+//! Writes, verifies and restores backups of a running master.
 //!
-//! The file is `MAGIC` and the items of a snapshot, with a checksum at the end.
+//! A backup file consists of `MAGIC`, the items of a snapshot, and a checksum.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -26,7 +26,7 @@ use super::pipe;
 use super::state_writer::StateWriter;
 use crate::copy_request::{CopyRequestError, ask};
 
-/// What a backup holds.
+/// A summary of a backup's contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct BackupContents {
     /// The name of the project.
@@ -144,7 +144,7 @@ pub async fn write(
     Ok(coverage)
 }
 
-/// Checks every byte of a backup, and returns what it holds. Blocks.
+/// Verifies every byte of a backup, and returns a summary. This call blocks.
 ///
 /// # Errors
 /// See [`BackupError`].
@@ -241,7 +241,7 @@ fn read_coverage(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
             "the project name is invalid, or data follows the end marker",
         ));
     }
-    // Only now is it known that the records are those of a master.
+    // Only now are the records known to be a master's records.
     for record in records {
         state.apply(&MasterEvent::decode(&record).map_err(io::Error::other)?);
     }

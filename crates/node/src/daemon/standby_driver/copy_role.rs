@@ -1,4 +1,4 @@
-//! The file that says what a master's state directory is: a primary, a mirror, or replaced.
+//! The file that records the role of a master's state directory: primary, mirror, or replaced.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,5 @@
-//! The standby's end of a mirror: finds the primary, connects again and again, and stores what it
-//! sends.
+//! The standby's side of mirroring: finds the primary, reconnects when needed, and stores the items
+//! that the primary sends.
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ pub(super) struct Follower {
     pub catalog: CatalogClient,
     /// The addresses of this process, which the catalog has if it was the primary.
     pub own_addresses: OwnAddresses,
-    /// Whether the primary could connect to those addresses at the last check.
+    /// Whether the primary could connect to `own_addresses` at the last check.
     pub is_reachable: AtomicBool,
     /// Is locked as long as a thread writes to it.
     pub dir: Arc<Mutex<MirrorDir>>,

@@ -1,4 +1,5 @@
-//! Reads and writes the items of a copy, each with its payload, and hashes them for backups.
+//! Reads and writes the items of a mirror or backup with their payloads, and hashes them for
+//! backups.
 
 use std::io::{self, Read, Write};
 

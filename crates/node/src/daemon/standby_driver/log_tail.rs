@@ -1,4 +1,4 @@
-//! Follows the file of the event log, and sends the lines whose records have been sent.
+//! Tails the event log, and sends each line once its journal record has been sent.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};

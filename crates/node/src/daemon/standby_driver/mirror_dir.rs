@@ -1,5 +1,5 @@
-//! The state directory of a standby: which copy it holds, and how a mirror is written to it.
-//! Blocks.
+//! A standby's state directory: identifies the copy that it holds, and writes a mirror to it. All
+//! calls block.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,5 @@
-//! Bounded pipes between blocking threads and QUIC streams. A thread ends when its other end is
-//! dropped.
+//! Bounded pipes between blocking threads and QUIC streams. A thread exits when the other end of
+//! its pipe is dropped.
 
 use std::io::{self, Cursor, Read, Write};
 

@@ -1,4 +1,4 @@
-//! Performs the calls of both state machines at the catalog.
+//! Performs the catalog requests of the primary's and the standby's state machines.
 
 use std::time::Duration;
 

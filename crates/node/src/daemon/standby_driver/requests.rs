@@ -1,4 +1,4 @@
-//! Answers the connections that ask a primary about copies of its state.
+//! Serves replication requests on a primary, for example for a mirror or a backup.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

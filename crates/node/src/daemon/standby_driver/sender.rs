@@ -1,4 +1,5 @@
-//! Reads a running master's state and writes it as items: a snapshot, and then each change. Blocks.
+//! Serializes a running master's state as items: first a snapshot, then each change. All calls
+//! block.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};

@@ -1,4 +1,4 @@
-//! The files with a project's owner and with the hosts that may be its standby.
+//! The files that record a project's owner and the hosts that may run its standby.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! Writes the items of a mirror or a backup to a state directory. Blocks.
+//! Writes the items of a mirror or a backup to a state directory. All calls block.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
