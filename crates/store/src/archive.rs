@@ -69,7 +69,7 @@ impl<W: Write> ArchiveWriter<W> {
         self.0.into_inner()
     }
 
-    /// Writes what the header has no room for, and returns the header.
+    /// Writes the attributes that do not fit into the header, and returns the header.
     fn begin(&mut self, kind: EntryType, attributes: FileAttributes) -> io::Result<Header> {
         let (seconds, nanoseconds) = (
             attributes.modified_ns.div_euclid(NANOSECONDS),

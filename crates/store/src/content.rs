@@ -1,17 +1,20 @@
-//! The content store: files named by the digest of their contents.
+//! The content store: files named by the digest of their bytes. In this crate, "object" and
+//! "contents" both mean such a stored file.
 //!
-//! `objects/a/<digest>` holds the contents of that digest, read-only; `objects-x/a/<digest>` the
-//! same as a program; `tmp/` what is being written; `partial/` what arrives in parts;
-//! `proofs/a/<digest>` the hashes that prove parts of large contents. A name appears only when its
-//! bytes are complete and verified, so several processes (a worker and its slot supervisors) share
-//! a store without any lock.
+//! - `objects/a/<digest>`: the file, read-only.
+//! - `objects-x/a/<digest>`: an executable variant of the file.
+//! - `tmp/`: files that are being written.
+//! - `partial/`: files that are arriving in parts.
+//! - `proofs/a/<digest>`: the hashes that verify the parts of a large file.
 //!
-//! A copy of a file is not synced, so a power cut may leave it truncated. [`ContentStore::verify`]
-//! finds that. The only copy is made durable before a journal names it; see `durable` and
-//! `redo_log`.
+//! An object appears only when it is complete and verified, so several processes (a worker and its
+//! slot supervisors) can share a store without locking.
 //!
-//! Which contents are worth keeping, what uses them, and how they are transferred is decided
-//! elsewhere.
+//! A file that also exists elsewhere is not synced, so a power cut may truncate it.
+//! [`ContentStore::verify`] detects this. If the store holds the only copy, the file is synced
+//! before a journal refers to it; see `durable` and `redo_log`.
+//!
+//! Other crates decide which files to keep, track their use, and transfer them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
@@ -68,7 +71,7 @@ use tree_hasher::{TreeHash, TreeHasher};
 use user_attributes::{AttributeSeal, attribute_seal};
 use writer::{TempFile, random_path, split_path, try_lock};
 
-/// A directory of contents, shared by any number of processes and threads.
+/// A directory of files named by their digests, shared by any number of processes and threads.
 #[derive(Debug)]
 pub struct ContentStore {
     root: PathBuf,
@@ -140,7 +143,8 @@ impl ContentStore {
         &self.root
     }
 
-    /// Returns the length of these contents if the store has them. One system call; does not read them.
+    /// Returns a file's length if it is in the store. Makes one system call and does not read the
+    /// file.
     pub fn contains(&self, digest: Digest) -> Option<u64> {
         self.path(digest)
             .symlink_metadata()
@@ -149,7 +153,7 @@ impl ContentStore {
             .map(|metadata| metadata.len())
     }
 
-    /// Returns the stamp of these contents' file, which changes when it is written to; `None` if there is none.
+    /// Returns a stored file's stamp, which changes on a write, or `None` if the file is missing.
     pub fn stamp(&self, digest: Digest, usage: FileUse) -> Option<Stamp> {
         let found = self.path_for(digest, usage).symlink_metadata().ok();
         found
@@ -157,13 +161,15 @@ impl ContentStore {
             .map(|found| Stamp::of(&found))
     }
 
-    /// Returns whether the seal proves that the file has these contents, without reading it.
+    /// Returns whether a stored file's seal proves that it matches `digest`, without reading the
+    /// file.
     pub fn is_sealed(&self, digest: Digest, usage: FileUse) -> bool {
         let source = self.open_source_for(digest, usage);
         source.is_ok_and(|source| source.is_sealed(digest))
     }
 
-    /// Restores owner and permissions of these contents' file, which a process with a link to it may have changed.
+    /// Restores a stored file's owner and permissions, which a process may have changed through a
+    /// hard link.
     ///
     /// # Errors
     /// Fails if the permissions cannot be read or changed.
@@ -190,12 +196,12 @@ impl ContentStore {
         Ok(())
     }
 
-    /// The path of these contents, whether they exist or not.
+    /// Returns the path of the file with this digest, whether or not it exists.
     pub fn path(&self, digest: Digest) -> PathBuf {
         self.path_for(digest, FileUse::Data)
     }
 
-    /// Opens these contents for reading. They stay readable even if the store removes them.
+    /// Opens a stored file for reading. It stays readable even if the store removes it.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the store lacks the object. Also fails on an IO error.
@@ -203,7 +209,7 @@ impl ContentStore {
         Ok(self.open_source(digest)?.file)
     }
 
-    /// Starts to receive contents of at most `bytes_max` bytes.
+    /// Starts receiving a file of at most `bytes_max` bytes.
     ///
     /// # Errors
     /// Fails if no file can be created.
@@ -278,7 +284,7 @@ impl ContentStore {
         Ok(stored)
     }
 
-    /// Removes these contents and returns whether there were any. Hard links elsewhere stay.
+    /// Removes a stored file and returns whether it existed. Hard links elsewhere are unaffected.
     ///
     /// # Errors
     /// Fails if the directory cannot be changed.
@@ -292,7 +298,8 @@ impl ContentStore {
         Ok(was_there)
     }
 
-    /// Reads these contents and returns whether they match their digest. Corrupt ones are removed and counted.
+    /// Reads a stored file and returns whether it matches its digest. A corrupt file is removed and
+    /// counted.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the store lacks the object. A read error does not mean

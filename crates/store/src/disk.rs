@@ -1,7 +1,6 @@
 //! The system calls that change a journal, one function each.
 //!
-//! Tests can make any one of them fail, or all from some point on, which is what a crash looks like
-//! to the disk.
+//! Tests can make a single call fail, or simulate a crash by failing all calls from some point on.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read};
@@ -15,8 +14,8 @@ use rustix::fs::{FallocateFlags, fallocate};
 /// Whether what this process writes ends with the command that started it.
 static IS_TEMPORARY: AtomicBool = AtomicBool::new(false);
 
-/// Lets this process sync nothing from now on, because its files end with the command that started it. They outlive the
-/// process, but not the machine.
+/// Disables all syncing in this process, for files that are only needed by the command that started
+/// it. The files survive a process crash, but not a machine crash.
 pub fn forgo_durability() {
     IS_TEMPORARY.store(true, Ordering::Relaxed);
 }
@@ -165,7 +164,7 @@ pub(crate) mod fault {
         static STEPS: Cell<u32> = const { Cell::new(0) };
     }
 
-    /// Runs `during`, counts its calls and fails those in `plan` with `errno`.
+    /// Runs `during`, counts its system calls, and fails the calls in `plan` with `errno`.
     ///
     /// Returns the result of `during` and the number of calls.
     pub(crate) fn with<T>(

@@ -7,8 +7,8 @@
 //! any case.
 //!
 //! A write through a memory map updates the change time at the first write to a page, and again
-//! when the kernel has written that page out, which takes half a minute. So files that changed
-//! recently are not cached, nor those that are never written out.
+//! only after the kernel has written that page back, which takes half a minute. The cache therefore
+//! skips recently changed files, and files whose pages are never written back.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata, OpenOptions};

@@ -1,4 +1,4 @@
-//! The error of a file or directory that cannot be used.
+//! The error type for a file or directory that cannot be used.
 
 use std::io;
 use std::path::{Path, PathBuf};

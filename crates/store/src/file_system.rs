@@ -1,4 +1,4 @@
-//! What kind of file system holds a directory, and whether it has space.
+//! Detects the type and the free space of a directory's file system.
 
 use std::fs::{self, File};
 use std::io::{self, Write};

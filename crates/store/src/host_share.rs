@@ -1,17 +1,17 @@
 //! Files that the stores of one host share, so that each is fetched only once.
 //!
-//! Batch systems start many workers on one host, each with its own store. Each store is registered
-//! in a directory of the host. A worker that wants large contents looks into the other stores
-//! first. If none has them, it claims them and the others wait. A worker also claims what only a
-//! foreman or master has: one worker copies it for all. A claim is a lock on a file, so it ends
-//! when its process dies.
+//! Batch systems start many workers on one host, each with its own store. Every store is registered
+//! in a per-host directory. A worker that needs a large file first searches the other stores. If no
+//! store has the file, the worker claims it and the other workers wait. A worker also claims a file
+//! that only a foreman or master has, so that one worker copies it for all. A claim is a file lock,
+//! so it is released when its process dies.
 //!
-//! Workers share files with each other and with their foreman through hard links, so that a host
-//! has one copy of a large file however many workers it runs. Tasks can reach large files but may
-//! not write to them. Root's tasks could, so workers of root share only small files. If a task
-//! gives itself write permission and uses it, the next reader of the file notices, in whichever
-//! store. A foreman copies what it takes from a worker, because a result on its way up may exist
-//! nowhere else.
+//! Workers share files with each other and with their foreman through hard links, so a host has one
+//! copy of a large file however many workers it runs. Tasks can access large files but lack write
+//! permission. Root ignores permissions, so workers that run as root share only small files. If a
+//! task grants itself write permission and modifies a file, the next reader in any store detects
+//! the change. A foreman copies files from a worker instead of linking them, because a result that
+//! has not reached the master may exist nowhere else.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -92,7 +92,7 @@ struct SearchScope<'a> {
     claim: Option<&'a FetchClaim>,
 }
 
-/// The exclusive right to fetch some contents for all stores of the host. Ends when dropped.
+/// The exclusive right to fetch a file for all stores on the host. Released on drop.
 #[derive(Debug)]
 pub struct FetchClaim {
     file: File,
@@ -159,7 +159,7 @@ impl HostShare {
         ContentStore::open(&store)
     }
 
-    /// Copies contents from any store that has them, or claims them.
+    /// Copies a file from any store that has it, or else claims the right to fetch it.
     ///
     /// # Errors
     /// Fails if this process's store reports an error, or the claim files cannot be used.
@@ -200,9 +200,10 @@ impl HostShare {
         Ok(ShareResult::Claimed(claim))
     }
 
-    /// Copies contents from the store registered as `name`. Returns whether it had them completely.
+    /// Copies a file from the store registered as `name`. Returns whether that store had the
+    /// complete file.
     ///
-    /// An error of the own disk is ignored here, because it shows again when the contents come another way.
+    /// Local disk errors are ignored here, because they recur when the file is fetched another way.
     pub fn copy_from(&self, name: &str, store: &ContentStore, wanted: HashTree) -> bool {
         StoreOwner::ALL.into_iter().any(|other| {
             let entry = self.dir.join(format!("{}{name}", other.entry_prefix()));
@@ -274,7 +275,7 @@ impl Drop for HostShare {
 }
 
 impl FetchClaim {
-    /// Tells waiting processes that the contents are still being fetched.
+    /// Tells waiting processes that the file is still being fetched.
     ///
     /// # Errors
     /// Fails if the lock file cannot be updated.

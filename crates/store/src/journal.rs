@@ -5,9 +5,10 @@
 //! segments. Masters, foremen and the catalog use this format; `crates/store/README.md` specifies
 //! it byte by byte.
 //!
-//! Nothing is acknowledged before its record is durable. After a failed write or fsync the
-//! descriptor is never used again; the batch stays in memory and goes to a new segment. A torn tail
-//! is truncated and reported. Damage before it prevents the start and nothing is changed.
+//! Nothing is acknowledged before its record is durable. After a failed write or fsync, the
+//! descriptor is never used again; the batch stays in memory and is written to a new segment. A
+//! torn tail is truncated and reported. If earlier records are damaged, opening fails and the
+//! journal is left unchanged.
 //!
 //! The owner of a journal defines the payloads and their versions. Its driver decides when to
 //! commit and compact.
@@ -195,7 +196,7 @@ impl Journal {
         self.bytes
     }
 
-    /// Returns what tells whether another process has taken the directory.
+    /// Returns a watch that detects whether another process has taken over the directory.
     pub fn lock_watch(&self) -> LockWatch {
         self.lock.watch().clone()
     }

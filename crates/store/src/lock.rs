@@ -4,10 +4,10 @@
 //! way, so no stale lock is left. The file itself stays: if it were removed, two processes could
 //! lock two files of the same name.
 //!
-//! On a network file system `flock` may hold on one host only, or fail. So the file also names its
-//! holder: process, host and boot. Its time is renewed while the lock is held. A process on another
-//! host refuses the directory while that time is recent, and takes it over when it is not. The
-//! first holder learns that from its [`LockWatch`].
+//! On a network file system, `flock` may fail or apply to one host only. The file therefore also
+//! records the holder's process, host and boot, and its timestamp is refreshed while the lock is
+//! held. A process on another host refuses to use the directory while the timestamp is recent, and
+//! takes over once it is stale. The previous holder detects the takeover through its [`LockWatch`].
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -173,12 +173,12 @@ impl DirLock {
         })
     }
 
-    /// Returns what tells whether another process has taken the lock.
+    /// Returns a watch that detects whether another process has taken the lock.
     pub fn watch(&self) -> &LockWatch {
         &self.watch
     }
 
-    /// Returns a second descriptor of the lock, which holds it until it is closed too.
+    /// Duplicates the lock's descriptor. The lock is held until both descriptors are closed.
     ///
     /// # Errors
     /// Fails if the operating system refuses the request.

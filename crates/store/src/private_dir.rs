@@ -13,7 +13,8 @@ pub fn create_private(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
-/// Creates a private directory in a place where other users may write, unless this user has it there.
+/// Creates a private directory in a location that other users can write to, or reuses the directory
+/// if this user owns it.
 ///
 /// # Errors
 /// Fails if the name belongs to a symbolic link or to another user's directory. Also fails on an IO

@@ -1,8 +1,9 @@
 //! Writes files atomically and durably, for cases where no other copy is kept (X10).
 //!
-//! A successful `write` stores nothing yet. A power cut drops the page cache, and NFS reports an
-//! exceeded quota only to `fsync` and `close`. So a file is written under a temporary name, synced,
-//! closed and renamed, and then its directory is synced. Each step is checked.
+//! A successful `write` does not mean that the data is on disk. A power cut drops the page cache,
+//! and NFS reports an exceeded quota only to `fsync` and `close`. A file is therefore written under
+//! a temporary name, synced, closed and renamed, and then its directory is synced. Each step is
+//! checked for errors.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -110,7 +111,8 @@ pub fn create_dirs(path: &Path, durability: Durability) -> io::Result<()> {
         .try_for_each(|dir| sync(&File::open(dir.join(".."))?))
 }
 
-/// Returns the error that the writes to a file have met on their way to its disk. It stays open.
+/// Reports any deferred write error of `file`, after syncing it if `durability` requires. The file
+/// stays open.
 ///
 /// # Errors
 /// Fails if an earlier write did not reach the disk.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 
-/// Writes a new file from its start, and leaves holes for zeros.
+/// Writes a new sparse file sequentially, skipping over zeros.
 #[derive(Debug)]
 pub struct SparseWriter {
     file: File,
@@ -23,7 +23,7 @@ impl SparseWriter {
         }
     }
 
-    /// Gives the file its whole length, and returns it.
+    /// Extends the file to its full length, and returns the file.
     ///
     /// # Errors
     /// Fails if the file cannot be written.

@@ -1,4 +1,4 @@
-//! Places contents of the store in a sandbox.
+//! Places stored files in a sandbox.
 
 use crate::publish::{Durability, flush};
 use crate::sparse::SparseWriter;
@@ -20,7 +20,7 @@ use super::{ContentError, ContentStore, SourceFile, Stamp, parallel_hash};
 /// than a link, and no task can touch the store's file.
 pub const COPIED_BYTES_MAX: u64 = 64 << 10;
 
-/// A way in which contents are placed at a path.
+/// How a stored file is placed at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckoutMode {
     /// Hard link to the store's own read-only file, which takes no space. Where links are impossible, a read-only
@@ -45,7 +45,7 @@ pub enum FileUse {
     Program,
 }
 
-/// Exclusive use of the store's own file of some contents, through a second name. Ends when dropped.
+/// Exclusive use of a stored file through a hard link. Released on drop.
 #[derive(Debug)]
 pub struct ExclusiveLink {
     file: File,
@@ -55,8 +55,8 @@ pub struct ExclusiveLink {
 }
 
 impl ExclusiveLink {
-    /// Returns whether its attributes prove, without reading the file, that it was not written to. If attributes or
-    /// names have changed, they do not.
+    /// Returns whether the file's attributes prove that it was not modified, without reading it.
+    /// Returns false if its attributes or links have changed.
     pub fn is_untouched(&self) -> bool {
         let stamp = |found: &Metadata| {
             (
@@ -77,11 +77,11 @@ impl AsFd for ExclusiveLink {
 }
 
 impl ContentStore {
-    /// Creates `target` as a second name of the store's own file of these contents, for exclusive use. Returns `None`
-    /// while another process uses the file, and where files cannot be locked or linked.
+    /// Hard-links a stored file to `target` for exclusive use. Returns `None` if another process is
+    /// using the file, or if it cannot be locked or linked.
     ///
-    /// This is for tasks that no permission keeps from writing. Before the link is dropped, the caller removes the
-    /// name, and calls [`verify`](Self::verify) if the file was touched.
+    /// This is for tasks that can write regardless of permissions. Before dropping the link, the
+    /// caller must remove `target`, and call [`verify`](Self::verify) if the file was touched.
     ///
     /// # Errors
     /// See [`checkout`](Self::checkout).
@@ -121,7 +121,7 @@ impl ContentStore {
         }
     }
 
-    /// Places contents at `target`, which must not exist.
+    /// Places a stored file at `target`, which must not exist.
     ///
     /// Programs are linked to an executable variant of the object, which is created and verified once per store.
     ///

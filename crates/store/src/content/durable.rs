@@ -31,7 +31,7 @@ pub(super) struct SyncState {
 }
 
 impl ContentStore {
-    /// Makes these contents and their names durable. Those that the store lacks are skipped.
+    /// Syncs the given files and their directory entries. Files missing from the store are skipped.
     ///
     /// # Errors
     /// Fails if the files cannot be written or synced. The call may be repeated.
@@ -42,7 +42,7 @@ impl ContentStore {
         self.sync_files(self.find_unsynced(digests)?)
     }
 
-    /// Returns those of these contents that the store has, and that may not be durable.
+    /// Returns the given files that are in the store and may not be durable yet.
     pub(super) fn find_unsynced(
         &self,
         digests: &BTreeSet<Digest>,
@@ -54,7 +54,7 @@ impl ContentStore {
         Ok(files)
     }
 
-    /// Returns those of these contents that the store has, with their stamps.
+    /// Returns the given files that are in the store, with their stamps.
     pub(super) fn with_stamps(
         &self,
         digests: impl IntoIterator<Item = Digest>,

@@ -7,7 +7,7 @@ use muster_proto::Digest;
 
 use crate::disk;
 
-/// The reason why contents could not be stored or placed. In every case, nothing unverified became visible.
+/// The reason why a file could not be stored or placed. Unverified data never becomes visible.
 #[derive(Debug, thiserror::Error)]
 pub enum ContentError {
     /// The bytes do not match the digest: fetch them elsewhere.

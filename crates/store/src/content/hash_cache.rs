@@ -126,7 +126,7 @@ impl HashCache {
     }
 }
 
-/// Resolution of the coarsest time stamps in use, those of FAT: 2 s.
+/// The coarsest timestamp resolution in use: 2 s, on FAT.
 pub const SETTLED_NS: i128 = 2_000_000_000;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Interleaves contents with their proofs, which come from different sources.
+//! Interleaves a file's data with its proofs, when the two come from different sources.
 
 use std::ops::Range;
 
@@ -7,8 +7,8 @@ use bao_tree::iter::{BaoChunk, ResponseIter};
 use super::HashTree;
 use super::proof::PAIR_BYTES;
 
-/// Merges contents and the pairs that prove them into the stream that a [`VerifiedWriter`](super::VerifiedWriter) of
-/// the same groups takes.
+/// Merges file data and its hash pairs into the stream that a
+/// [`VerifiedWriter`](super::VerifiedWriter) for the same groups expects.
 #[derive(Debug)]
 pub struct ProofInterleaver {
     items: ResponseIter,
@@ -39,8 +39,8 @@ impl ProofInterleaver {
         self.next.is_none()
     }
 
-    /// Adds the next bytes of the contents. Returns the next part of the stream, and how many of the bytes belong to
-    /// these groups.
+    /// Adds the next bytes of the file. Returns the next part of the stream, and how many of the
+    /// bytes belong to this interleaver's groups.
     pub fn add(&mut self, contents: &[u8]) -> (Vec<u8>, usize) {
         let mut stream = Vec::with_capacity(contents.len() + contents.len() / 128 + PAIR_BYTES);
         let mut at = 0;

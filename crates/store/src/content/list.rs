@@ -1,4 +1,4 @@
-//! Lists the contents of a store, for the scan when a worker starts.
+//! Lists the files in a store, for the scan at worker startup.
 
 use std::fs::{self, ReadDir};
 use std::io;
@@ -19,7 +19,7 @@ pub struct StoredFile {
     pub mtime_ns: i128,
 }
 
-/// Iterates over the contents of a store, ordered by the first digit of their digests.
+/// Iterates over a store's files, ordered by the first digit of their digests.
 #[derive(Debug)]
 pub struct Listing {
     objects: PathBuf,
@@ -29,7 +29,7 @@ pub struct Listing {
 }
 
 impl ContentStore {
-    /// Lists the contents of the store without reading them. Files with other names are skipped.
+    /// Lists the stored files without reading them. Files not named by a digest are skipped.
     pub fn list(&self) -> Listing {
         Listing {
             objects: self.objects(FileUse::Data),

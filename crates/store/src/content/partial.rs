@@ -1,8 +1,8 @@
-//! Contents that arrive in parts, in any order, over several transfers if necessary.
+//! Files that arrive in parts, in any order, over several transfers if necessary.
 //!
-//! `partial/<digest>` holds the parts at their offsets, `partial/<digest>.pairs` the hashes that
-//! prove them. Only verified parts are written. After a crash, a new transfer verifies which groups
-//! are there.
+//! `partial/<digest>` holds the parts at their offsets, and `partial/<digest>.pairs` holds the
+//! hashes that verify them. Only verified parts are written. After a crash, the next transfer
+//! checks which groups are present.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
@@ -29,7 +29,7 @@ use super::{ContentError, ContentStore, FileUse, SourceFile, Stamp};
 use crate::dirfd::DirFd;
 use crate::publish::{Durability, flush};
 
-/// Contents that are partly present.
+/// A partially received file.
 ///
 /// Dropping this keeps the parts for the next transfer.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl Drop for SpaceReservation {
 }
 
 impl Partial {
-    /// The hash tree of the contents.
+    /// Returns the file's hash tree.
     pub fn tree(&self) -> HashTree {
         self.tree
     }
@@ -214,7 +214,7 @@ impl Partial {
 }
 
 impl ContentStore {
-    /// Starts to receive contents in parts, or continues an earlier transfer.
+    /// Starts receiving a file in parts, or resumes an earlier transfer.
     ///
     /// # Errors
     /// Returns [`ContentError::Full`] if the disk has no space for the missing parts;
@@ -279,7 +279,8 @@ impl ContentStore {
         Ok(reservation)
     }
 
-    /// Syncs complete contents before they are published, so that the journal does not wait for them.
+    /// Syncs a complete file before it is published, so that the journal does not have to wait for
+    /// it.
     ///
     /// # Errors
     /// Fails if the data cannot be synced to disk.
@@ -287,7 +288,7 @@ impl ContentStore {
         Ok(flush(&partial.contents, self.durability)?)
     }
 
-    /// Publishes contents that are complete.
+    /// Publishes a file whose parts have all arrived.
     ///
     /// # Errors
     /// Returns [`ContentError::NotProved`] if a part is missing. Also fails on an IO error.
@@ -325,7 +326,7 @@ impl ContentStore {
         Ok(())
     }
 
-    /// Removes partial contents that are no longer needed.
+    /// Removes a partial file that is no longer needed.
     ///
     /// # Errors
     /// Fails if the directory cannot be changed.

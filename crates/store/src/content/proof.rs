@@ -1,12 +1,12 @@
-//! Reads parts of contents, each with a proof of its own.
+//! Reads parts of a stored file, each with its own proof.
 //!
-//! BLAKE3 is a tree: the pairs of hashes between a part and the root prove that the part belongs to
-//! the digest. Large contents travel as parts with such proofs, in the bao format with groups of 16
-//! KiB. So a wrong byte is found within its group, an interrupted transfer continues where it
-//! stopped, and parts can be forwarded before the rest has arrived.
+//! BLAKE3 is a hash tree, so the hash pairs between a part and the root prove that the part belongs
+//! to the digest. Large files are transferred as parts with these proofs, in the bao format with
+//! groups of 16 KiB. As a result, corruption is detected within one group, an interrupted transfer
+//! can resume, and parts can be forwarded before the rest has arrived.
 //!
-//! The pairs of an object are in `proofs/a/<digest>`, 64 bytes a group, computed when they are
-//! first needed.
+//! An object's hash pairs are computed on first use and stored in `proofs/a/<digest>`, at 64 bytes
+//! per group.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
@@ -27,7 +27,8 @@ use super::partial::Partial;
 use super::writer::TempFile;
 use super::{ContentError, ContentStore, READ_BYTES, SourceFile};
 
-/// The hash tree of some contents. Their digest and length determine it; the length may be a peer's claim.
+/// A file's hash tree, determined by its digest and length. The length may be an unverified claim
+/// by a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashTree {
     /// The root.
@@ -37,7 +38,7 @@ pub struct HashTree {
 }
 
 impl HashTree {
-    /// Number of groups; even empty contents have one.
+    /// Returns the number of groups. An empty file has one group.
     pub fn groups(&self) -> u64 {
         self.bytes.div_ceil(GROUP_BYTES).max(1)
     }
@@ -50,7 +51,7 @@ impl HashTree {
         Hash::from_bytes(self.digest.0)
     }
 
-    /// Returns the chunks of the groups `ranges`, without those beyond the end.
+    /// Returns the chunks of the groups in `ranges`, excluding chunks past the end of the file.
     pub(super) fn chunks(&self, ranges: &[Range<u64>]) -> ChunkRanges {
         let within = |range: &&Range<u64>| range.start < range.end.min(self.groups());
         let runs = ranges.iter().filter(within).map(|range| self.run(range));
@@ -79,7 +80,7 @@ impl HashTree {
     }
 }
 
-/// Reads parts of contents with their proofs, piece by piece.
+/// Incrementally reads parts of a file with their proofs.
 #[derive(Debug)]
 pub struct PartsReader {
     tree: HashTree,
@@ -96,7 +97,7 @@ enum PartsSource {
 }
 
 impl PartsReader {
-    /// Reads the groups `ranges` of contents that are still arriving, as they arrive.
+    /// Creates a reader for the groups in `ranges` of a file that is still arriving.
     pub fn partial(partial: Arc<Partial>, ranges: &[Range<u64>]) -> Self {
         Self::new(partial.tree(), ranges, PartsSource::Partial(partial))
     }
@@ -112,7 +113,7 @@ impl PartsReader {
         }
     }
 
-    /// The hash tree of the contents.
+    /// Returns the file's hash tree.
     pub fn tree(&self) -> HashTree {
         self.tree
     }
@@ -161,8 +162,10 @@ impl PartsReader {
         Ok(bytes)
     }
 
-    /// Reads the remaining proofs without the contents, for a peer that has these from elsewhere: 64 bytes for each
-    /// parent in pre-order. Returns `None` if some have not arrived yet.
+    /// Reads the remaining proofs without the data, for a peer that gets the data elsewhere.
+    ///
+    /// Returns 64 bytes per parent node in pre-order, or `None` if some proofs have not arrived
+    /// yet.
     ///
     /// # Errors
     /// Fails if the file cannot be read.

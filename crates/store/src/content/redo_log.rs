@@ -5,8 +5,8 @@
 //! are synced later, and then their segment is removed. After a crash,
 //! [`ContentStore::replay_redo_log`] writes the files again that a power cut has damaged.
 //!
-//! An entry is a digest, a length of four bytes (little-endian) and the contents. The digest is its
-//! checksum.
+//! An entry consists of a digest, a four-byte little-endian length and the file's bytes. The digest
+//! also serves as the entry's checksum.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fs::{self, File};
@@ -47,7 +47,7 @@ impl<'a> RedoLog<'a> {
         }
     }
 
-    /// Does what [`ContentStore::make_durable`] does, and is faster for many small files.
+    /// Makes files durable like [`ContentStore::make_durable`], but is faster for many small files.
     ///
     /// # Errors
     /// Fails if the files cannot be written or synced. The call may be repeated.
@@ -76,7 +76,7 @@ impl<'a> RedoLog<'a> {
         ))
     }
 
-    /// Whether it has no segment.
+    /// Returns whether the log has no segments.
     pub fn is_empty(&self) -> bool {
         self.open.is_none() && self.closed.is_empty()
     }
@@ -87,8 +87,8 @@ impl<'a> RedoLog<'a> {
             .extend(self.open.take().map(|(segment, _)| segment));
     }
 
-    /// Syncs some files of the oldest closed segment, and removes it after the last. Returns whether
-    /// closed segments are left.
+    /// Syncs some files of the oldest closed segment, and removes the segment once all its files
+    /// are synced. Returns whether closed segments remain.
     pub fn trim(&mut self) -> bool {
         let Some(segment) = self.closed.front_mut() else {
             return false;
@@ -159,8 +159,10 @@ impl Segment {
 }
 
 impl ContentStore {
-    /// Restores and syncs the files of an earlier process's redo log, and removes that log. Files
-    /// that the process had deleted come back, and are deleted again as files that no record names.
+    /// Restores and syncs the files in an earlier process's redo log, and removes the log.
+    ///
+    /// Files that the process had deleted reappear, and are deleted again because no record refers
+    /// to them.
     ///
     /// # Errors
     /// Fails if a file cannot be read or written. The rest of the log is kept.
@@ -213,7 +215,7 @@ fn append_entry(buffer: &mut Vec<u8>, digest: Digest, contents: File) -> io::Res
     buffer.extend(digest.0);
     let length_at = buffer.len();
     buffer.extend([0; 4]);
-    // With room for all, one read takes the contents.
+    // Reserve the maximum size, so that one read returns the whole file.
     buffer.reserve(FILE_BYTES_MAX as usize);
     let length = contents.take(FILE_BYTES_MAX).read_to_end(buffer)? as u32;
     buffer[length_at..length_at + 4].copy_from_slice(&length.to_le_bytes());

@@ -1,8 +1,9 @@
-//! Keeps space for the journal on the disk of a store (X11).
+//! Reserves space for the journal on a store's disk (X11).
 //!
-//! A file is deleted only after the record that releases it. If files took the last block, that
-//! record could never be written. So a file of ballast holds some space, which works under a quota
-//! too. The journal takes it when it needs it, and the store accepts nothing until it is back.
+//! A file is deleted only after the record that releases it is written. If files filled the disk,
+//! that record could never be written. A ballast file therefore reserves some space, which also
+//! works under a quota. The ballast is released when the journal needs the space, and the store
+//! accepts no files until the ballast is restored.
 
 use std::fs::{self, File};
 use std::io;
@@ -47,5 +48,5 @@ impl ContentStore {
 
 const FILE_NAME: &str = "reserve";
 
-/// Room for the records that release some ten thousand files.
+/// Enough space for the records that release roughly ten thousand files.
 const RESERVE_BYTES: usize = 256 << 10;

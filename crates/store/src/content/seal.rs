@@ -1,11 +1,13 @@
 //! Seals: time stamps that prove that a file was not written to since it was hashed.
 //!
-//! After hashing a file, the store sets its modification time to a second ago, with nanoseconds
-//! derived from the contents. This is the seal. A later write sets the time anew, which breaks the
-//! seal except in one case in a billion. The seal belongs to the file, so processes that share a
-//! file read it once. Disks decay without changing the time, so a daemon breaks all seals when it
-//! starts. A copy is not synced, so no seal survives a restart of the machine. On file systems with
-//! coarser times, seals are not used.
+//! After hashing a file, the store sets its modification time to one second ago, with nanoseconds
+//! derived from the file's contents. This time is the seal. A later write updates the time, which
+//! breaks the seal except in one case in a billion. Because the seal is part of the file, processes
+//! that share the file hash it only once.
+//!
+//! Disk corruption does not change the time, so a daemon breaks all seals when it starts. Copies
+//! are not synced, so seals do not survive a reboot. Seals are not used on file systems with
+//! coarser timestamps.
 
 use std::fs::File;
 use std::io;
@@ -31,7 +33,7 @@ impl ContentStore {
         }
     }
 
-    /// Breaks the seal of these contents, so that they are verified before their next use. Missing contents are no
+    /// Breaks a file's seal, so that it is verified before its next use. A missing file is not an
     /// error.
     ///
     /// # Errors

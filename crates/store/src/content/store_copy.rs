@@ -1,4 +1,4 @@
-//! Copies or links contents from another store on the same host.
+//! Copies or hard-links files from another store on the same host.
 
 use std::fs::Permissions;
 use std::io;
@@ -18,7 +18,7 @@ use super::{
     object_path,
 };
 
-/// The files that may be hard links to those of another store, instead of copies.
+/// Which files may be hard-linked from another store instead of copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkPolicy {
     /// None.
@@ -43,8 +43,8 @@ impl LinkPolicy {
 }
 
 impl ContentStore {
-    /// Takes these contents from the store in the directory `other`. They are hashed on the way, unless their sealed
-    /// file can be linked. During a copy, `on_progress` is called from time to time.
+    /// Imports a file from the store in the directory `other`. The file is hashed unless it is
+    /// sealed and can be linked. During a copy, `on_progress` is called periodically.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if that store has no readable file of this length;
@@ -73,7 +73,8 @@ impl ContentStore {
         self.copy_source(&mut source, digest, FileUse::Data, on_progress)
     }
 
-    /// Takes a file by a hard link, and makes it read-only. The caller guarantees that nothing writes to it.
+    /// Imports a file by hard-linking it, and makes it read-only. The caller guarantees that
+    /// nothing writes to the file.
     ///
     /// # Errors
     /// Returns [`ContentError::WrongDigest`] if the file has different contents. Also fails if the

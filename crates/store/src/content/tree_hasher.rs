@@ -1,5 +1,5 @@
-//! Hashes contents while they are written, and keeps the pairs that prove their parts, so that
-//! these need no second read.
+//! Hashes a file while it is written, and keeps the hash pairs that verify its parts, so that the
+//! file need not be read again.
 
 use std::io::Write;
 use std::ops::RangeInclusive;
@@ -145,8 +145,8 @@ impl ContentStore {
     }
 }
 
-/// Lengths of contents that are hashed in groups. Smaller ones travel whole; larger ones would have more than 64 MiB
-/// of pairs in memory.
+/// The file sizes that are hashed in groups. Smaller files are transferred whole, and larger files
+/// would need more than 64 MiB of hash pairs in memory.
 pub(super) const IN_GROUPS: RangeInclusive<u64> = 1 << 20..=16 << 30;
 
 #[cfg(test)]

@@ -30,8 +30,10 @@ pub(super) enum AttributeSeal {
 }
 
 impl ContentStore {
-    /// Gives the file of these contents the permissions and the time that it has at its user's. Returns its path, or none
-    /// if it has those of another file or can have none.
+    /// Gives a stored file the permissions and modification time of the user's original.
+    ///
+    /// Returns its path, or `None` if the file already has different attributes or cannot carry
+    /// any.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
@@ -58,7 +60,7 @@ impl ContentStore {
         };
         match read_value(&file) {
             Some(found) if found == wanted => {}
-            // It has those of another file.
+            // The object already has another file's attributes.
             Some(_) => return Ok(None),
             None => {
                 // An extended attribute can only be set where the owner may write.

@@ -1,4 +1,4 @@
-//! Writes parts of contents into a partial file, each only after it is verified.
+//! Verifies each received part and then writes it into a partial file.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;

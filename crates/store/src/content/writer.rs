@@ -1,4 +1,4 @@
-//! Writes contents into the store.
+//! Writes files into the store.
 
 use std::ffi::OsStr;
 use std::fs::{DirBuilder, File, Permissions};
@@ -19,7 +19,8 @@ use crate::lock::cannot_lock;
 use crate::publish::flush;
 use crate::sparse::write_sparse_at;
 
-/// Receives contents: hashes them while they are written, and publishes them only when they are complete and verified.
+/// Writes a file into the store, hashing it on the way. The file is published only when it is
+/// complete and verified.
 ///
 /// Dropping it unfinished removes what was written.
 #[derive(Debug)]
@@ -92,7 +93,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Publishes the contents under their digest, and returns it with their length.
+    /// Publishes the file under its digest, and returns the digest and length.
     ///
     /// # Errors
     /// Returns [`ContentError::WrongDigest`] if the digest differs from `expected`.

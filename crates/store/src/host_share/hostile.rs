@@ -1,4 +1,4 @@
-//! Hostile entries among the registered stores of a host, next to a protected tree.
+//! Tests that malicious entries among a host's registered stores cannot affect a protected tree.
 //! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::os::unix::fs::{PermissionsExt, symlink};

@@ -3,8 +3,8 @@
 //! The new segments are complete and durable before the manifest names them, and the old ones are
 //! removed only when that manifest is durable. So a complete journal exists at every moment.
 //!
-//! [`Journal::rewrite`] does it at once. A [`Compaction`] reads and writes in another thread while
-//! the journal goes on.
+//! [`Journal::rewrite`] compacts synchronously. A [`Compaction`] reads and writes in another thread
+//! while the journal stays in use.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,9 +20,11 @@ use super::{Journal, JournalError};
 use crate::disk;
 
 impl Journal {
-    /// Replaces all records by these, which get the next numbers, and returns the last of those.
+    /// Replaces all records with `records`, which continue the numbering. Returns the last record
+    /// number.
     ///
-    /// Commits what is pending first. Memory is bounded by the longest record; time by writing all of them.
+    /// Commits pending records first. Memory use is bounded by the longest record, and the call
+    /// takes as long as writing all records.
     ///
     /// # Errors
     /// After any error the journal holds either all the old records or all the new ones, goes on working, and may be
@@ -38,7 +40,7 @@ impl Journal {
         Ok(self.durable)
     }
 
-    /// Replaces all records by those of another journal, the last of which has the number `last`.
+    /// Replaces all records with another journal's records, the last of which is numbered `last`.
     /// No compaction may be running.
     ///
     /// # Errors
@@ -74,7 +76,8 @@ impl Journal {
         })
     }
 
-    /// Ends a compaction: its records take the place of those that it has read. Those appended since keep their numbers.
+    /// Finishes a compaction by replacing the records that it read with the compacted records.
+    /// Records appended in the meantime keep their numbers.
     ///
     /// # Errors
     /// Returns the errors of [`Journal::rewrite`], or the error of the compaction.
@@ -146,7 +149,8 @@ fn into_io(error: JournalError) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-/// Reads the records of a journal, and writes those that say the same in fewer bytes, while the journal goes on.
+/// A background compaction, which rewrites a journal's records as a smaller, equivalent set while
+/// the journal stays in use.
 #[derive(Debug)]
 pub struct Compaction {
     dir: PathBuf,
@@ -161,7 +165,7 @@ pub struct Compaction {
 pub struct CompactedRecords(NewGeneration);
 
 impl Compaction {
-    /// Calls `each` with every record that it replaces, in order.
+    /// Calls `each` with every record that the compaction replaces, in order.
     ///
     /// # Errors
     /// Fails if the journal cannot be read.

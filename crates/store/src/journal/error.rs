@@ -1,4 +1,4 @@
-//! Errors of a journal, by what the caller can do about them.
+//! Journal errors, grouped by what the caller can do about them.
 
 use std::io;
 use std::path::PathBuf;

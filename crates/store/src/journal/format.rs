@@ -1,5 +1,5 @@
-//! The bytes of a journal: file headers, frames and file names. `crates/store/README.md` specifies
-//! them.
+//! The on-disk format of a journal: file headers, frames and file names. `crates/store/README.md`
+//! specifies it.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -9,7 +9,8 @@ use super::error::JournalError;
 use super::format::{FILE_HEADER_BYTES, FileHeader, FileKind, manifest_path};
 use super::scan::{Checksums, ReadStep, SegmentReader, TailState, open_file};
 
-/// Bytes behind the last complete record: a crash has left them of a write that was never acknowledged.
+/// A torn tail: bytes after the last complete record, left by a crash during an unacknowledged
+/// write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Torn {
     /// The last segment.
@@ -20,7 +21,7 @@ pub struct Torn {
     pub bytes: u64,
 }
 
-/// The contents of a journal, in numbers.
+/// Statistics about a journal's contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Number of segments.

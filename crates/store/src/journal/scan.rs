@@ -1,10 +1,10 @@
-//! Reads one segment, and classifies the place where reading stops.
+//! Reads one segment, and distinguishes a torn write from corruption.
 //!
-//! A batch is written at once, and the next one only after it is durable. So behind a bad frame, an
-//! intact frame of a later batch proves that the bad one had been acknowledged: the file is
-//! corrupt. An intact frame of the same batch proves nothing, since a crash may keep any sectors of
-//! the last write. But a sector that never reached the disk reads as zeros. So if there is no such
-//! hole in front of the intact frame, the file is corrupt as well.
+//! A batch is written only after the previous batch is durable. If a bad frame is followed by an
+//! intact frame of a later batch, the bad frame was already acknowledged, so the file is corrupt.
+//! An intact frame of the same batch proves nothing by itself, because a crash may preserve any
+//! subset of the last write's sectors. However, a sector that never reached the disk reads as
+//! zeros. If no zeroed sector precedes the intact frame, the file is also corrupt.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};

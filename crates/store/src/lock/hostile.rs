@@ -1,4 +1,4 @@
-//! Hostile entries under the names that Muster uses in a state directory.
+//! Tests of malicious entries under the file names that Muster uses in a state directory.
 //! `crates/testkit/hostile-cases.md` lists the cases.
 
 use std::fs;

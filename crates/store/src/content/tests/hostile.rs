@@ -1,5 +1,5 @@
-//! Hostile entries in place of a store's files and directories, next to a protected tree.
-//! `crates/testkit/hostile-cases.md` lists the cases.
+//! Tests that malicious entries in place of a store's files and directories cannot affect a
+//! protected tree. `crates/testkit/hostile-cases.md` lists the cases.
 
 #![expect(
     clippy::single_range_in_vec_init,

@@ -1,4 +1,4 @@
-//! Tests of contents that are transferred in parts.
+//! Tests of files that are transferred in parts.
 #![expect(
     clippy::single_range_in_vec_init,
     reason = "a list with one range of groups"
@@ -218,7 +218,7 @@ fn corrupt_contents_are_found_at_the_first_request_for_parts() {
     assert!(matches!(gone, ContentError::Absent { .. }));
 }
 
-/// Writes a stream in pieces as uneven as those of a network.
+/// Writes a stream in pieces of uneven size, as a network would deliver it.
 fn take(
     partial: &Arc<Partial>,
     ranges: &[std::ops::Range<u64>],

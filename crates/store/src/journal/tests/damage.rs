@@ -128,7 +128,7 @@ fn sectors_that_the_last_write_lost_are_a_torn_tail_and_in_earlier_writes_damage
             .write(true)
             .open(last_segment(dir.path()))
             .unwrap();
-        // A sector that also holds earlier, durable bytes keeps those.
+        // Earlier, durable bytes in the same sector are preserved.
         let (from, end) = (sector * 512, sector * 512 + 512);
         let from = if from < batches[1] {
             from.max(if end > batches[1] { batches[1] } else { 0 })
