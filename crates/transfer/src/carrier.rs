@@ -1,8 +1,9 @@
-//! The two kinds of stream that carry the contents of a transfer: QUIC, and TLS over TCP.
+//! The two kinds of stream that carry a transfer's file data: QUIC, and TLS over TCP.
 //!
-//! Every transfer has a QUIC stream for its request and for the reason of an abort. A TCP stream
-//! only replaces the direction in which the contents flow, and fails when the QUIC connection is
-//! closed. So permissions, revocation and verification are the same for both kinds.
+//! Every transfer has a QUIC stream, which carries the request and the reason for any abort. A TCP
+//! stream only replaces the direction that carries the file data, and fails when the QUIC
+//! connection is closed. Permissions, revocation and verification are therefore the same for both
+//! kinds.
 
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ pub trait Sink: Send {
     ) -> impl Future<Output = Result<(), TransferError>> + Send;
 }
 
-/// One direction of a transfer: a [`SendStream`] or a [`RecvStream`], and perhaps its replacement.
+/// One direction of a transfer: a [`SendStream`] or a [`RecvStream`], and optionally the TCP stream
+/// that replaces it.
 #[derive(Debug)]
 pub struct Direction<S> {
     /// The QUIC stream.
@@ -67,7 +69,7 @@ impl Streams {
         }
     }
 
-    /// Sends a request whose contents use QUIC.
+    /// Sends a request whose file data is carried by QUIC.
     pub async fn request(link: &Link, request: &BulkRequest) -> Result<Streams, TransferError> {
         let (sending, receiving) = link
             .open()
@@ -85,8 +87,8 @@ impl Streams {
         Ok(streams)
     }
 
-    /// Sends a request whose contents use TCP. Returns `None` if there is no TCP stream; the peer has
-    /// then not seen the request. Call this on a transfer thread.
+    /// Sends a request whose file data is carried by TCP. Returns `None` if no TCP stream is
+    /// available, in which case the peer has not seen the request. Call this on a transfer thread.
     pub async fn request_over_tcp(link: &Link, request: &BulkRequest) -> Option<Streams> {
         let mut streams = Streams::request(link, &BulkRequest::OverTcp).await.ok()?;
         let Streams { sending, receiving } = &mut streams;

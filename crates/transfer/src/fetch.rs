@@ -1,4 +1,4 @@
-//! Fetches contents from a peer into this process's content store.
+//! Fetches files from a peer into this process's content store.
 
 use std::time::Duration;
 
@@ -19,10 +19,12 @@ use super::stream::{self, RefusalReason, TransferError};
 use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, SMALL_BYTES};
 use muster_transport::endpoint::Link;
 
-/// Fetches a batch from `peer` over one stream of its bulk connection. Returns a result for each, in order.
+/// Fetches a batch of files from `peer` over one stream of its bulk connection. Returns one result
+/// per file, in order.
 ///
-/// Contents that are in the store, or in the peer's store on the same host, are not requested. Those that arrived
-/// before an interruption stay. Contents that `report` has accepted leave the batch.
+/// Files that are already in the store, or in the peer's store on the same host, are not requested.
+/// Files that arrived before an interruption are kept. Files that `report` has accepted are removed
+/// from the batch.
 pub async fn fetch(
     connections: &ConnectionPool,
     store: &StoreHandle,
@@ -37,7 +39,8 @@ pub async fn fetch(
     ends.into_iter().flatten().collect()
 }
 
-/// Is told of stored contents while others of their batch are still on their way. Returns whether it accepts them.
+/// A callback for files that are stored while the rest of their batch is still arriving. Returns
+/// whether it accepts them.
 pub type ReportStored<'a> = &'a mut (dyn FnMut(Vec<Digest>) -> bool + Send);
 
 /// A source of this process that is tried before a peer: the data that a site offers.
@@ -131,7 +134,7 @@ pub async fn send_request(
     Ok((sending.quic, receiving.quic))
 }
 
-/// Reads `bytes` of contents into `file`.
+/// Reads `bytes` bytes from the stream into `file`.
 pub async fn receive(
     stream: &mut impl Source,
     bytes: u64,
@@ -150,7 +153,7 @@ pub async fn receive(
     Ok(())
 }
 
-/// The reason why received contents were not stored.
+/// The reason why a received file was not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiveError {
     /// The transfer failed.
@@ -218,7 +221,7 @@ impl SmallFileFetch<'_> {
         indices.iter().map(|at| self.wanted[*at].digest).collect()
     }
 
-    /// Requests files. Returns those that the peer has pushed instead, with the numbers of the pushes.
+    /// Requests files. Returns the files that the peer has pushed instead, with their push numbers.
     async fn run(
         &mut self,
         link: &Link,

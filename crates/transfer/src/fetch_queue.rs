@@ -1,9 +1,10 @@
-//! The queue of fetches: which contents are requested next, from which peer, and which are removed
-//! after their arrival.
+//! The fetch queue, which decides which files to request next, from which peer, and which files to
+//! remove once they arrive.
 //!
-//! Small contents do not wait behind large ones: a task that reads a few kilobytes should not wait
-//! for another's database. Neither kind may use all streams of a link. Within a kind the more
-//! urgent contents go first, and large ones in the background only while no others are in progress.
+//! Small files do not wait behind large files, because a task that reads a few kilobytes should not
+//! wait for another task's database. Neither size class may use all streams of a link. Within a
+//! class, more urgent files are fetched first. Background fetches of large files start only while
+//! no others are in progress.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,11 +15,11 @@ use muster_proto::{Digest, LinkId};
 
 use crate::{PACK_BYTES, PACK_FILES, SEGMENT_BYTES, SMALL_BYTES};
 
-/// The fetches that a state machine has requested and not been told the result of. It performs no IO.
+/// A state machine's outstanding fetches. The queue performs no IO.
 #[derive(Debug, Default)]
 pub struct FetchQueue {
     queues: BTreeMap<LinkId, LinkQueue>,
-    /// All digests that are being fetched, including those from links that are gone.
+    /// All digests that are being fetched, including fetches on links that have closed.
     in_progress: BTreeMap<Digest, InProgress>,
     /// Contents to be removed at the next flush.
     forgotten: BTreeSet<Digest>,
@@ -55,7 +56,7 @@ struct InProgress {
     forget: bool,
 }
 
-/// Contents to be requested on one stream.
+/// Files to request on one stream.
 #[derive(Debug, PartialEq, Eq)]
 pub struct FetchBatch {
     /// The link to the peer that is asked.
@@ -69,7 +70,7 @@ pub struct FetchBatch {
 }
 
 impl FetchQueue {
-    /// Queues contents that the machine wants from the peer of `link`.
+    /// Queues a file that the state machine wants from the peer of `link`.
     pub fn push(&mut self, link: LinkId, wanted: FileRef, urgency: Urgency) {
         let in_progress = self.in_progress.entry(wanted.digest).or_default();
         in_progress.count += 1;
@@ -83,7 +84,7 @@ impl FetchQueue {
         self.touched.insert(link);
     }
 
-    /// Raises the urgency of queued contents.
+    /// Raises the urgency of a queued file.
     pub fn raise_urgency(&mut self, digest: Digest, urgency: Urgency) {
         for (link, queue) in &mut self.queues {
             if queue.small.raise_urgency(digest, urgency)
@@ -94,7 +95,8 @@ impl FetchQueue {
         }
     }
 
-    /// Removes contents that the machine no longer needs, after their arrival if they are being fetched.
+    /// Schedules the removal of a file that is no longer needed. A file that is being fetched is
+    /// removed after it arrives.
     pub fn forget(&mut self, digest: Digest) {
         match self.in_progress.get_mut(&digest) {
             Some(in_progress) => in_progress.forget = true,
@@ -104,7 +106,7 @@ impl FetchQueue {
         }
     }
 
-    /// Cancels the removal of contents that are wanted again.
+    /// Cancels the removal of a file that is needed again.
     pub fn cancel_forget(&mut self, digest: Digest) {
         self.forgotten.remove(&digest);
         if let Some(in_progress) = self.in_progress.get_mut(&digest) {
@@ -112,7 +114,7 @@ impl FetchQueue {
         }
     }
 
-    /// Returns whether contents are queued or being fetched from any peer except that of the link `but`.
+    /// Returns whether a file is queued or being fetched on any link except `but`.
     pub fn is_under_way(&self, digest: Digest, but: Option<LinkId>) -> bool {
         let queue = but.and_then(|link| self.queues.get(&link));
         let from_there = queue.and_then(|queue| queue.open.get(&digest));
@@ -120,7 +122,7 @@ impl FetchQueue {
         in_progress.is_some_and(|in_progress| in_progress.count > *from_there.unwrap_or(&0))
     }
 
-    /// Returns the next contents to request. Call it until there are none.
+    /// Returns the next batch to request. Call this until it returns `None`.
     pub fn next_batch(&mut self) -> Option<FetchBatch> {
         while let Some(link) = self.touched.first().copied() {
             if let Some((wanted, urgency)) =
@@ -139,8 +141,8 @@ impl FetchQueue {
         None
     }
 
-    /// Ends a batch with these results. Returns those that the machine has to be told, which are none if the link is
-    /// gone.
+    /// Completes a batch. Returns the results to report to the state machine, or nothing if the
+    /// link has closed.
     pub fn finish(
         &mut self,
         batch: &FetchBatch,
@@ -163,7 +165,8 @@ impl FetchQueue {
         ends
     }
 
-    /// Ends the fetches of stored contents that have left their batch. Returns those that the machine has to be told.
+    /// Completes the fetches of files that were stored ahead of the rest of their batch. Returns
+    /// the files to report to the state machine.
     pub fn finish_early(&mut self, link: LinkId, digests: Vec<Digest>) -> Vec<Digest> {
         digests.iter().for_each(|digest| self.arrived(*digest));
         let Some(queue) = self.queues.get_mut(&link) else {
@@ -190,17 +193,17 @@ impl FetchQueue {
         queue.open.into_iter().flat_map(again).collect()
     }
 
-    /// Takes the contents that are to be removed.
+    /// Takes the digests of the files to remove.
     pub fn take_forgotten(&mut self) -> Vec<Digest> {
         std::mem::take(&mut self.forgotten).into_iter().collect()
     }
 
-    /// Returns contents that could not be removed yet.
+    /// Requeues files that could not be removed yet.
     pub fn restore_forgotten(&mut self, digests: Vec<Digest>) {
         self.forgotten.extend(digests);
     }
 
-    /// Returns whether contents wait to be removed.
+    /// Returns whether any files are waiting to be removed.
     pub fn has_forgotten(&self) -> bool {
         !self.forgotten.is_empty()
     }

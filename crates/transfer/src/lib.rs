@@ -1,17 +1,18 @@
 //! Transfers files between processes over bulk connections.
 //!
-//! A pair of processes has one bulk connection, opened by the process that opens their control
-//! connection. Large contents use TCP streams beside it ([`carrier`]), or [`parallel`] QUIC
-//! connections on a fast path without TCP. Either side sends requests on it: each transfer is a
-//! stream that begins with one [`BulkRequest`](muster_proto::wire::bulk::BulkRequest). `fetch`
-//! sends requests and `serve` answers them; both use `parts` for large contents, and `push` sends
-//! small ones ahead of their requests. All changes of the content store go through one
-//! [`StoreHandle`], in order. Workers of a site fetch large contents from each other
+//! Each pair of processes has one bulk connection, opened by the process that opens their control
+//! connection. Large files use additional TCP streams ([`carrier`]), or [`parallel`] QUIC
+//! connections on a fast path without TCP. Either side can send requests: each transfer is a stream
+//! that begins with one [`BulkRequest`](muster_proto::wire::bulk::BulkRequest).
+//!
+//! `fetch` sends requests and `serve` answers them. Both use `parts` for large files, and `push`
+//! sends small files before they are requested. All changes to the content store go through one
+//! [`StoreHandle`], in order. The workers of a site fetch large files from each other
 //! ([`SitePeers`]), and foremen download files that have a URL (`url_source`).
 //!
-//! The lengths that a peer sends are not trusted: they allocate nothing. A transfer that is longer
-//! than announced, or makes no progress for 30 seconds, is aborted. Contents with a wrong digest
-//! never become visible.
+//! Lengths sent by a peer are untrusted and never determine an allocation. A transfer is aborted if
+//! it is longer than announced or makes no progress for 30 seconds. A file with a wrong digest
+//! never becomes visible.
 //!
 //! # Where to change what
 //!

@@ -1,7 +1,7 @@
 //! Measures transfers between two processes over a simulated network, for development.
 //!
-//! The ends use the same endpoints, streams and stores as daemons. As baselines there are a bare
-//! QUIC connection, and TCP with TLS, which separate our own costs from others.
+//! Both sides use the same endpoints, streams and stores as the daemons. Two baselines, a bare QUIC
+//! connection and TCP with TLS, separate Muster's overhead from the transport's.
 
 mod baseline;
 mod udp_proxy;
@@ -38,7 +38,7 @@ pub use udp_proxy::{Connectivity, NetworkConditions, TrafficBytes, UdpProxy};
 pub struct Measurement {
     /// From the first request until the last byte is stored.
     pub seconds: f64,
-    /// Processor time of both ends and the proxy, in seconds.
+    /// CPU time of both sides and the proxy, in seconds.
     pub cpu_seconds: f64,
     /// The time of the second half of the bytes, when the windows have grown.
     pub second_half_seconds: f64,
@@ -100,7 +100,8 @@ pub fn measure_transfer(
     transfer(conditions, far, near, &wanted)
 }
 
-/// Does the same between two processes that share files on one host: a connection exists, but nothing is sent over it.
+/// Measures a transfer between two processes that share files on one host. They are connected, but
+/// no file data is sent over the connection.
 ///
 /// # Errors
 /// See [`BenchError`].

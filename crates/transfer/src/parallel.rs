@@ -1,9 +1,9 @@
 //! Adds parallel connections to a bulk connection whose path is fast.
 //!
-//! One connection uses one core, and a pair's first one shares its thread with the event loop. So
-//! the side that has dialled measures the rate while files move, and dials more connections. These
-//! carry the segments of large files in both directions, and are closed when they are idle. A
-//! narrow link keeps one connection, and so takes one share of a bottleneck.
+//! A connection can use only one core, and the first connection also shares its thread with the
+//! event loop. The dialling side therefore measures the rate during transfers, and opens more
+//! connections as needed. They carry segments of large files in both directions, and are closed
+//! when idle. A slow link keeps a single connection, so it takes only one share of a bottleneck.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep};
 use crate::serve::serve;
 use crate::{ConnectionPool, StoreHandle};
 
-/// Keeps as many parallel connections beside a link that this process has dialled as its rate needs.
-/// Never returns.
+/// Opens and closes parallel connections for a link that this process dialled, according to the
+/// link's transfer rate. Never returns.
 pub fn maintain<'a>(
     link: &'a Link,
     credentials: &'a Credentials,

@@ -1,7 +1,7 @@
-//! Transfers large contents in parts, over several streams.
+//! Transfers large files in parts, over several streams.
 //!
-//! Every part is verified on arrival and then belongs to the store's partial contents. So an
-//! interrupted transfer continues with the missing parts, and parts can be served to others before
+//! Each part is verified on arrival and added to a partial file in the store. An interrupted
+//! transfer therefore resumes with the missing parts, and parts can be served to other peers before
 //! the rest has arrived.
 
 mod segments;

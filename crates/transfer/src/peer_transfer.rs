@@ -1,14 +1,14 @@
 //! Transfers files between the workers of a site, so that the load on their parent's link does not
 //! grow with their number.
 //!
-//! Before a worker requests large contents from its parent, it asks which workers of its site have
-//! them or are receiving them (see [`muster_sched::BroadcastTrees`]). Parts that these cannot
-//! provide come from the parent. No part is transferred twice, and every part is verified,
-//! whichever worker sent it.
+//! Before a worker requests a large file from its parent, it asks which workers of its site have
+//! the file or are receiving it (see [`muster_sched::BroadcastTrees`]). The parent sends any parts
+//! that these workers cannot provide. No part is transferred twice, and every part is verified
+//! regardless of its sender.
 //!
-//! A worker finds out by trying whether it can reach others. After three failures in a row it
-//! pauses for a while. It starts to listen when it first wants large contents, and accepts only
-//! workers of its federation and site.
+//! A worker only learns whether other workers are reachable by connecting to them. After three
+//! consecutive failures, it stops trying for a while. It starts listening when it first needs a
+//! large file, and accepts only workers of its own federation and site.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -206,7 +206,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 3;
 /// Length of the pause: networks are repaired, but not every minute.
 const PAUSE: Span = Span::secs(600);
-/// Workers served at a time: those that the parent sends, and those of others that are gone.
+/// The maximum number of workers served at once. It covers workers that the parent directs here,
+/// and workers whose source has gone.
 const SERVED_MAX: usize = 16;
 
 #[cfg(test)]

@@ -4,8 +4,9 @@
 //! at once, on one stream of the bulk connection, so that these files cost no round trip. The
 //! receiver keeps them in memory, and stores only what its state machine requests.
 //!
-//! A request for a file that was pushed is answered with the number of that push. If the receiver
-//! does not have the file after that push has arrived, it asks again and gets the contents.
+//! A request for a file that was already pushed is answered with the number of that push. If the
+//! receiver still lacks the file after the push has arrived, it repeats the request and receives
+//! the file itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -33,8 +34,8 @@ pub struct Pushes {
 
 #[derive(Debug, Default)]
 struct Outgoing {
-    /// Small files that have crossed the connection lately. Those that were pushed have the number
-    /// of their push, until the peer has asked for them.
+    /// Small files that were recently transferred on the connection. A pushed file has its push
+    /// number until the peer requests it.
     known: BTreeMap<Digest, Option<u64>>,
     known_by_age: VecDeque<Digest>,
     queue: VecDeque<FileRef>,
@@ -54,7 +55,8 @@ struct Incoming {
 }
 
 impl Pushes {
-    /// Queues the small ones of `files` that the peer is not known to have, as far as there is room.
+    /// Queues the small files in `files` that the peer is not known to have, until the queue is
+    /// full.
     pub fn push(&self, files: impl IntoIterator<Item = FileRef>) {
         let mut outgoing = lock(&self.outgoing);
         for file in files.into_iter().filter(|it| it.bytes <= PUSHED_BYTES_MAX) {

@@ -1,7 +1,7 @@
 //! Moves a large file between a distant user and a master, over as many streams as the path needs.
 //!
-//! A user has no store, and reads or writes a file from its beginning to its end. So the receiver
-//! requests ranges ahead and reads them in order. It verifies the digest of the whole.
+//! A user's process has no store, and reads or writes a file sequentially. The receiver therefore
+//! requests ranges in advance and reads them in order. It verifies the digest of the whole file.
 
 use std::collections::VecDeque;
 use std::time::Duration;

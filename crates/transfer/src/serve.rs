@@ -26,7 +26,7 @@ use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, PACK_FILES, SMALL_BYTES};
 use muster_transport::endpoint::{Link, RateLimiter, SendCredit, on_transfer_thread};
 use muster_transport::tasks::{BoxFuture, Tasks};
 
-/// Answers the requests of a peer on its bulk connection until that ends.
+/// Answers a peer's requests until its bulk connection closes.
 ///
 /// The transport limits a peer's open streams, and so its concurrent requests. `connections` are the connections to
 /// the other processes that are served from `store`.
@@ -72,13 +72,13 @@ pub fn serve(
 /// A connection over which a user may send inputs.
 struct Sender {
     number: u64,
-    /// Whether the disk had no room for one of them.
+    /// Whether an input was rejected for lack of disk space.
     was_refused: AtomicBool,
 }
 
 impl Sender {
-    /// Refuses an input for which there is no room. The first time, the master gets a moment to
-    /// delete what it can.
+    /// Rejects an input that does not fit on the disk. Before the first rejection, waits briefly
+    /// for the master to free space.
     async fn await_room(&self, store: &StoreHandle, bytes: u64) -> Result<(), RequestError> {
         for _ in 0..FREE_SPACE_POLLS_MAX {
             let contents = Arc::clone(store.contents());
@@ -200,8 +200,8 @@ impl RequestHandler {
                 let named = SitePeer::encode(&connections.site_peers(link, digest, port));
                 Ok(stream::write(sending, &named).await?)
             }
-            // Contents that are put decide what is run, so only those who submit may do it. Foremen and workers return outputs
-            // when they are requested.
+            // Uploaded files determine what is run, so only roles that may submit may upload.
+            // Foremen and workers send outputs only on request.
             BulkRequest::Put(digests) if role.may_submit() => {
                 receive_files(digests, store, sender, receiving).await?;
                 Ok(stream::write(sending, &[1]).await?)

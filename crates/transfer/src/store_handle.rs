@@ -1,10 +1,10 @@
-//! The interface of transfers to the content store, with one thread that looks up and removes
-//! contents.
+//! The interface between transfers and the content store. A single thread looks up and removes
+//! files.
 //!
-//! Looking up, storing and removing happen in the order of the requests. So contents that were
-//! removed and are wanted again are never found just before they vanish. Large contents are
-//! received and sent on threads of their own: they are looked up here first and removed only when
-//! complete, so they need no other order.
+//! Lookups, writes and removals happen in request order, so a lookup never finds a file that an
+//! earlier request is about to remove. Large files are received and sent on separate threads. They
+//! need no further ordering, because they are looked up here first and are removed only when
+//! complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -28,7 +28,7 @@ use super::parts::{IncomingParts, PartsSource};
 use super::url_source::UrlSources;
 use super::{SMALL_BYTES, SitePeers};
 
-/// A handle to the store and its thread, which ends when the last handle is dropped.
+/// A handle to the store and its thread. The thread exits when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct StoreHandle {
     store: Arc<ContentStore>,
@@ -65,7 +65,7 @@ struct StoreEvents {
     changed: Notify,
 }
 
-/// A peer that has requested missing contents.
+/// A peer that has requested a file that the store does not have.
 #[derive(Debug)]
 pub struct WaitingPeer {
     /// The peer.
@@ -85,7 +85,7 @@ pub(super) enum HostLookup {
     Fetch(Option<FetchClaim>),
 }
 
-/// The result of storing contents.
+/// The result of storing a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreResult {
     /// They are verified and stored.
@@ -148,14 +148,14 @@ impl StoreHandle {
         }
     }
 
-    /// Also fetches large contents from other workers of the site, and serves them.
+    /// Enables exchanging large files with other workers of the site.
     #[must_use]
     pub fn with_site_peers(mut self, site_peers: SitePeers) -> StoreHandle {
         self.site_peers = Some(Arc::new(site_peers));
         self
     }
 
-    /// Downloads large contents from their URLs, if `uses_url_sources`.
+    /// Sets whether large files are downloaded from their URLs.
     #[must_use]
     pub fn with_url_sources(self, uses_url_sources: bool) -> StoreHandle {
         StoreHandle {
@@ -164,7 +164,7 @@ impl StoreHandle {
         }
     }
 
-    /// Looks for contents in `source` before it asks a peer.
+    /// Makes fetches look for files in `source` before asking a peer.
     #[must_use]
     pub fn with_own_source(mut self, source: Arc<dyn OwnSource>) -> StoreHandle {
         self.own_source = Some(source);
@@ -233,14 +233,14 @@ impl StoreHandle {
         self.request(|answer| Job::Contains(digests, answer)).await
     }
 
-    /// Verifies and stores small contents. Returns a result for each, in order.
+    /// Verifies and stores small files. Returns one result per file, in order.
     pub async fn store_small(&self, files: Vec<(Digest, Vec<u8>)>) -> Vec<StoreResult> {
         let count = files.len();
         let stored = self.request(|answer| Job::Store(files, answer)).await;
         stored.unwrap_or_else(|_| vec![StoreResult::DiskFailed; count])
     }
 
-    /// Starts to receive contents of `bytes`, too many to be held in memory.
+    /// Starts receiving a file of `bytes` bytes that is too large to hold in memory.
     pub fn start_receive(&self, digest: Digest, bytes: u64) -> IncomingFile {
         let store = Arc::clone(&self.store);
         let (chunks, receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
@@ -305,8 +305,8 @@ impl StoreHandle {
         Ok(())
     }
 
-    /// Removes the parts of contents that the disk has refused. They take room, and a file server
-    /// may have dropped some that count as written.
+    /// Removes a partial file after a disk error. Its parts use space, and a file server may have
+    /// dropped parts that are recorded as written.
     pub(super) async fn discard_parts(&self, digest: Digest) {
         lock(&self.incoming_parts).remove(&digest);
         let store = Arc::clone(&self.store);
@@ -394,12 +394,12 @@ impl StoreHandle {
         self.events.changed.notify_one();
     }
 
-    /// Returns the contents that users have asked about since the last call.
+    /// Returns the files that users have asked about since the last call.
     pub fn take_announced(&self) -> BTreeSet<(Digest, u64)> {
         std::mem::take(&mut lock(&self.events.announced))
     }
 
-    /// The store.
+    /// Returns the underlying content store.
     pub fn contents(&self) -> &Arc<ContentStore> {
         &self.store
     }
@@ -420,18 +420,19 @@ impl StoreHandle {
         self.events.changed.notified().await;
     }
 
-    /// Returns the large contents that have started to arrive since the last call.
+    /// Returns the large files that have started to arrive since the last call.
     pub fn take_started(&self) -> BTreeSet<Digest> {
         std::mem::take(&mut lock(&self.events.started))
     }
 
-    /// Returns the missing contents that were requested since the last call, with the peers that wait to hear whether
-    /// they are coming.
+    /// Returns the missing files that were requested since the last call, with the peers that are
+    /// waiting to hear whether each file will arrive.
     pub fn take_missing(&self) -> BTreeMap<Digest, Vec<WaitingPeer>> {
         std::mem::take(&mut lock(&self.events.missing))
     }
 
-    /// Opens the first of `digests`: at least one, and up to about `bytes` of small contents.
+    /// Opens files from the start of `digests`: at least one file, and up to about `bytes` of small
+    /// files.
     ///
     /// # Errors
     /// Fails if a file cannot be opened or read.
@@ -457,7 +458,8 @@ impl StoreHandle {
         .await
     }
 
-    /// Removes contents without waiting; missing ones are ignored. Returns `digests` if the queue is full.
+    /// Removes files without waiting, ignoring missing files. Returns `digests` if the queue is
+    /// full.
     pub fn try_forget(&self, digests: Vec<Digest>) -> Result<(), Vec<Digest>> {
         match self.jobs.try_send(Job::Forget(digests)) {
             Err(mpsc::error::TrySendError::Full(Job::Forget(digests))) => Err(digests),
@@ -479,7 +481,7 @@ impl StoreHandle {
     }
 }
 
-/// Receives contents in chunks. Dropping it before they are published removes them.
+/// A file that is being received in chunks. It is removed if dropped before it is published.
 #[derive(Debug)]
 pub struct IncomingFile {
     chunks: mpsc::Sender<Chunk>,
@@ -503,7 +505,7 @@ impl IncomingFile {
         sent.map_err(|_| DiskFailed)
     }
 
-    /// Verifies the contents and publishes them.
+    /// Verifies and publishes the file.
     pub async fn publish(self) -> StoreResult {
         // If the thread has given up already, it returns the reason.
         self.chunks.send(Chunk::End).await.ok();
@@ -511,7 +513,7 @@ impl IncomingFile {
     }
 }
 
-/// Contents that are being sent.
+/// A file that is being sent.
 #[derive(Debug)]
 pub enum OutgoingFile {
     /// They are missing.

@@ -93,7 +93,7 @@ pub async fn read_length(stream: &mut impl Source) -> Result<u64, TransferError>
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// Reads contents into memory. The caller limits `bytes`.
+/// Reads a small file into memory. The caller must limit `bytes`.
 pub async fn read_small(
     stream: &mut impl Source,
     bytes: u64,
@@ -111,7 +111,7 @@ pub async fn read_small(
     Ok(contents)
 }
 
-/// Appends the next bytes of the stream to `contents`: at least one, and `most` at most.
+/// Appends between one and `most` bytes from the stream to `contents`.
 pub async fn read_some(
     stream: &mut impl Source,
     most: u64,
@@ -132,7 +132,7 @@ pub enum ReadStatus {
     Finished,
 }
 
-/// Appends the next bytes of the stream to `contents`, `most` at most, unless the stream has ended.
+/// Appends up to `most` bytes from the stream to `contents`, unless the stream has ended.
 pub async fn read_more(
     stream: &mut impl Source,
     most: u64,
@@ -147,7 +147,7 @@ pub async fn read_exact(stream: &mut impl Source, bytes: &mut [u8]) -> Result<()
     Ok(())
 }
 
-/// Writes contents without copying them. Each chunk must be accepted within the timeout.
+/// Writes file data without copying it. Each chunk must be accepted within the timeout.
 pub async fn write_owned(
     stream: &mut impl Sink,
     bytes: Vec<u8>,

@@ -1,9 +1,9 @@
-//! Downloads large contents from URLs, so that a site's link to the master stays free.
+//! Downloads large files from URLs, to keep the traffic off a site's link to the master.
 //!
-//! The user who submits contents gives their URL. A foreman asks its master for the URL and for the
-//! hashes that prove the contents, and `curl` downloads them. So every part is verified on arrival
-//! and can be served before the rest has arrived. If the download is wrong or slow, the rest comes
-//! from the master.
+//! The user provides a file's URL when submitting. A foreman asks its master for the URL and for
+//! the hashes that verify the file, and then downloads the file with `curl`. Each part is verified
+//! on arrival and can be served before the rest has arrived. If the download is corrupt or slow,
+//! the remaining parts come from the master.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

@@ -1,8 +1,8 @@
-//! Requests the missing parts of contents in segments, a stream for each.
+//! Requests the missing parts of a file in segments, with one stream per segment.
 //!
-//! Segments are requested in order. Over TCP they are long, and there is one for each transfer
-//! thread. Over QUIC there are as many as the window of a connection has room for. Each segment
-//! hands its bytes to other threads that verify and write them.
+//! Segments are requested in order. Over TCP, each transfer thread handles one long segment at a
+//! time. Over QUIC, as many segments are in flight as fit into the connection's window. Each
+//! segment passes its bytes to other threads, which verify and write them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -110,7 +110,8 @@ async fn fetch_segments(
     }
 }
 
-/// Returns the connection for the next segment of a file that has `open` ones, if one has room.
+/// Chooses a connection for a file's next segment, given `open` segments in flight. Returns `None`
+/// if no connection has spare capacity.
 fn choose_link(link: &Link, kind: StreamKind, open: usize) -> Option<Link> {
     if kind == StreamKind::Tcp {
         return (open < transfer_threads()).then(|| link.clone());
