@@ -24,8 +24,8 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Dials, and gives up soon if nothing answers: a parent that starts meanwhile has not seen the first packets, and these
-    /// are repeated at growing intervals only.
+    /// Dials with a short timeout. A parent that starts in the meantime has missed the first
+    /// packets, which are only retransmitted at growing intervals.
     pub async fn dial(
         &self,
         address: SocketAddr,

@@ -36,8 +36,8 @@ pub async fn join(
     applicant.accept(leaf, trusted)
 }
 
-/// Gets the identity of a pool's worker from its foreman, by a one-time token. It asks again while
-/// nobody answers, for up to `patience`. Returns the text of the identity.
+/// Redeems a one-time token at the foreman, and returns the pool worker's identity as text. Retries
+/// for up to `patience` if there is no answer.
 ///
 /// # Errors
 /// Fails if no process answers, or the token is used, expired or unknown.
@@ -72,7 +72,7 @@ pub async fn redeem_worker_token(
     }
 }
 
-/// Asks for credentials for a process of this host, by those that the host has.
+/// Requests credentials for a process on this host, authenticating with the host's credentials.
 ///
 /// # Errors
 /// Fails if no process answers, or the authority refuses the request.
@@ -97,7 +97,7 @@ pub async fn derive(
     Ok(derived)
 }
 
-/// Asks for a later certificate for the same key and peer.
+/// Requests a renewed certificate for the same key and peer.
 ///
 /// # Errors
 /// Fails if no process answers, or the authority refuses the request.
@@ -200,7 +200,8 @@ fn ask_all<'a>(
     })
 }
 
-/// Returns the process that listens at `address`, as it names itself. Only a link proves that.
+/// Returns the identity claimed by the process that listens at `address`. The claim is only
+/// verified by opening a link.
 ///
 /// # Errors
 /// Fails if no process of this federation answers.

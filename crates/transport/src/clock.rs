@@ -1,7 +1,7 @@
 //! The only place that reads a clock.
 //!
-//! State machines are told the time, and drivers read it here, so that nothing else does. Monotonic
-//! time orders events and measures durations; wall time is only for people and for certificates.
+//! Drivers read the time here and pass it to the state machines. Monotonic time orders events and
+//! measures durations; wall-clock time is only used for display and for certificates.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -61,7 +61,7 @@ pub fn wall_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the processor time of this process so far, in seconds.
+/// Returns the CPU time that this process has used, in seconds.
 pub fn cpu_seconds() -> f64 {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9

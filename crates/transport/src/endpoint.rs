@@ -8,7 +8,7 @@
 //! nothing, so a broken transfer does not affect frames. Where UDP is blocked, packets go through
 //! TCP. Large files may use a [`TcpTransfer`] beside the bulk connection.
 //!
-//! Frames, versions and permissions of roles are checked by the user of a [`Link`].
+//! The code that uses a [`Link`] checks frames, versions and role permissions.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

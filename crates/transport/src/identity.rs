@@ -6,8 +6,9 @@
 //! signatures, dates and one DNS name that all servers share; [`peer_of`] checks the URI after the
 //! handshake.
 //!
-//! Other hosts join by an invitation ([`Token`]). They make their own keys, and the authority
-//! certifies these. It can revoke them ([`TrustedKeys`]), and can be followed by another authority.
+//! Other hosts join with an invitation ([`Token`]). They generate their own keys, which the
+//! authority certifies. The authority can revoke keys ([`TrustedKeys`]), and can itself be replaced
+//! by a new authority.
 
 use std::fmt;
 use std::io;
@@ -172,7 +173,7 @@ impl Authority {
         self.issue_for(who, life)
     }
 
-    /// Issues the same for a limited time.
+    /// Issues a key and a certificate for `who` that is valid for `life`.
     ///
     /// # Errors
     /// Returns the same errors as [`Authority::issue`].
@@ -497,7 +498,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const CLOCK_SLACK: Duration = Duration::from_millis(CLOCK_SLACK_MS);
 /// Longer than a research project, so that a federation never has to change its authority.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(DAY.as_secs() * 365 * 40);
-/// The life of certificates whose authority ends with the process, so that nobody renews them.
+/// The lifetime of certificates that are never renewed, because their authority only lives as long
+/// as the process.
 const UNRENEWED_LIFE: Duration = Duration::from_secs(DAY.as_secs() * 365 * 5);
 
 #[cfg(test)]

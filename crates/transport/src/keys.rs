@@ -57,7 +57,8 @@ impl Keys {
         }
     }
 
-    /// Returns credentials for a process of this host. A host that has joined asks `parents`, and those that it joined by. Blocks.
+    /// Returns credentials for a process on this host. A joined host requests them from `parents`
+    /// and from the processes through which it joined. This call blocks.
     ///
     /// # Errors
     /// Fails if the name is invalid, no process answers, or the authority refuses the request.
@@ -68,8 +69,8 @@ impl Keys {
         }
     }
 
-    /// Returns the same for a worker that may wait in a queue for a long time. The certificate is valid for `life`, or on a host that
-    /// has joined for three weeks; the worker renews it.
+    /// Returns credentials for a worker that may wait in a batch queue for a long time. The
+    /// certificate is valid for `life`, or for three weeks on a joined host; the worker renews it.
     ///
     /// # Errors
     /// Returns the same errors as [`Keys::issue`].
@@ -103,7 +104,7 @@ impl Keys {
         }
     }
 
-    /// Lets these keys renew and replace the credentials of a process.
+    /// Configures a process's credentials to be renewed and replaced using these keys.
     pub fn look_after(&self, dir: &Path, credentials: Credentials) -> Credentials {
         match self {
             Keys::Authority(_) => credentials.renewed_by(dir),
@@ -115,7 +116,8 @@ impl Keys {
     }
 }
 
-/// Runs a request to its end. The caller may be in a runtime, which must not be blocked by another on its thread.
+/// Runs a request to completion. The caller may be inside an async runtime, whose thread must not
+/// run a second runtime.
 ///
 /// # Errors
 /// Fails if the system provides no thread or runtime.

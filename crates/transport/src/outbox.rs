@@ -69,7 +69,7 @@ impl LinkOutbox {
         self.wake.notify_one();
     }
 
-    /// Makes the writer send what waits and then close the link with `code`.
+    /// Makes the writer send the queued frames and then close the link with `code`.
     pub fn close(&self, code: CloseCode) {
         self.with(|state| state.closing = Some(code));
         self.flush();

@@ -1,8 +1,8 @@
-//! The peers whose handshakes have not begun, the newest first.
+//! The queue of incoming connections that wait for a handshake, served newest first.
 //!
-//! A peer that gets no answer gives up after a while and dials again. If hundreds dial at once, as
-//! after a parent's restart, and the oldest came first, all answers could go to peers that have
-//! given up.
+//! A peer that gets no answer times out and dials again. Hundreds of peers may dial at once, for
+//! example after a parent restarts. If the oldest were served first, every answer could go to a
+//! peer that has already timed out.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
-//! Answers connections for certificates.
+//! Serves certificate requests.
 //!
-//! Every process that listens takes them, also from hosts that have no certificate yet. One that
-//! can read the authority's key answers; any other passes the request on to its own parents.
+//! Every listening process accepts these requests, including from hosts that have no certificate
+//! yet. A process that can read the authority's key answers the request; any other process forwards
+//! it to its parents.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -43,7 +44,7 @@ struct Relayed {
     unreached_until: Time,
 }
 
-/// Keeps a request among those that are being passed on.
+/// A guard that marks a request as being forwarded.
 struct OpenRequest<'a>(&'a CertificateService, &'a [u8]);
 
 impl Drop for OpenRequest<'_> {

@@ -1,4 +1,4 @@
-//! A connection to an accepted peer, and the reasons for which connections end.
+//! A connection to an accepted peer, and the reasons why a connection closes.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
@@ -44,7 +44,7 @@ pub struct Link {
 #[derive(Debug, Default)]
 struct ParallelLinks {
     open: Vec<Link>,
-    /// The traffic of those that have ended.
+    /// The total traffic of parallel connections that have closed.
     ended: LinkStatistics,
 }
 
@@ -56,7 +56,7 @@ struct Heard {
     sent: u64,
 }
 
-/// What brings the packets of a link.
+/// The transport that carries a link's packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
     /// UDP.
@@ -104,7 +104,8 @@ impl Link {
         Link { peer, ..self }
     }
 
-    /// The key of the member to which the peer belongs: that of its host, or its own.
+    /// Returns the key of the member to which the peer belongs: either its host's key or its own
+    /// key.
     pub fn member_key(&self) -> Option<Digest> {
         self.keys.last().copied()
     }
@@ -124,7 +125,7 @@ impl Link {
         &self.peer
     }
 
-    /// What brings its packets.
+    /// Returns the transport that carries this link's packets.
     pub fn carrier(&self) -> Carrier {
         self.carrier
     }
@@ -170,12 +171,12 @@ impl Link {
         alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN || name == RANGES_ALPN)
     }
 
-    /// Whether it is a parallel connection.
+    /// Returns whether this link is a parallel connection.
     pub fn is_parallel(&self) -> bool {
         self.thread.is_some()
     }
 
-    /// The runtime for the tasks that use its streams.
+    /// Returns the runtime for async tasks that use this link's streams.
     pub fn runtime(&self) -> Handle {
         self.thread.clone().unwrap_or_else(Handle::current)
     }
@@ -187,7 +188,7 @@ impl Link {
         link
     }
 
-    /// Returns its open parallel connections, and forgets the others.
+    /// Returns this link's open parallel connections, and drops the closed connections.
     pub fn parallel_links(&self) -> Vec<Link> {
         let ParallelLinks { open, ended } = &mut *self.lock_parallel();
         for link in open.extract_if(.., |link| link.is_closed()) {
@@ -222,7 +223,7 @@ impl Link {
         }
     }
 
-    /// Returns whether the peer is alive: it acknowledges the next keep-alive. Takes as long as that at most.
+    /// Returns whether the peer acknowledges the next keep-alive. Waits no longer than that takes.
     pub async fn is_alive(&self) -> bool {
         let received = || self.connection.stats().udp_rx.datagrams;
         let before = received();
@@ -236,8 +237,11 @@ impl Link {
         tokio::time::timeout(limit, answered).await.is_ok() && !self.is_closed()
     }
 
-    /// Returns how long the peer has been silent, if it has left packets unanswered since an earlier call. Each call asks
-    /// it for an answer, so whoever calls every second learns of a lost peer long before the connection ends.
+    /// Returns how long the peer has been silent, if it has not acknowledged packets since an
+    /// earlier call.
+    ///
+    /// Each call probes the peer, so calling this every second detects a lost peer long before the
+    /// connection times out.
     pub fn silence(&self, now: Time) -> Option<Span> {
         let stats = self.connection.stats();
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
@@ -273,7 +277,7 @@ impl Link {
         self.keys.first() == credentials.keys().first()
     }
 
-    /// Closes the link if the peer's key is revoked meanwhile, or its authority is retired. Returns then.
+    /// Waits until the peer's key is revoked or its authority is retired, and then closes the link.
     pub async fn close_when_revoked(&self) {
         let mut changes = self.trusted.changes();
         loop {
@@ -344,7 +348,7 @@ pub struct LinkStatistics {
     pub rtt: Duration,
     /// Packets sent.
     pub sent_packets: u64,
-    /// Those of them that were lost.
+    /// The number of sent packets that were lost.
     pub lost_packets: u64,
     /// The size of the largest packets that pass.
     pub packet_bytes: u16,
@@ -363,7 +367,7 @@ impl LinkStatistics {
     }
 }
 
-/// The reason why a connection ended, by what can be done about it.
+/// The reason why a connection closed, grouped by what the caller can do about it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
     /// The peer closed it with this code.

@@ -59,7 +59,8 @@ pub fn listen(
         config.transport_config(Arc::new(transport));
         Arc::new(config)
     };
-    // Limits are raised for bulk peers after the handshake. Until then those of control connections apply.
+    // Limits are raised for bulk peers after the handshake. Until then, the limits for control
+    // connections apply.
     let (role, streams) = (
         credentials.peer().role,
         tuning::streams_from_dialer(LinkKind::Control),

@@ -1,4 +1,5 @@
-//! Limits the rate of file contents on a link, because campuses share theirs with others.
+//! Limits the rate of file transfers on a link, because a campus's network is shared with other
+//! users.
 
 use std::num::NonZeroU64;
 use std::sync::{Mutex, PoisonError};
@@ -21,7 +22,7 @@ impl LinkRate {
             .map(LinkRate)
     }
 
-    /// Schedules `bytes` behind those before them, and returns when they may be sent.
+    /// Schedules `bytes` after all previously scheduled bytes, and returns when they may be sent.
     ///
     /// `free_at` is the time when all bytes so far will have been sent. So transfers take turns chunk by chunk, and an
     /// idle link saves up no more than [`BURST`].

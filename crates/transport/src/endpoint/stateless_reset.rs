@@ -1,4 +1,4 @@
-//! Stateless resets that survive a restart, so that peers notice it at once.
+//! Stateless resets that work across a restart, so that peers detect the restart quickly.
 //!
 //! The peers of a killed process would send packets in vain until their idle timeout. If its
 //! successor at the same port recognises that a packet belongs to an unknown connection, it answers

@@ -52,7 +52,7 @@ pub(super) struct TcpPath {
 }
 
 impl Link {
-    /// Returns whether a transfer of so many bytes should try TCP.
+    /// Returns whether a transfer of `bytes` bytes should try TCP.
     ///
     /// QUIC stays in use on long or lossy paths, where its congestion control does better, unless
     /// its packets go through TCP anyway.

@@ -40,7 +40,7 @@ pub(super) fn client(
     Ok(Arc::new(config))
 }
 
-/// The same server configuration for any transport.
+/// Returns the TLS server configuration, which all transports share.
 pub fn server_config(credentials: &Credentials) -> Result<ServerConfig, EndpointError> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&version::TLS13])?
@@ -54,7 +54,7 @@ pub fn server_config(credentials: &Credentials) -> Result<ServerConfig, Endpoint
     Ok(config)
 }
 
-/// The same client configuration for any transport.
+/// Returns the TLS client configuration, which all transports share.
 pub fn client_config(
     credentials: &Credentials,
     kind: LinkKind,
@@ -124,7 +124,7 @@ struct OwnCertificate(Credentials);
 impl ResolvesServerCert for OwnCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let certificate = self.0.certificate();
-        // Whoever asks for a certificate may not know the authority.
+        // A host that requests a certificate may not know the authority yet.
         let protocols = [CERTIFICATES_ALPN, tunnel::ALPN];
         let is_introduced = { hello.alpn() }
             .is_some_and(|mut wanted| wanted.any(|protocol| protocols.contains(&protocol)));
@@ -199,10 +199,12 @@ impl ClientCertVerifier for ClientVerifier {
 /// Accepts servers.
 #[derive(Debug)]
 enum ServerVerifier {
-    /// Those of the authorities that are trusted now.
+    /// Accepts servers certified by a currently trusted authority.
     Trusted(Arc<TrustedKeys>),
-    /// Those whose authority introduces itself. Only requests for certificates are sent there. Their replies are signed by the authority
-    /// that the applicant expects, so another server could only withhold them.
+    /// Accepts servers that present their own authority.
+    ///
+    /// Only certificate requests use this mode. Replies are signed by the authority that the
+    /// applicant expects, so an impostor could only withhold them.
     Introduced,
 }
 

@@ -1,7 +1,7 @@
-//! The threads that drive parallel connections and TCP streams, so that fast transfers leave the
-//! event loop alone.
+//! The threads that drive parallel connections and TCP streams, so that fast transfers do not slow
+//! down the event loop.
 //!
-//! They start when they are first needed, and end with the process.
+//! The threads start on first use and run until the process exits.
 
 use std::sync::{Mutex, PoisonError, mpsc};
 use std::thread;

@@ -1,8 +1,8 @@
-//! Spreads the list of trusted and revoked keys between processes without a link: masters and
-//! replicas ask those that they know.
+//! Distributes the list of trusted and revoked keys between processes that have no link. Masters
+//! and catalog replicas request the list from the processes that they know.
 //!
-//! The handshake needs no trusted certificate, so it also works across a rotation. The list is
-//! signed.
+//! The handshake needs no trusted certificate, because the list itself is signed. The exchange
+//! therefore also works across a key rotation.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

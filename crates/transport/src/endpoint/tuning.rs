@@ -19,8 +19,10 @@ use super::{EndpointError, LinkKind};
 /// Timeout of a handshake. It takes two round trips; ten seconds allow for ten losses in a row and limit what a silent
 /// peer can occupy.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Concurrent handshakes. Each takes less than a millisecond of processor time, so this is a second of work, and silent
-/// peers occupy them for at most [`HANDSHAKE_TIMEOUT`].
+/// The maximum number of concurrent handshakes.
+///
+/// Each takes less than a millisecond of CPU time, so this is one second of work. A silent peer
+/// holds its place for at most [`HANDSHAKE_TIMEOUT`].
 pub(super) const HANDSHAKES_MAX: usize = 1_024;
 
 /// The time after which a silent peer counts as lost. The timeout begins with the first keep-alive that is not answered, so with
@@ -53,8 +55,10 @@ const PARALLEL_PREFIX: &[u8] = b"parallel";
 pub const SIMULATED_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
 /// Requested socket buffers. The usual 208 KiB lose packets even on one host. The system may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// Streams of a bulk connection in each direction while its window is small: half for large files, and half for small
-/// files and requests, which must not wait for those. Each costs memory from the start, used or not.
+/// The number of streams per direction on a bulk connection while its window is small.
+///
+/// Half are for large files. The other half are for small files and requests, which must not wait
+/// behind large files. Each stream costs memory even when unused.
 pub(super) const BULK_STREAMS: u32 = 32;
 /// Largest UDP payload on a network: Ethernet's 1 500 bytes without headers and a tunnel.
 const GENERAL_MTU_BYTES: u16 = 1_452;
@@ -257,7 +261,7 @@ fn socket(address: SocketAddr) -> std::io::Result<Socket> {
         Some(Protocol::UDP),
     )?;
     if address.is_ipv6() {
-        // Whatever the host's default is, all interfaces include those of IPv4.
+        // Listening on all interfaces includes IPv4, regardless of the host's default.
         socket.set_only_v6(false)?;
     }
     socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;

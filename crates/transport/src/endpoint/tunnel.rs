@@ -1,8 +1,8 @@
 //! QUIC packets in a TLS stream over TCP, for networks that block UDP.
 //!
-//! A TCP connection carries one QUIC connection. It stands in the place of a UDP socket, so links
-//! and streams are the same as over UDP. The listener sends a byte with the version first. Then
-//! each packet follows its length, a `u16` with the high byte first.
+//! Each TCP connection carries one QUIC connection. The tunnel replaces the UDP socket, so links
+//! and streams work as they do over UDP. The listener first sends a version byte. After that, each
+//! packet is prefixed with its length as a big-endian `u16`.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};
@@ -60,7 +60,7 @@ pub(super) fn endpoint(
     Endpoint::new_with_abstract_socket(config, server, Arc::new(socket), Arc::new(QuietRuntime))
 }
 
-/// Stands in the place of a UDP socket whose only peer is at the other end of the stream.
+/// Emulates a UDP socket whose only peer is at the other end of the stream.
 #[derive(Debug)]
 struct TunnelSocket {
     local: SocketAddr,

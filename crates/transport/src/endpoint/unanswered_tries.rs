@@ -1,4 +1,4 @@
-//! Which addresses do not answer by UDP.
+//! Tracks the addresses that do not answer over UDP.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

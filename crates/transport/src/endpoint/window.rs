@@ -1,8 +1,9 @@
 //! Adapts the bytes in flight on a bulk connection to its network path.
 //!
-//! quinn fixes the window of a stream. So a receiver requests a file in segments, a stream for
-//! each, and asks here how many bytes it may request. A sender buffers what its congestion window
-//! needs. Both take what exceeds [`WINDOW_BYTES_MIN`] from the budget of the process.
+//! In quinn, a stream's window has a fixed size. A receiver therefore requests a file in segments,
+//! one stream each, and asks this module how many bytes it may request. A sender buffers as much as
+//! its congestion window needs. On both sides, anything above [`WINDOW_BYTES_MIN`] is charged to a
+//! process-wide budget.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,7 +43,7 @@ struct WindowState {
     charged: u64,
 }
 
-/// Room for the answer to a request. Dropping it frees the room.
+/// Window space reserved for an expected response. Dropping the credit releases the space.
 #[derive(Debug)]
 pub struct ReceiveCredit {
     window: Arc<PathWindow>,
@@ -50,7 +51,7 @@ pub struct ReceiveCredit {
     awaited: u64,
 }
 
-/// Room for an answer that is being sent. Dropping it frees the room.
+/// Window space reserved for a response that is being sent. Dropping the credit releases the space.
 #[derive(Debug)]
 pub struct SendCredit {
     window: Arc<PathWindow>,
@@ -76,8 +77,11 @@ impl PathWindow {
         }
     }
 
-    /// Returns the bytes that may be requested at once: what arrives in three round trips. One is
-    /// for the path, one lets the sender double its rate, and one is for queues and repetitions.
+    /// Returns how many bytes may be requested at once: the amount that arrives in three round
+    /// trips.
+    ///
+    /// One round trip fills the path, one lets the sender double its rate, and one covers queues
+    /// and retransmissions.
     pub fn bytes(&self) -> u64 {
         let (rtt, mut state) = (self.connection.min_rtt(), self.state());
         let elapsed = state.measured_at.elapsed();
@@ -95,12 +99,12 @@ impl PathWindow {
             .min(state.awaited.max(WINDOW_BYTES_MIN) + free_budget())
     }
 
-    /// Returns the bytes that may be requested beyond those that are awaited.
+    /// Returns how many bytes may be requested in addition to the outstanding bytes.
     pub fn room(&self) -> u64 {
         self.bytes().saturating_sub(self.state().awaited)
     }
 
-    /// Makes room for the answer to a request.
+    /// Reserves window space for receiving a response of `bytes` bytes.
     pub fn receive(self: &Arc<Self>, bytes: u64) -> ReceiveCredit {
         self.change(|state| {
             state.awaited += bytes;
@@ -114,7 +118,7 @@ impl PathWindow {
         }
     }
 
-    /// Makes room for an answer of at most so many bytes.
+    /// Reserves window space for sending a response of at most `bytes` bytes.
     pub fn send(self: &Arc<Self>, bytes: u64) -> SendCredit {
         let bytes = bytes.min(WINDOW_BYTES_MAX);
         self.change(|state| state.answered += bytes);
@@ -197,7 +201,7 @@ impl Drop for ReceiveCredit {
 }
 
 impl SendCredit {
-    /// Adapts the room of a long answer to the present congestion window.
+    /// Adapts the space reserved for a long response to the current congestion window.
     pub fn renew(&self) {
         self.window.change(|_| {});
     }

@@ -24,7 +24,7 @@ struct Backup {
     check: String,
 }
 
-/// What a backup covers.
+/// A summary of an authority backup's contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSummary {
     /// The name of the federation.

@@ -160,7 +160,7 @@ impl Credentials {
         self
     }
 
-    /// Returns what the certificate needs now.
+    /// Returns whether the certificate currently needs renewal or replacement.
     pub fn need(&self) -> Need {
         let (held, trusted) = (self.certificate_now(), &self.inner.trusted);
         let host = self.with_sources(|sources| sources.host_key());

@@ -21,7 +21,8 @@ use super::key_files::{self, WriteMode};
 use super::{Authority, ED25519_PREFIX, IdentityError, applicant_certificate};
 use crate::clock::wall_ms;
 
-/// What `muster join` needs: a secret, the authority, and addresses. Who has it can join once.
+/// An invitation token for `muster join`: a secret, the authority, and addresses. Anyone who holds
+/// the token can join once.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     secret: [u8; SECRET_BYTES],
@@ -182,7 +183,7 @@ pub(super) fn key_digest(certificate: &CertificateDer<'_>) -> Option<Digest> {
     Some(Digest(*blake3::hash(&key).as_bytes()))
 }
 
-/// What an invitation allows.
+/// The permissions that an invitation grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
     /// The role of the certificate.
@@ -256,7 +257,7 @@ impl Authority {
         })
     }
 
-    /// Returns the addresses of its latest tokens, the newest first.
+    /// Returns the addresses in the authority's latest tokens, newest first.
     pub fn invited_addresses(&self) -> Vec<String> {
         let text = self
             .dir()
@@ -405,7 +406,8 @@ fn read(path: &Path) -> Result<Option<Invitation>, IdentityError> {
     }))
 }
 
-/// Removes invitations a while after they have expired. Until then, those who use them are told why they are refused.
+/// Removes invitations some time after they expire. Until then, a host that uses an expired
+/// invitation is told why it is rejected.
 fn remove_expired(dir: &Path) {
     for path in files(dir) {
         let expires_ms = read(&path).ok().flatten().map(|known| known.expires_ms);

@@ -61,7 +61,8 @@ pub(super) fn write_atomically(
             fs::hard_link(&temp, path)
                 .or_else(ignore_existing)
                 .or_else(|_| {
-                    // Some file systems have no hard links. Those that lack this flag, such as NFS, have them.
+                    // Some file systems have no hard links. File systems that lack this flag, such
+                    // as NFS, do support hard links.
                     let (cwd, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::NOREPLACE);
                     rustix::fs::renameat_with(cwd, &temp, cwd, path, flags)
                         .map_err(io::Error::from)

@@ -102,8 +102,10 @@ impl Authority {
         Ok(text.and_then(|text| CertificateDer::from_pem_slice(text.as_bytes()).ok()))
     }
 
-    /// Whether whoever joins in this role may not choose the name: it is reserved, another person has
-    /// it, or an invitation gives it. A host that runs masters counts as a person, because it submits.
+    /// Returns whether a name is unavailable to a new member with this role, because it is
+    /// reserved, belongs to another person, or is assigned by an invitation.
+    ///
+    /// A host that runs masters is treated as a person, because it submits tasks.
     pub(super) fn is_name_taken(
         &self,
         role: Role,

@@ -61,7 +61,7 @@ impl Applicant {
     pub(crate) fn credentials(&self) -> Result<Credentials, IdentityError> {
         let own = self.certificate.clone();
         let certificate = Certificate::new(own.clone(), self.key.clone_key(), own.clone(), None);
-        // The certificate identifies no peer, so nobody looks at this one.
+        // This value is an unused placeholder, because the certificate identifies no peer.
         let peer = Peer {
             role: Role::User,
             site: "applicant".to_owned(),
@@ -217,8 +217,11 @@ pub(crate) fn member_of(
         .and_then(|_| peer_of(certificate, federation).ok())
 }
 
-/// Returns the shared credentials of this site's workers, with their key, if the request is one for
-/// such a worker. `shown` is the certificate that the peer has shown, so that nobody else reads the key.
+/// Returns the shared credentials and key of this site's workers, if the request is for a worker of
+/// the site.
+///
+/// `shown` is the certificate that the peer presented. It is checked so that only the applicant can
+/// read the key.
 pub(crate) fn shared_for(
     own: &Credentials,
     request: &CertificateRequest,

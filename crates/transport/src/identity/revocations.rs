@@ -1,4 +1,4 @@
-//! Changes of what a federation trusts: revoked keys, and the next authority.
+//! Changes what a federation trusts: revokes keys and rotates the authority.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -97,7 +97,8 @@ impl Authority {
         fs::rename(&next_key, dir.join(KEY_FILE)).map_err(disk)
     }
 
-    /// Trusts the newest authority only. Whoever has no certificate of it needs an invitation.
+    /// Stops trusting all but the newest authority. Members without a certificate from that
+    /// authority need a new invitation.
     ///
     /// # Errors
     /// Fails if the authority's directory cannot be updated.

@@ -72,7 +72,7 @@ impl Credentials {
         self.with_sources(|sources| sources.pools = Some(pools));
     }
 
-    /// The directory of those pools.
+    /// Returns the directory of the pools whose tokens this process redeems.
     pub(crate) fn pools_dir(&self) -> Option<PathBuf> {
         self.with_sources(|sources| sources.pools.clone())
     }

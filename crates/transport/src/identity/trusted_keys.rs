@@ -1,5 +1,5 @@
-//! The authorities and revoked keys that a process knows. Any peer may tell it of a newer list: the
-//! authority has signed it.
+//! The authorities and revoked keys that a process knows. A newer list is accepted from any peer,
+//! because the list is signed by the authority.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -86,7 +86,7 @@ impl TrustedKeys {
         })
     }
 
-    /// Tells of newer lists.
+    /// Returns a receiver that is notified of each newer list.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -117,7 +117,7 @@ impl TrustedKeys {
         known.authorities.iter().find(has_issued).cloned()
     }
 
-    /// The reason why one of these keys is trusted no longer, if one is.
+    /// Returns the reason why one of `keys` is no longer trusted, or `None` if none is revoked.
     pub fn revocation(&self, keys: &[Digest]) -> Option<String> {
         let known = self.known();
         keys.iter().find_map(|key| known.revoked.get(key).cloned())
@@ -171,7 +171,7 @@ impl TrustedKeys {
         }
     }
 
-    /// Looks whether the list in one of its directories has been replaced, as `muster key revoke` does.
+    /// Reloads the list if it has been replaced on disk, for example by `muster key revoke`.
     pub fn reread(&self) {
         let dirs = self
             .dirs

@@ -1,8 +1,10 @@
-//! One-time tokens by which a worker without a shared disk gets its identity from its foreman.
+//! One-time tokens with which a worker gets its identity from its foreman when the two share no
+//! file system.
 //!
-//! The identity waits in `POOL/tokens/KEY`, where `KEY` is the digest of the key that the token's
-//! secret gives. The first request renames the file after the key of its sender, so only that
-//! sender can repeat it. The token has a digest of the identity, so the worker accepts no other.
+//! The identity is stored in `POOL/tokens/KEY`, where `KEY` is the digest of the key derived from
+//! the token's secret. The first request renames the file after the sender's key, so only that
+//! sender can repeat the request. The token contains a digest of the identity, so the worker
+//! accepts no other identity.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -49,8 +51,10 @@ pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, 
     Ok(token)
 }
 
-/// Answers a request that a token of a pool below `pools` has signed. `shown` is the certificate
-/// that the peer has shown, so that nobody who passes the request on reads the key.
+/// Answers a request signed with the token of a pool below `pools`.
+///
+/// `shown` is the certificate that the peer presented. It is checked so that a process that
+/// forwards the request cannot read the key.
 pub(crate) fn redeem(
     pools: &Path,
     request: &CertificateRequest,

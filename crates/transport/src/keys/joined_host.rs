@@ -55,8 +55,8 @@ impl Kept {
 }
 
 impl JoinedHost {
-    /// Opens what [`join_host`] wrote into `dir`; `None` if this host has not joined. Of several
-    /// roles, it is the one that allows commands the most.
+    /// Opens the credentials that [`join_host`] wrote into `dir`, or returns `None` if this host
+    /// has not joined. Chooses the role that gives commands the most permissions.
     ///
     /// # Errors
     /// Fails if the directory or a key is accessible to others, belongs to another user or is
@@ -77,12 +77,13 @@ impl JoinedHost {
         }))
     }
 
-    /// Returns all roles of its account.
+    /// Returns all roles of this account.
     pub fn roles(&self) -> Vec<JoinedHost> {
         roles::open_all(root_of(&self.dir)).unwrap_or_default()
     }
 
-    /// Returns the role of its account that may ask for the certificate of `who`, or else this one.
+    /// Returns the account's role that may request a certificate for `who`, falling back to this
+    /// role.
     #[must_use]
     pub fn role_for(&self, who: &Peer) -> JoinedHost {
         let may_ask = |it: &JoinedHost| life_of_derived(it.credentials.peer(), who).is_some();
@@ -91,12 +92,12 @@ impl JoinedHost {
         best.unwrap_or_else(|| self.clone())
     }
 
-    /// The addresses by which it joined, as texts.
+    /// Returns the unresolved addresses through which the host joined.
     pub fn address_texts(&self) -> Vec<String> {
         read_lines(&root_of(&self.dir).join(ADDRESSES)).unwrap_or_default()
     }
 
-    /// The addresses by which it joined, and those of later replicas of the catalog.
+    /// Returns the addresses through which the host joined, and the catalog replicas learned since.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let mut texts = self.address_texts();
         let later = read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_default();
@@ -106,8 +107,8 @@ impl JoinedHost {
         resolve(&texts)
     }
 
-    /// Those that are replicas of the catalog. A host that has joined with an earlier release asks
-    /// the processes there once. Blocks then.
+    /// Returns the addresses of the catalog replicas. On a host that joined with an earlier
+    /// release, the first call blocks while it queries the known processes.
     pub fn replicas(&self) -> Vec<String> {
         read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_else(|| {
             let peers = self.peers_at(self.address_texts());
@@ -120,7 +121,7 @@ impl JoinedHost {
         })
     }
 
-    /// Those that are masters or foremen.
+    /// Returns the known addresses that belong to masters or foremen.
     pub fn parents(&self) -> Vec<String> {
         let replicas = self.replicas();
         self.address_texts()
@@ -272,7 +273,8 @@ impl JoinedHost {
         Some(self.load_kept(who, self.dir.join("workers").join(site)))
     }
 
-    /// Loads credentials. Those that are damaged, or from before the host joined again, count as missing.
+    /// Loads credentials. They are treated as missing if they are damaged or predate the host's
+    /// latest join.
     fn load_kept(&self, who: Peer, dir: PathBuf) -> Kept {
         let known = dir
             .exists()
@@ -348,7 +350,8 @@ pub struct KnownReplicas {
 }
 
 impl KnownReplicas {
-    /// Returns those of the host of `credentials`, if one of `given` is among them.
+    /// Returns the replicas known to the host of `credentials`, if they include an address in
+    /// `given`.
     pub fn of(credentials: &Credentials, given: &[String]) -> Option<KnownReplicas> {
         let dir = account_dir(credentials)?;
         let known = read_lines(&dir.join(CATALOG))?;
@@ -358,7 +361,8 @@ impl KnownReplicas {
             .then_some(KnownReplicas { dir })
     }
 
-    /// Adds replicas that a parent has told to those of the host of `credentials`, if it has joined.
+    /// Adds replicas announced by a parent to the list of the host of `credentials`, if it is a
+    /// joined host.
     pub fn learn(credentials: &Credentials, told: &[String]) {
         let dir = account_dir(credentials);
         let Some(dir) = dir.filter(|dir| !told.is_empty() && dir.join(ADDRESSES).exists()) else {
@@ -382,12 +386,12 @@ impl KnownReplicas {
         read_lines(&dir.join(CATALOG)).unwrap_or_default()
     }
 
-    /// Returns them as they are now. Another process may have learned more.
+    /// Returns the current list of replicas, which another process may have extended.
     pub fn list(&self) -> Vec<String> {
         KnownReplicas::read(&self.dir)
     }
 
-    /// Makes these the replicas of the account with the keys in `dir`.
+    /// Saves `replicas` as the replica list of the account whose keys are in `dir`.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -395,8 +399,8 @@ impl KnownReplicas {
         write_lines(&dir.join(CATALOG), replicas)
     }
 
-    /// Replaces them with the addresses of the present members. Those of the token stay, because
-    /// they may be names that reach further. Returns the new list.
+    /// Replaces the list with the current members' addresses, and returns it. Addresses from the
+    /// token are kept, because they may be names that are reachable from more networks.
     pub fn update(&self, members: impl Iterator<Item = String>) -> Vec<String> {
         let read = |name| read_lines(&self.dir.join(name)).unwrap_or_default();
         let (known, of_token) = (read(CATALOG), read(ADDRESSES));
@@ -447,7 +451,7 @@ pub fn join_host<E: From<IdentityError>>(
     Ok(host)
 }
 
-/// Puts the addresses of a token before those that the account knows.
+/// Adds a token's addresses to the front of the account's address list.
 fn add_addresses(dir: &Path, host: &JoinedHost, token: &Token) -> Result<(), IdentityError> {
     let replicas = match token.replicas {
         0 => replicas_of(&host.peers_at(token.addresses.clone())),

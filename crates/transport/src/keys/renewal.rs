@@ -14,8 +14,8 @@ use crate::certificates::renew;
 use crate::identity::{Credentials, IdentityError};
 use crate::tasks::BoxFuture;
 
-/// Renews and replaces the credentials of a process as long as it runs. On a host that has joined, a
-/// daemon also renews those of the host, of its commands and of its site's workers.
+/// Renews and replaces a process's credentials for as long as it runs. On a joined host, a daemon
+/// also renews the credentials of the host, its commands and its site's workers.
 pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut host = HostUpkeep::load(&credentials);
@@ -41,7 +41,7 @@ pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
     })
 }
 
-/// Makes the credentials of a process that starts usable, if they are not. Blocks.
+/// Restores a starting process's credentials if they are unusable. This call blocks.
 ///
 /// # Errors
 /// Fails if no process answers, or the authority refuses the request.

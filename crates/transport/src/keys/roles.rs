@@ -1,7 +1,8 @@
-//! The roles of an account that has joined. It has one certificate for each.
+//! The roles of an account that has joined a federation. The account has one certificate per role.
 //!
-//! The first role is in the directory of the keys itself, where earlier releases find it. The three
-//! roles of people count as one: a new one replaces the last.
+//! The first role is stored in the key directory itself, where earlier releases expect it. An
+//! account holds only one of the three roles for people, so a new personal role replaces the
+//! previous one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use muster_proto::sort::IndexSort as _;
 use super::JoinedHost;
 use crate::identity::{Credentials, IdentityError};
 
-/// Opens all roles, those first that allow commands the most.
+/// Opens all roles, starting with the role that gives commands the most permissions.
 pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
     let Some(first) = JoinedHost::open_role(root)? else {
         return Ok(Vec::new());

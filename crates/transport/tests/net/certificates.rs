@@ -1,4 +1,4 @@
-//! Joining, renewing, revoking and following another authority, over real connections.
+//! Tests of joining, renewal, revocation and authority rotation, over real connections.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Peers that a listener must refuse, and how each connection ends.
+//! Tests of peers that a listener must reject, and of how their connections are closed.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Links through TCP, where no UDP packet arrives.
+//! Tests of links tunnelled through TCP when UDP is blocked.
 
 use std::net::SocketAddr;
 

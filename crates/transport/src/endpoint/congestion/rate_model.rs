@@ -1,15 +1,16 @@
 //! The congestion window for a distant peer: the measured delivery rate times the round trip.
 //!
-//! The ideas are those of BBR. But quinn derives its pacing rate from the window, so the window
+//! The design follows BBR. However, quinn derives its pacing rate from the window, so the window
 //! alone has to keep the bottleneck's queue short. Time is counted in *rounds*: a round ends when a
-//! packet that was sent in it is acknowledged.
+//! packet sent during that round is acknowledged.
 //!
 //! ```text
 //! Startup --rate is flat, or loss--> Cruise --six rounds--> Probe --rate has grown--> Probe
 //!                                      ^------rate is flat, or loss------'
 //! ```
 //!
-//! A loss of less than 2 % counts as noise. More sets a ceiling, which probes raise slowly.
+//! Packet loss below 2 % is treated as noise. Higher loss sets a ceiling, which probes raise
+//! slowly.
 
 use std::time::Duration;
 
@@ -52,7 +53,7 @@ enum Phase {
 struct Round {
     begins: Duration,
     acked_bytes: u64,
-    /// Those that were acknowledged while the sender had nothing to send.
+    /// Bytes acknowledged while the sender had nothing to send.
     app_limited_bytes: u64,
     rtt_min: Option<Duration>,
 }

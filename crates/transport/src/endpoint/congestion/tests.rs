@@ -1,4 +1,4 @@
-//! Runs the controller against a model of a bottleneck whose queue drops its tail.
+//! Tests the controller against a model of a bottleneck with a tail-drop queue.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -71,7 +71,7 @@ struct Bottleneck {
     rtt_ms: u64,
     queue_ms: u64,
     lost_permille: u64,
-    /// The longest time for which the receiver gets no processor.
+    /// The longest time for which the receiver gets no CPU.
     pause_ms: u64,
 }
 
