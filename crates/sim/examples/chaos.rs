@@ -1,7 +1,8 @@
-//! Runs chaos tests: `chaos [FIRST_SEED [END_SEED [PROFILE [--all-pairs]]]]`. The end is not
-//! included.
+//! Runs chaos tests: `chaos [FIRST_SEED [END_SEED [PROFILE [--all-pairs]]]]`. The end seed is
+//! exclusive.
 //!
-//! With `--all-pairs`, it also fails if an allowed pair of features has met on no task.
+//! With `--all-pairs`, the command also fails if an allowed pair of features never occurred on the
+//! same task.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! Compares a placement policy of one's own with the default, on the same seeds.
+//! Compares a custom placement policy with the default policy, on the same seeds.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ impl PlacementPolicy for EarliestEnd {
     }
 }
 
-/// A policy matters only while several children have room, so `jobs` leaves some idle.
+/// A policy only matters while several children have free slots, so `jobs` leaves some slots idle.
 const SCENARIO: &str = r#"
 costs = "measured"
 master = [{ name = "lab" }]

@@ -1,5 +1,5 @@
-//! An actor: a simulated host with one process. The interface of its state machine, and the events
-//! that observers see.
+//! Actors, which are simulated hosts with one process each. Defines the interface of an actor's
+//! state machine, and the events that observers see.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,7 +85,8 @@ pub enum LocalInput {
     OutputRead(Box<OutputRead>, OutputChunk),
 }
 
-/// A run, as far as the simulator needs to know it.
+/// An attempt that executes on a simulated worker. Here, "run" means an attempt; in the `run`
+/// module it usually means a whole simulation.
 #[derive(Clone, Debug)]
 pub struct SimulatedRun {
     /// The run's number, unique in its process.
@@ -116,7 +117,7 @@ pub struct SimulatedRun {
     pub stop_after: Option<Span>,
     /// The time that it may take to exit.
     pub grace: Span,
-    /// The level of its host's processor; 0 if that is not known.
+    /// The CPU level of the host, or 0 if it is unknown.
     pub processor_level: u8,
     /// Whether its host lacks the program that some tasks need. The world sets it.
     pub lacks_program: bool,
@@ -138,7 +139,7 @@ impl SimulatedRun {
             .chain(saved)
     }
 
-    /// Returns the run time that its checkpoint holds.
+    /// Returns the run time saved in the attempt's checkpoint.
     pub fn saved_time(&self) -> Span {
         self.checkpoint
             .as_ref()
@@ -146,7 +147,7 @@ impl SimulatedRun {
     }
 }
 
-/// What an operator does to a process.
+/// An operator's action on a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperatorAction {
     /// It gets SIGTERM.
@@ -328,7 +329,7 @@ pub struct ActorSpec<P> {
     pub parent_links: Vec<LinkChannels>,
     /// The link of its own site or campus, which transfers cross too.
     pub own_link: Option<LinkChannels>,
-    /// The processor time that a master or foreman takes for each task.
+    /// The CPU time that a master or foreman uses per task.
     pub task_cost: Span,
     /// Bandwidth between a worker and others of its site, in bytes per second.
     pub peer_bytes_per_s: u64,

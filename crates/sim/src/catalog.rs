@@ -1,10 +1,10 @@
-//! Chaos tests of the catalog, in a simulation of their own.
+//! Chaos tests of the catalog, in a separate simulation.
 //!
-//! The catalog's state machine has other inputs than those of masters, foremen and workers, so it
-//! has a smaller world than [`world`](crate::world): hosts with disks, ordered links, clients and
-//! an operator. [`chaos`] generates all of it from a seed. [`linear`] checks the histories of the
-//! clients, key by key. The world itself checks that each term has one leader and each log position
-//! one state.
+//! The catalog's state machine takes different inputs from masters, foremen and workers, so it runs
+//! in a smaller simulation than [`world`](crate::world), with hosts, disks, ordered links, clients
+//! and an operator. [`chaos`] generates the simulation from a seed. [`linear`] checks the clients'
+//! histories for each key. The simulation itself checks that each term has one leader and that each
+//! log position has one state.
 
 pub mod chaos;
 pub mod clients;

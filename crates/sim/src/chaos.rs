@@ -1,10 +1,11 @@
 //! Seeded fault injection: each seed generates a world, its work and its faults. Then all faults
 //! end, and the world must recover.
 //!
-//! A test has two phases. While faults are injected, no guarantee may be broken. Then every fault
-//! ends. Within [`RECOVERY_MAX`] plus the time that the work takes, each task must have its outcome
-//! with its user, and no process may still hold anything. A failing seed runs a second time to
-//! record a transcript of the tasks concerned. The same seed always gives the same events.
+//! A test has two phases. In the first, faults are injected and no guarantee may be violated. In
+//! the second, all faults are healed. Within [`RECOVERY_MAX`] plus the time that the work takes,
+//! every user must have received all outcomes, and no process may still hold anything. A failing
+//! seed is rerun to record a transcript of the affected tasks. The same seed always produces the
+//! same events.
 
 mod fault_injector;
 mod fault_plan;

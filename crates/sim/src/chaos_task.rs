@@ -1,6 +1,7 @@
 //! The tasks of chaos tests: their behaviour is encoded in their arguments.
 //!
-//! `contents` computes what they write, and `runner` how a run of them ends.
+//! `contents` computes the files that a task writes, and `runner` computes the result of an
+//! attempt.
 
 mod contents;
 mod runner;
@@ -58,7 +59,7 @@ pub enum Quirk {
     None,
     /// It fails without the input [`CORRECTION`].
     NeedsCorrection,
-    /// It gets SIGILL on a processor below [`LATE_PROCESSOR`].
+    /// The program gets SIGILL on a CPU whose level is below [`LATE_PROCESSOR`].
     NeedsLateProcessor,
     /// It exits with [`EXIT_NOT_FOUND`] at once on a host that lacks its program.
     NeedsProgram,
@@ -72,7 +73,7 @@ pub(crate) const CARD: &str = "card";
 pub(crate) const SEATS: (&str, u32) = ("seat", 3);
 /// The exit code of a shell that does not find a command.
 pub const EXIT_NOT_FOUND: i32 = 127;
-/// The processor level that some programs need.
+/// The CPU level that some programs need.
 pub const LATE_PROCESSOR: u8 = 3;
 
 impl OnSignal {
@@ -107,7 +108,7 @@ impl ChaosTask {
         }
     }
 
-    /// Removes what makes it fail or stall by its nature.
+    /// Removes the task's built-in failures and stalls.
     pub fn make_reliable(&mut self) {
         (self.quirk, self.stall_permille) = (Quirk::None, 0);
         self.memory_bytes = self.memory_bytes.min(400 << 20);
@@ -163,7 +164,7 @@ pub fn output_name(n: u64) -> RelPath {
     RelPath::new(&format!("o{n}")).expect("a letter and a number are a path")
 }
 
-/// Returns the digest of fictitious contents.
+/// Returns the digest of a fictitious file.
 pub fn digest_from_seed(seed: u64) -> Digest {
     let mut rng = Rng::new(seed);
     let mut bytes = [0; 32];

@@ -1,9 +1,9 @@
-//! Checkers: observers that test the guarantees with records of their own, not with the state of
-//! the processes.
+//! Checkers: observers that verify the guarantees using their own records instead of the processes'
+//! state.
 //!
-//! A checker sees frames when they are sent and received, records when they are durable, and runs
-//! when they start and end. It reports what must never happen. What must happen eventually is
-//! checked by `chaos`.
+//! A checker sees frames when they are sent and received, records when they become durable, and
+//! attempts when they start and finish. Checkers verify safety properties; `chaos` verifies
+//! liveness.
 
 #![expect(
     clippy::wildcard_enum_match_arm,

@@ -104,8 +104,8 @@ impl SimulatedJournal {
         self.durable = 0;
     }
 
-    /// Loses records as a crash does: a random prefix of those that are not durable survives, and a part of the next
-    /// one.
+    /// Simulates a crash: of the unsynced records, only a random prefix and part of the next record
+    /// survive.
     pub fn crash(&mut self, rng: &mut Rng) {
         let kept = rng.below((self.records.len() - self.durable + 1) as u64) as usize;
         self.torn_record = self.records.get(self.durable + kept).map(|record| {

@@ -1,4 +1,5 @@
-//! A hash over all events: equal for equal seeds, and different for almost any difference.
+//! A hash over all events, for checking determinism. Equal seeds give equal hashes, and almost any
+//! difference in the events changes the hash.
 
 use muster_proto::wire::Frame;
 use muster_proto::{AttemptId, Digest, Time};

@@ -1,9 +1,9 @@
 //! The queue of future events, in order of time.
 //!
-//! Most events of a large world are either packets, fsyncs and wake-ups within milliseconds, or
-//! ends of runs in an hour. One heap of all events would make the many near ones pay for the many
-//! far ones. So only the current second is in a heap. Later events of the current minute lie in one
-//! unsorted bucket per second, and those after it in one bucket per minute.
+//! Most events in a large world are either milliseconds away (packets, fsyncs and wake-ups) or
+//! about an hour away (attempts finishing). In a single heap, the distant events would slow down
+//! the near events, so only the current second is kept in a heap. The rest of the current minute
+//! uses one unsorted bucket per second, and later events use one bucket per minute.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

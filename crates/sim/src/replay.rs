@@ -1,4 +1,4 @@
-//! Makes the scenario of a real run, so that it can be simulated under other conditions.
+//! Builds a scenario from a real run, so that the run can be simulated under other conditions.
 //!
 //! A [`LoggedRun`] is built from a master's event log, and completed from the journal's
 //! [`JournaledRun`]. The caller reads the files.

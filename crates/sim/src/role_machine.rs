@@ -87,7 +87,7 @@ pub enum RoleConfig {
     DemandReader(u32),
 }
 
-/// What the operator of a master has set.
+/// The settings made by a master's operator.
 #[derive(Clone, Debug, Default)]
 pub struct OperatorSettings {
     /// The name of its project, if it tells foremen one.
@@ -123,7 +123,7 @@ impl RoleConfig {
 }
 
 impl RoleMachine {
-    /// Returns whether it holds nothing for others.
+    /// Returns whether the state machine holds nothing on behalf of other processes.
     pub fn is_idle(&self) -> bool {
         match self {
             RoleMachine::Master(master) => {
@@ -146,7 +146,7 @@ impl RoleMachine {
         }
     }
 
-    /// Returns the records by which a compaction replaces these; none for a role without a journal.
+    /// Returns the compacted form of `records`, or `None` for a role without a journal.
     pub fn compact(&self, records: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
         match self {
             RoleMachine::Master(_) => Some(compact_records::<muster_master::DurableState>(records)),

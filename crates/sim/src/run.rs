@@ -1,6 +1,6 @@
 //! Runs a scenario: builds its world, applies its pools and events, and measures the result.
 //!
-//! The state machines are those of the daemons, in the same simulated world as in chaos tests.
+//! The simulation uses the daemons' state machines, in the same simulated world as the chaos tests.
 //! [`RunReport`] contains all measurements.
 
 mod build;
@@ -32,7 +32,7 @@ use build::{BuiltScenario, build_world};
 use metrics::{LossCause, RunMetrics};
 use pools::{PoolEvent, Pools};
 
-/// Options of a run that are not part of its scenario.
+/// Simulation options that are not part of the scenario.
 #[derive(Clone, Debug, Default)]
 pub struct RunOptions {
     /// The scenario's name, for the report.

@@ -137,9 +137,9 @@ pub struct MasterSpec {
     pub weight: Option<f64>,
     /// The latency of its link, if the scenario names one. No child is nearer.
     pub latency_min: Duration,
-    /// The speed of its processor, by which the scenario's costs are divided.
+    /// The master's relative CPU speed. The scenario's costs are divided by this value.
     pub processor_speed: f64,
-    /// The processor time that it takes for each task.
+    /// The CPU time that the master uses per task.
     pub task_cost: Duration,
 }
 
@@ -207,7 +207,7 @@ pub struct WorkSpec {
 }
 
 impl WorkSpec {
-    /// Whether the masters of this kind get it.
+    /// Returns whether this work is submitted to the masters named `master`.
     pub fn is_for(&self, master: &str) -> bool {
         self.master.as_ref().is_none_or(|it| it == master)
     }
@@ -231,9 +231,9 @@ pub struct SiteSpec {
     pub lan: LinkSpec,
     /// The size of the foreman's cache.
     pub cache: Bytes,
-    /// The speed of a foreman's processor, by which the scenario's costs are divided.
+    /// The foreman's relative CPU speed. The scenario's costs are divided by this value.
     pub processor_speed: f64,
-    /// The processor time that a foreman takes for each task.
+    /// The CPU time that the foreman uses per task.
     pub task_cost: Duration,
 }
 
@@ -292,7 +292,7 @@ pub struct PoolSpec {
     pub eviction_notice: Option<Duration>,
     /// The hours of the day at which it has workers; all if there are none.
     pub hours: Option<DailyHours>,
-    /// Times at which all its workers end, and come back later.
+    /// Periods during which all of the pool's workers are down.
     pub outages: Option<OutageSpec>,
     /// The times at which each of its machines is free, and has a worker.
     pub hosts: Option<HostTimes>,
@@ -316,7 +316,7 @@ pub struct OutageSpec {
 pub struct KeptSpec {
     /// Workers at least.
     pub min_workers: u32,
-    /// Workers at most, those in the queue included.
+    /// The maximum number of workers, including queued workers.
     pub max_workers: u32,
     /// Jobs in the queue until the first worker has connected.
     pub backlog: u32,
@@ -435,12 +435,12 @@ impl Default for LinkSpec {
 }
 
 impl LinkSpec {
-    /// Returns the bandwidth that packets leave which arrive: the lost ones use it, too.
+    /// Returns the usable bandwidth, after subtracting the bandwidth consumed by lost packets.
     pub fn carried_bytes_per_s(&self) -> u64 {
         (self.bandwidth.0 as f64 * (1.0 - self.loss)) as u64
     }
 
-    /// A machine room: 0.1 ms, 10 Gbit/s.
+    /// A data-centre network: 0.1 ms, 10 Gbit/s.
     pub(crate) fn lan() -> Self {
         Self {
             latency: Duration(Span(100)),
@@ -462,7 +462,7 @@ impl PoolSpec {
     const DISK: Bytes = Bytes(20_000_000_000);
 }
 
-/// Reads the rows of a table, with or without a heading. Those that begin with `#` are comments.
+/// Reads the rows of a table, with or without a header. Rows that begin with `#` are comments.
 fn csv_reader(text: &str) -> csv::Reader<&[u8]> {
     csv::ReaderBuilder::new()
         .has_headers(false)

@@ -1,9 +1,9 @@
 //! Chaos tests of a primary, its standbys and the catalog (M15).
 //!
-//! Three hosts run the state machines and the backlog of `muster-standby`, and the catalog is a
-//! real directory. The master is a model: it appends records that name and release files, and
-//! acknowledges them behind the primary's limit. `host` and `mirror` do what the daemon's drivers
-//! do.
+//! Three hosts run the state machines and the backlog of `muster-standby`, and the catalog uses the
+//! real directory code. The master is a simplified model: it appends records that reference and
+//! release files, and acknowledges them up to the primary's limit. `host` and `mirror` imitate the
+//! daemon's drivers.
 
 mod disk;
 mod faults;
@@ -34,7 +34,7 @@ pub enum StandbyMutant {
     RestartWithoutCatalog,
 }
 
-/// What has happened in one world.
+/// Event counts from one simulated world.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StandbyCounts {
     /// Events.
@@ -43,7 +43,7 @@ pub struct StandbyCounts {
     pub acknowledged: u64,
     /// Standbys that became the primary.
     pub take_overs: u64,
-    /// Those of them whose primary had lost its disk.
+    /// Takeovers in which the primary had lost its disk.
     pub recovered_disks: u64,
     /// Mirrors that went on after the loss of a link.
     pub resumed: u64,

@@ -82,7 +82,8 @@ impl TaskModel {
         Argv::new(&[ARGV_TAG, &n.to_string(), &job.to_string()])
     }
 
-    /// Returns the time after which a run ends or is stopped on a machine of this speed; none if it never does.
+    /// Returns how long an attempt runs on a machine of this speed until it exits or is stopped, or
+    /// `None` if it runs forever.
     pub fn run_time(&self, run: &SimulatedRun, speed: f64) -> Option<Span> {
         self.time_left(run, speed)
             .into_iter()
@@ -120,7 +121,7 @@ impl TaskModel {
         ))
     }
 
-    /// Returns the result of a run at the end of its time; the worker adds its name.
+    /// Returns the result of an attempt whose run time has elapsed. The worker adds its own name.
     pub fn run_result(&self, run: &SimulatedRun, speed: f64) -> RunResult {
         let (attempt, left) = (run.attempt, self.time_left(run, speed));
         let wall = left

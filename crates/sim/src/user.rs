@@ -37,7 +37,7 @@ pub struct Script {
     pub defers_deliveries: bool,
 }
 
-/// One action.
+/// One action in a simulated user's script.
 #[derive(Clone, Debug)]
 pub enum UserAction {
     /// Submits these tasks. Their dependencies count the user's own tasks from 1.
@@ -155,7 +155,7 @@ pub struct User {
     arriving: BTreeMap<TaskId, BTreeMap<Digest, u64>>,
     /// Outputs being fetched that stay at their site, which may lose them.
     site_outputs: BTreeSet<Digest>,
-    /// Requests for live output, and those that are not answered.
+    /// The live output requests that were sent, and the requests that are still unanswered.
     output_requests_sent: u64,
     output_requests: BTreeMap<u64, TaskId>,
 }
@@ -199,7 +199,7 @@ impl User {
         }
     }
 
-    /// Returns what it still waits for, if anything.
+    /// Describes what the user is still waiting for, if anything.
     pub fn awaited(&self) -> Option<String> {
         if let Some(request) = &self.unanswered {
             return Some(format!("the answer to {:?}", request.kind()));

@@ -1,13 +1,13 @@
 //! The simulated world: hosts, processes, disks, network, and the event loop.
 //!
-//! A discrete-event simulation with a virtual clock in microseconds. Each actor is a host with a
-//! disk and, while it is up, a process with one state machine. The disk (journal and contents)
-//! outlives the process, except for a worker's. The world does what the daemons' drivers do: it
+//! This is a discrete-event simulation with a virtual clock in microseconds. Each actor is a host
+//! with a disk and, while it is up, a process with one state machine. The disk (journal and stored
+//! files) outlives the process, except on workers. The world replaces the daemons' drivers: it
 //! dials and redials, reports links, delivers frames in order, holds gated effects until the
-//! journal is durable, transfers contents, and starts and ends runs. An [`Observer`] sees every
-//! event.
+//! journal is durable, transfers files, and starts and finishes attempts. An [`Observer`] sees
+//! every event.
 //!
-//! The actors and faults of a world are chosen by its users; see `chaos` and `run`.
+//! The caller chooses a world's actors and faults; see `chaos` and `run`.
 
 mod bandwidth;
 mod clock;
@@ -127,7 +127,7 @@ pub struct WorldConfig {
     pub jitter_percent: u64,
     /// A state machine checks its invariants once in this many inputs.
     pub check_interval: u64,
-    /// The costs of hosts with a processor. With them, full links also have queues.
+    /// The costs for hosts with a simulated CPU. If set, saturated links also have queues.
     pub costs: Option<crate::scenario::Costs>,
     /// The policy by which masters and foremen place tasks, instead of the tasks' algorithms.
     pub placement: Option<std::sync::Arc<dyn muster_sched::PlacementPolicy>>,
@@ -356,7 +356,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.observer
     }
 
-    /// Returns when the last of the runs that have begun so far ends, unless it is killed.
+    /// Returns when all attempts started so far will have finished, unless they are killed.
     pub fn latest_run_end(&self) -> Time {
         self.latest_run_end
     }
@@ -686,7 +686,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         process.map(|process| &mut process.state_machine)
     }
 
-    /// Returns how many inputs its state machine has handled, and the nanoseconds that they took, if measured.
+    /// Returns how many inputs an actor's state machine has handled, and how many nanoseconds they
+    /// took, if measured.
     pub fn machine_cost(&self, actor: ActorId) -> (u64, u64) {
         (self.actors[actor.0].inputs, self.actors[actor.0].machine_ns)
     }
@@ -697,27 +698,27 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         (host.details.spec.config, host.speed) = (part, speed);
     }
 
-    /// Returns the configuration of its state machine.
+    /// Returns the configuration of an actor's state machine.
     pub fn role_config(&self, actor: ActorId) -> &B::Config {
         &self.actors[actor.0].details.spec.config
     }
 
-    /// Returns the configuration of its state machine, to change it for later starts.
+    /// Returns the configuration of an actor's state machine. Changes apply to later starts.
     pub fn role_config_mut(&mut self, actor: ActorId) -> &mut B::Config {
         &mut self.actors[actor.0].details.spec.config
     }
 
-    /// Returns its journal.
+    /// Returns an actor's journal.
     pub fn journal(&self, actor: ActorId) -> &SimulatedJournal {
         &self.actors[actor.0].journal
     }
 
-    /// Returns the contents of its store with their sizes.
+    /// Returns the files in an actor's store, with their sizes.
     pub fn contents(&self, actor: ActorId) -> &BTreeMap<Digest, u64> {
         &self.actors[actor.0].details.contents
     }
 
-    /// Returns how often its process has started.
+    /// Returns how many times an actor's process has started.
     pub fn incarnation(&self, actor: ActorId) -> u32 {
         self.actors[actor.0].incarnation
     }
@@ -727,7 +728,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.actors[actor.0].journal.has_unsynced()
     }
 
-    /// Returns whether its process is up and not paused.
+    /// Returns whether an actor's process is up and not paused.
     pub fn is_running(&self, actor: ActorId) -> bool {
         let actor = &self.actors[actor.0];
         actor.process.is_some() && !actor.is_paused

@@ -13,7 +13,7 @@ pub struct Geography {
     pub distance_us: u64,
     /// Whether some clients reach one replica only.
     pub has_firewalls: bool,
-    /// Whether replicas pass requests on to the leader. Those of release 0.3 do not.
+    /// Whether replicas forward requests to the leader. Replicas of release 0.3 do not.
     pub forwards: bool,
 }
 

@@ -105,7 +105,7 @@ impl CatalogOperator {
         world.current_leader().is_some() && world.hosts.iter().all(|host| node(host) == Some(true))
     }
 
-    /// Returns whether it is also durable on every host. Only then may a disk be lost.
+    /// Returns whether the final membership is durable on every host. Only then may a disk be lost.
     pub fn is_membership_durable(&self, world: &CatalogWorld) -> bool {
         let settled = |membership: &Membership| {
             membership.outgoing.is_empty()

@@ -1,5 +1,5 @@
-//! A simulation of catalog replicas: hosts whose disks lose unsynced records, links that lose,
-//! repeat and delay messages, one-way cuts, and pauses. The replicas are those of the daemons.
+//! Simulates the production catalog replicas with disks that lose unsynced records, links that
+//! drop, duplicate and delay messages, one-way partitions, and pauses.
 //!
 //! The simulation checks that each term has one leader, and each log position one state.
 
@@ -46,7 +46,7 @@ pub struct ReplicaHost {
 }
 
 impl ReplicaHost {
-    /// Returns the last record of its journal.
+    /// Returns the number of the last record in the host's journal.
     pub fn last_record(&self) -> u64 {
         self.first_record + self.records.len() as u64 - 1
     }

@@ -205,8 +205,8 @@ impl FaultInjector {
         (low, *self.rng.pick(world.parents(low)))
     }
 
-    /// Cuts the link of a worker with a long run, or that of its foreman, for a little longer than the
-    /// usual grace time. So the run comes back when it has been replaced.
+    /// Cuts the link of a worker with a long attempt, or its foreman's link, for slightly longer
+    /// than the usual grace period. The attempt therefore reappears after it has been replaced.
     fn cut_long_run<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (now, lasts) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
         let is_long = |run: &SimulatedRun| {

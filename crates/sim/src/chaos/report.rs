@@ -13,7 +13,7 @@ pub struct ChaosReport {
     pub seeds: u64,
     /// The seeds that broke a guarantee.
     pub failures: Vec<FailedSeed>,
-    /// The smallest share of a master among those that contended for a foreman.
+    /// The smallest share that any master received while contending for a foreman.
     #[serde(skip)]
     pub share: Option<SmallestShare>,
     /// Events in all worlds.

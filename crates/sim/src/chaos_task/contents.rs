@@ -1,8 +1,9 @@
-//! What a chaos task writes. Each step appends to every output and to standard output.
+//! Computes the files that a chaos task writes. Each step appends to every output and to standard
+//! output.
 //!
-//! The contents of a file are a hash chain over the steps, the command and the inputs. A digest
-//! holds the end of the chain and the number of steps. So a run continues from the digests of a
-//! checkpoint, and whatever the checkpoint lacks changes the result.
+//! A file is modelled as a hash chain over the steps, the command and the inputs. Its digest
+//! encodes the end of the chain and the number of steps. An attempt can therefore resume from a
+//! checkpoint's digests, and anything missing from the checkpoint changes the result.
 
 use muster_proto::outcome::{CapturedStream, ReturnedFile};
 use muster_proto::rng::mix;
@@ -25,7 +26,7 @@ pub const CORRECTION: &str = "correction";
 /// The input that a site reads from its data directories.
 pub const SITE_DATA: &str = "data";
 
-/// All that determines what a program writes.
+/// The parameters that determine a program's output.
 #[derive(Debug)]
 pub struct Invocation<'a> {
     /// The command.
@@ -73,7 +74,8 @@ pub struct WrittenFiles {
 }
 
 impl WrittenFiles {
-    /// Returns the files of an uninterrupted run: the reference for all runs with these inputs.
+    /// Returns the files of an uninterrupted attempt, which are the reference for all attempts with
+    /// these inputs.
     pub fn uninterrupted(run: &Invocation<'_>, steps: u64) -> WrittenFiles {
         let mut written = WrittenFiles::restored(run, &Checkpoint::default());
         written.advance_to(steps);
@@ -195,7 +197,7 @@ pub fn may_vary(output: &ReturnedFile) -> bool {
     output.location == OutputLocation::Site || output.name.as_str() == "o0"
 }
 
-/// Returns the contents that every site has at a path of its data directories.
+/// Returns the file that every site has at `path` in its data directories.
 pub fn site_data(path: &RelPath) -> FileRef {
     encode(hash(0, path.as_str().as_bytes()), 0)
 }
@@ -203,7 +205,7 @@ pub fn site_data(path: &RelPath) -> FileRef {
 /// The name of the object store that all sites offer.
 pub const BUCKET: &str = "bucket";
 
-/// Returns a place as it is the same for all sites that reach it.
+/// Returns a key for a storage location that is the same at all sites that can reach it.
 pub fn storage_key(place: &muster_proto::task::DataPlace) -> muster_proto::task::DataPlace {
     let mut key = place.clone();
     if place.storage() == BUCKET {

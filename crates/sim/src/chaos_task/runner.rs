@@ -1,7 +1,7 @@
-//! The end of a run of a chaos task, by the rules of the real task runner.
+//! Computes the result of an attempt at a chaos task, following the rules of the real task runner.
 //!
-//! A run that was told to exit never counts as done. It leaves a snapshot only if it has changed
-//! its state and did not need SIGKILL.
+//! An attempt that was asked to exit is never reported as done. It leaves a snapshot only if it
+//! changed its state and exited without SIGKILL.
 
 use muster_proto::Span;
 use muster_proto::outcome::{

@@ -31,7 +31,7 @@ pub struct CacheChecker {
     disk_full: BTreeSet<ActorId>,
     /// Actors that return new leases at once, because they leave or have rules.
     refusing: BTreeSet<ActorId>,
-    /// Those of them that leave, whatever their rules become.
+    /// The refusing actors that are leaving, and so keep refusing even if their rules change.
     leaving: BTreeSet<ActorId>,
     /// The leases that foremen had when they got a later attempt.
     replaced: BTreeMap<(ActorId, TaskKey), Lease>,

@@ -1,4 +1,4 @@
-//! Checks that a cancelled attempt neither starts later nor runs to its natural end (W2).
+//! Checks that a cancelled attempt neither starts later nor runs to completion (W2).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The features of tasks and the actions of operators, and which of them chaos tests have reached.
+//! Tracks which task features and operator actions the chaos tests have covered.
 
 use std::fmt;
 
@@ -29,7 +29,7 @@ features! {
     Retries,
     /// A run has more memory than one that has lacked it.
     SecondTry,
-    /// A run has a later processor than one that has got SIGILL.
+    /// An attempt runs on a newer CPU after an earlier attempt got SIGILL.
     LaterProcessor,
     /// A first try has what others of its category have used.
     Allocation,
@@ -113,7 +113,7 @@ impl FeatureSet {
         self.0 |= 1 << feature as u32;
     }
 
-    /// Returns whether it has a feature.
+    /// Returns whether the set contains `feature`.
     pub fn contains(self, feature: Feature) -> bool {
         self.0 >> feature as u32 & 1 == 1
     }
@@ -122,9 +122,9 @@ impl FeatureSet {
 /// The pairs of features that were reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Coverage {
-    /// For each feature, those that took effect on the same task.
+    /// For each feature, the features that took effect on the same task.
     tasks: [FeatureSet; Feature::ALL.len()],
-    /// For each feature, those that took effect in the same world.
+    /// For each feature, the features that took effect in the same world.
     worlds: [FeatureSet; Feature::ALL.len()],
 }
 
@@ -137,7 +137,7 @@ pub enum Scope {
     Task,
 }
 
-/// Two features; twice the same stands for that one alone.
+/// A pair of features. A feature paired with itself represents that feature alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FeaturePair(pub Feature, pub Feature);
 
@@ -163,7 +163,7 @@ impl Coverage {
         coverage
     }
 
-    /// Adds what other worlds have reached.
+    /// Adds the coverage of other worlds.
     pub fn merge(&mut self, other: &Coverage) {
         let own = self.tasks.iter_mut().chain(&mut self.worlds);
         for (own, other) in own.zip(other.tasks.iter().chain(&other.worlds)) {

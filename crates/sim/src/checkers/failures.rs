@@ -1,4 +1,4 @@
-//! Checks that each task that does not succeed has a true reason.
+//! Checks that the reason reported for each unsuccessful task is correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 

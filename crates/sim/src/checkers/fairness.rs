@@ -1,10 +1,10 @@
 //! Measures the share of each master that contends for the workers of one foreman (Q1).
 //!
 //! A master *waits* while it has acknowledged tasks that have not started. While two or more
-//! masters wait, each is due an equal part of the cores that run their tasks, and no master waits
-//! longer than a bound for a start. The bound follows from the scheduler: a master can get ahead of
-//! the others by one round of its longest runs, and waits until each has caught up, which takes as
-//! long, and ends with a round of theirs.
+//! masters wait, each is entitled to an equal share of the cores that run their tasks, and the wait
+//! for a start is bounded. The bound follows from the scheduler. A master can get ahead by one
+//! round of its longest attempts. It then waits while each other master catches up, which takes
+//! equally long, plus one final round of their attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Checks that a host without a program fails no task that another host could run (S2), that a task
-//! is moved only as often as stated, and that `--exclude` holds.
+//! Checks that a task does not fail for a missing program if another host could run it (S2), that a
+//! task is moved no more often than documented, and that `--exclude` is obeyed.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Checks that each run has the command, environment and settings that were submitted for its task,
-//! and that no master gives a template number a second meaning (M11).
+//! Checks that each attempt has the command, environment and settings that were submitted for its
+//! task, and that no master reuses a template number for a different template (M11).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -75,7 +75,8 @@ impl IdentityChecker {
     }
 }
 
-/// Compares all but what the master chooses: the resources, the processor, and the capabilities.
+/// Compares everything except what the master chooses: the resources, the CPU level and the
+/// capabilities.
 fn is_as_sent(sent: &SentTask, run: &SimulatedRun) -> bool {
     let mut wanted = Template {
         resources: run.template.resources,

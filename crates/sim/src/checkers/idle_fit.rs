@@ -1,7 +1,7 @@
-//! Checks that no task waits beside a free slot that fits for longer than the stated bound (S1).
+//! Checks that no task waits longer than the stated bound while a suitable slot is free (S1).
 //!
-//! The check applies while no fault is injected. It leaves out tasks for which a slot may not be
-//! enough: those with predecessors, limits, GPUs, counted or learned resources, or site data.
+//! The check applies only while no fault is injected. It skips tasks that may need more than a free
+//! slot: tasks with predecessors, limits, GPUs, counted or learned resources, or site data.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,8 @@
-//! Checks that an attempt that a child may still hold is not leased to another child (M7, F3): not
-//! while its link is up, not within its grace, and not before a restarted master has received its
-//! inventory.
+//! Checks that an attempt is not leased to a second child while the first may still hold it (M7,
+//! F3).
+//!
+//! A child may hold an attempt while its link is up, during its grace period, and until a restarted
+//! master has received its inventory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

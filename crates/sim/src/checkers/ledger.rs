@@ -1,5 +1,5 @@
-//! Checks that each acknowledged task gets exactly one outcome, from a run that took place, and
-//! does not run again afterwards.
+//! Checks that each acknowledged task gets exactly one outcome, from an attempt that really ran,
+//! and does not run again afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,9 +28,9 @@ pub struct OutcomeChecker {
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
     /// Attempts that may run again although they were acknowledged.
     movable: BTreeSet<AttemptId>,
-    /// Every output that travels to a user; others may stay at their sites.
+    /// The outputs that are delivered to a user. Other outputs may stay at their sites.
     result_files: BTreeSet<Digest>,
-    /// Those others. A snapshot may hold them too.
+    /// The outputs that may stay at their sites. A snapshot may also contain them.
     site_files: BTreeSet<Digest>,
 }
 
@@ -53,7 +53,7 @@ impl OutcomeChecker {
         unfinished.map(|(key, _)| key).collect()
     }
 
-    /// Returns every output that travels to a user.
+    /// Returns the outputs that are delivered to a user.
     pub fn result_files(&self) -> impl Iterator<Item = &Digest> {
         self.result_files.difference(&self.site_files)
     }

@@ -1,9 +1,8 @@
-//! Checks that `-j` and `--delay` govern the starts of a submit, those of second tries and
-//! speculative runs included, and that runs occupy no more than the counted resources of their
-//! project.
+//! Checks that all attempts of a submit obey `-j` and `--delay`, including retries and speculative
+//! attempts, and that attempts stay within their project's counted resources.
 //!
-//! A master cannot govern a run behind a lost link, or one that it has cancelled. So a run counts
-//! while each parent above it knows of it.
+//! A master cannot control an attempt that it has cancelled or whose link is lost. An attempt is
+//! therefore counted only while every parent above it knows about it.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +87,8 @@ impl LimitChecker {
                 attempt,
                 loss: Some(_),
             } => {
-                // The worker may try again when its disk has room. It has reported the start already.
+                // The worker may retry when its disk has free space. It has already reported the
+                // start.
                 self.leases.remove(&(actor, attempt));
             }
             Observation::RunStarted { actor, run } => {

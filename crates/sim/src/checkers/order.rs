@@ -67,7 +67,7 @@ impl OrderChecker {
             let is_spooled = |it: &BookedTask| self.spooled.contains(&it.uid());
             book.get(*key).is_none_or(is_spooled) || success_of(book, *key).is_some()
         };
-        // A restore takes outcomes back.
+        // Restoring a master rolls back its outcomes.
         if !book.is_restored(master)
             && let Some(early) = predecessors(book, attempt.key).find(|it| !is_durable(it))
         {
@@ -76,7 +76,8 @@ impl OrderChecker {
         }
     }
 
-    /// Checks that an attempt that counts has begun after those of its predecessors that count.
+    /// Checks that an accepted attempt started after the accepted attempts of its predecessors
+    /// finished.
     pub(super) fn check(
         &self,
         book: &TaskBook,

@@ -1,5 +1,5 @@
-//! Checks that no work is thrown away: a task continues from the snapshot that its master has
-//! acknowledged, and a run that returns is not cancelled for one that is behind it.
+//! Checks that no progress is lost: a task resumes from the snapshot that its master acknowledged,
+//! and an attempt that reconnects is not cancelled in favour of an attempt with less progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Compares each success with a sequential reference run (M13, M10).
+//! Compares each successful result with a sequential reference execution (M13, M10).
 //!
 //! The reference runs the task once and without interruption, on the inputs that its user has sent
 //! and on the recorded outputs of the tasks for which it waits. These outputs were compared in the
@@ -114,7 +114,7 @@ impl ReferenceChecker {
             .entry((producer, dependency.output()?.clone()))
             .or_default();
         let ended_at = |task| Some(book.get(TaskKey { task, ..producer })?.outcome.as_ref()?.1);
-        // A restore takes outcomes back, and their tasks may have ended again since.
+        // Restoring a master rolls back outcomes, and their tasks may have finished again since.
         readers.retain(|it| it.task != reader && ended_at(it.task) == it.ended_at);
         let other = readers
             .iter()

@@ -1,4 +1,4 @@
-//! The record of all runs: those under way, and the results of those that have ended.
+//! Records the running attempts, and the results of finished attempts.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use muster_proto::{AttemptId, AttemptNo, TaskKey};
 
 use crate::actor::{ActorId, Observation, SimulatedRun};
 
-/// All runs of a world.
+/// All attempts that a world's workers have started.
 #[derive(Debug, Default)]
 pub struct RunLog {
     running: BTreeMap<(AttemptId, ActorId), SimulatedRun>,
@@ -23,7 +23,7 @@ impl RunLog {
         self.running.iter().map(|((_, worker), run)| (*worker, run))
     }
 
-    /// Returns those of one attempt.
+    /// Returns the running executions of `attempt`, with their workers.
     pub fn runs_of(&self, attempt: AttemptId) -> impl Iterator<Item = (ActorId, &SimulatedRun)> {
         let runs = self
             .running
@@ -40,7 +40,7 @@ impl RunLog {
             .map(|(_, ran)| ran)
     }
 
-    /// Returns those of one attempt.
+    /// Returns the results of the finished executions of `attempt`.
     pub fn results_of(&self, attempt: AttemptId) -> impl Iterator<Item = &RunResult> {
         let ended = self.ended.get(&attempt.key).into_iter().flatten();
         ended

@@ -1,7 +1,7 @@
 //! Records all tasks as users sent them, and what masters have made durable.
 //!
-//! Commands and inputs come from the users' frames, so the other checkers do not take a master's
-//! word for them. A restore from an older copy turns the book of that master back too.
+//! Commands and inputs are taken from the users' frames, so the other checkers need not trust a
+//! master's copy. Restoring a master from an older copy also rolls back its records here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

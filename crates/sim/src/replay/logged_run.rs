@@ -76,7 +76,8 @@ impl LoggedRun {
         }
     }
 
-    /// Adds what only the journal has. A task that has not run takes the mean time of its category.
+    /// Adds the details that only the journal records. A task that has not run gets the mean run
+    /// time of its category.
     pub fn add_journal(&mut self, run: &JournaledRun) {
         let (means, mean) = run.means();
         for submit in &run.submits {
@@ -112,7 +113,7 @@ impl LoggedRun {
         }
     }
 
-    /// Whether a task has run to its end.
+    /// Returns whether any task has run to completion.
     pub fn has_runs(&self) -> bool {
         self.tasks.values().any(|it| !it.record.host.is_empty())
     }

@@ -1,7 +1,8 @@
 //! The sites and workers of a real run, as tables of a scenario.
 //!
-//! A master logs the slots of each child. For a foreman these are the sum over its workers, whose
-//! size follows from the steps of that sum and from the names in outcomes.
+//! A master logs the number of slots of each child. For a foreman, this is the total over its
+//! workers. The size of each worker is inferred from the changes in that total and from the worker
+//! names in outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,7 +13,7 @@ use muster_proto::{Role, Span, TaskId};
 use super::logged_run::LoggedTask;
 use crate::scenario::category_name;
 
-/// What replaces the workers of the real run.
+/// The workers to simulate instead of the real run's workers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WorkerChoice {
     /// The workers of each site.

@@ -1,5 +1,5 @@
-//! Divides a real run into steps. A step begins with a submit at which all earlier tasks have
-//! ended.
+//! Divides a real run into steps. A new step begins with a submit that arrives after all earlier
+//! tasks have finished.
 
 use std::collections::BTreeMap;
 

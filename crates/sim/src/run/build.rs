@@ -250,7 +250,7 @@ impl ScenarioBuilder<'_> {
         channels
     }
 
-    /// Gives a master or foreman its processor and disk, whose loads are reported under `name`.
+    /// Gives a master or foreman a CPU and a disk, whose loads are reported under `name`.
     fn add_processor(&mut self, actor: ActorId, speed: f64, name: &str) {
         let channels = self.world.add_processor(actor, speed);
         let watched = &mut self.world.observer.watched;
@@ -359,7 +359,7 @@ impl ScenarioBuilder<'_> {
         self.world.observer.set_kind(user, class);
     }
 
-    /// The models of recorded work follow those of the scenario's work.
+    /// The task models of recorded work come after the models of the scenario's own work.
     fn recorded_actions(&self) -> Vec<(Time, user::UserAction)> {
         let numbered = (self.scenario.work.len()..).zip(self.recorded_work);
         numbered

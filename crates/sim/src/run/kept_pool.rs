@@ -1,5 +1,5 @@
-//! Pools that start workers for waiting tasks only. The decisions are those of `muster pool`; the
-//! batch system is simulated.
+//! Pools that start workers only when tasks are waiting. They use the decision logic of
+//! `muster pool` with a simulated batch system.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +72,7 @@ impl KeptPool {
         }
     }
 
-    /// The number of workers that it can still start, those on their way included.
+    /// Returns how many more workers the pool can provide, including pending workers.
     pub fn room(&self, now: Time) -> u32 {
         if self.pool.hold.is_on(wall_ms(now)) {
             0

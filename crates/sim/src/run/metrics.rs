@@ -1,4 +1,5 @@
-//! Measures a run: attempts from lease to outcome, core time, bytes, latencies and the timeline.
+//! Measures a simulation: attempts from lease to outcome, core time, bytes, latencies and the
+//! timeline.
 //!
 //! All measurements come from observed events, not from the state of the processes. An attempt is
 //! followed from its lease to the outcome that reaches the user, or to the lease of the next

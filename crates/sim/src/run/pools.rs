@@ -1,4 +1,4 @@
-//! Simulated batch systems: they start, evict, restart and end the workers of a scenario.
+//! Simulated batch systems, which start, evict, restart and stop a scenario's workers.
 //!
 //! A pool issues *pilots*: worker requests that the batch system starts, evicts and starts again on
 //! another machine until the pilot's time is over. Other processes see a pilot as one worker with
@@ -44,9 +44,9 @@ pub(super) enum PoolEvent {
         session: u32,
         cause: LossCause,
     },
-    /// All workers of a pool end, and come back when its hours begin.
+    /// All workers of a pool stop until its daily hours begin again.
     CloseForDay { pool: usize },
-    /// All workers of a pool end, and come back after the outage.
+    /// All workers of a pool stop until the outage is over.
     BeginOutage { pool: usize },
     /// A pool that is kept looks for waiting tasks.
     Keep { pool: usize },
@@ -89,10 +89,10 @@ struct Pool {
     cache_bytes_max: u64,
     /// The speeds of the machines that are ever free.
     machines: Vec<f64>,
-    /// The number of its first machine among those of all pools.
+    /// The index of the pool's first machine among the machines of all pools.
     first_machine: u32,
     pilots: Vec<Pilot>,
-    /// Those that are not gone, and when the last of them went.
+    /// The number of remaining pilots. `ended_at` is the time when the last pilot left.
     pilots_left: usize,
     ended_at: Option<Time>,
     /// The time until which no worker starts.
@@ -352,7 +352,7 @@ impl Pools {
         }
     }
 
-    /// Ends all workers of a pool. They come back afterwards.
+    /// Stops all workers of a pool. They restart after `until`.
     fn close(&mut self, pool: usize, until: Time, world: &mut World<RoleMachine, RunMetrics>) {
         let closed = &mut self.pools[pool];
         closed.closed_until = closed.closed_until.max(until);

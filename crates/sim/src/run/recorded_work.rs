@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn each_task_takes_its_own_time_and_fails_if_it_failed() {
-        // One slot: the times add up, those of the failing task twice.
+        // With one slot, the run times add up. The failing task runs twice.
         let lengths = [1_000, 300, 2_000];
         let work = work(&lengths, 1);
         let report = run_recorded(&scenario(1), &[work], &RunOptions::default());

@@ -34,7 +34,8 @@ pub struct RunReport {
     pub workers: u64,
     /// Machines that they ran on.
     pub machines: u64,
-    /// Lost attempts by cause. With `received`, and those `open` at the end, they sum to `assigned`.
+    /// Lost attempts by cause. Together with `received` and the attempts still `open` at the end,
+    /// they sum to `assigned`.
     pub losses: BTreeMap<&'static str, u64>,
     /// The core time of workers by use.
     pub core_days: CoreDays,
@@ -95,7 +96,7 @@ pub struct RunReport {
     pub trace_hash: String,
 }
 
-/// How well a run has used its workers, and what has limited it. All is counted from the first submit.
+/// A simulation's worker utilization and bottleneck, measured from the first submit.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Scaling {
     /// Whether the scenario has `costs`.
@@ -106,7 +107,7 @@ pub struct Scaling {
     pub speedup: f64,
     /// The core time of successful results, divided by that of the workers while they were up.
     pub efficiency: f64,
-    /// The share of the time in which the processor of the busiest master has worked.
+    /// The CPU utilization of the busiest master.
     pub master_load: f64,
     /// The same for foremen.
     pub foreman_load: f64,
@@ -129,7 +130,7 @@ pub struct ResourceLoad {
     pub load: f64,
 }
 
-/// What the time of a pool's jobs was used for, in hours of a job.
+/// A breakdown of the time used by a pool's jobs, in job-hours.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct PoolHours {
     /// The pool's name.
@@ -185,7 +186,7 @@ pub struct TaskRow {
 /// The times at which parts of the tasks had their outcomes, in seconds since the first submit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct DoneTimes {
-    /// Half of those that had one.
+    /// The time by which half of the finished tasks had their outcomes.
     pub p50_s: f64,
     /// 95 % of them.
     pub p95_s: f64,
@@ -262,13 +263,14 @@ pub struct LinkReport {
 /// The load of all masters together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct MastersLoad {
-    /// Messages sent and received, without those of users.
+    /// Messages sent and received, excluding users' messages.
     pub messages: u64,
     /// Bytes of these messages and of files.
     pub bytes: u64,
     /// Inputs handled by the masters' state machines.
     pub inputs: u64,
-    /// Processor seconds of the masters' state machines; 0 if not measured. Not in the hash.
+    /// CPU seconds used by the masters' state machines, or 0 if not measured. Not included in the
+    /// hash.
     #[serde(rename = "brain_s")]
     pub processing_s: f64,
 }

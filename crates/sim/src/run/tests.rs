@@ -1,4 +1,4 @@
-//! Small scenarios whose ends can be worked out by hand.
+//! Small scenarios whose results can be calculated by hand.
 
 use crate::run::{RunOptions, RunReport, run};
 use crate::scenario::Scenario;
@@ -423,7 +423,8 @@ at_once = 10
     assert_eq!(early, Some(40), "four rounds at the idle site take 40 min");
 }
 
-/// Run times of microseconds make a worker hold many tasks ahead. Those of longer ones are returned, and shared out.
+/// Run times of microseconds make a worker prefetch many tasks. If longer tasks follow, the
+/// prefetched tasks are returned and redistributed.
 #[test]
 fn long_tasks_after_many_quick_ones_are_shared_out() {
     for site in [

@@ -6,22 +6,23 @@ use serde::Serialize;
 use super::parse::InvalidScenario;
 use super::table_reader::TableReader;
 
-/// What the work of a master or foreman costs. `muster bench scale` measures it.
+/// The CPU and disk costs of a master or foreman, as measured by `muster bench scale`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Costs {
-    /// Processor time for the handshakes of a new child.
+    /// CPU time for the handshakes of a new child.
     pub handshake: Span,
-    /// Processor time in each second for the keep-alives of one child.
+    /// CPU time per second for the keep-alives of one child.
     pub connection: Span,
-    /// Processor time for waking an idle process. A busy one shares its turns and syncs among messages.
+    /// CPU time for waking an idle process. A busy process amortizes its turns and syncs over many
+    /// messages.
     pub wake_up: Span,
-    /// Processor time for each frame that is sent or received.
+    /// CPU time per frame sent or received.
     pub message: Span,
-    /// Processor time for each task.
+    /// CPU time per task.
     pub task: Span,
-    /// Processor time for each file that is sent or received.
+    /// CPU time per file sent or received.
     pub file: Span,
-    /// The bytes of files that the process sends or receives in a second of processor time.
+    /// File bytes that the process sends or receives per second of CPU time.
     pub transfer_bytes_per_s: u64,
     /// The bytes that its disk takes in a second.
     pub disk_bytes_per_s: u64,
@@ -43,7 +44,7 @@ impl Costs {
     /// The part of a link that files get beside headers and acknowledgements, by `muster bench transfer --rate 20`.
     pub const PAYLOAD_SHARE: f64 = 0.95;
 
-    /// Returns the line of a scenario that has these costs.
+    /// Formats the costs as a line of a scenario file.
     pub fn to_toml(&self) -> String {
         if *self == Costs::MEASURED {
             return "costs = \"measured\"\n".to_owned();
@@ -62,7 +63,8 @@ impl Costs {
         )
     }
 
-    /// Reads `costs`: the word `measured`, or a table of the values that differ from those.
+    /// Reads `costs`, which is either the word `measured` or a table that overrides the measured
+    /// values.
     pub(super) fn read(keys: &mut TableReader<'_, '_>) -> Result<Option<Costs>, InvalidScenario> {
         if !keys.has("costs") {
             return Ok(None);

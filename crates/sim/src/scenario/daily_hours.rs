@@ -24,12 +24,12 @@ impl DailyHours {
         }
     }
 
-    /// Returns when it opens next.
+    /// Returns when the pool next opens.
     pub fn next_open(&self, now: Time) -> Time {
         next(now, self.opens)
     }
 
-    /// Returns when it closes next.
+    /// Returns when the pool next closes.
     pub fn next_close(&self, now: Time) -> Time {
         next(now, self.closes)
     }

@@ -1,4 +1,4 @@
-//! When the hosts of a pool are free: a table with a row for each stretch of time.
+//! Host availability for a pool, read from a table with one row per time interval.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

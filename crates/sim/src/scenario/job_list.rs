@@ -37,7 +37,7 @@ pub struct ListedTask {
     pub links: Option<Box<TaskLinks>>,
 }
 
-/// What jobs of one template have in common.
+/// The settings shared by jobs with the same template.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobKind {
     /// Their category.
@@ -110,7 +110,7 @@ pub struct FoundJob {
     pub kind: JobKind,
     /// Its times.
     pub job: ListedTask,
-    /// Its name, and those of its predecessors and files.
+    /// The names of the job, its predecessors and its files.
     pub names: Option<Box<TaskNames>>,
 }
 
@@ -196,7 +196,7 @@ fn span_of(seconds: f64) -> Option<Span> {
     is_valid.then(|| Span((seconds * 1e6).round() as u64))
 }
 
-/// As many as the archive's longest logs have, and room for ten times as many.
+/// The maximum number of jobs: ten times as many as in the archive's longest logs.
 const JOBS_MAX: usize = 50_000_000;
 /// The longest name in a scenario.
 const CATEGORY_CHARS_MAX: usize = 24;

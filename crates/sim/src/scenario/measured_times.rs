@@ -44,8 +44,8 @@ pub enum InvalidTimes {
 }
 
 impl MeasuredTimes {
-    /// Reads seconds from the column of `text` with the heading `column`, or from the only column, which needs no
-    /// heading. Skips empty rows and those that begin with `#`.
+    /// Reads times in seconds from the column named `column`, or from the only column, which needs
+    /// no header. Skips empty rows and rows that begin with `#`.
     ///
     /// # Errors
     /// Fails if there are no numbers, or invalid ones.

@@ -1,8 +1,8 @@
 //! Reads a table of a scenario key by key.
 //!
-//! The reading function requests each allowed key with its type and bounds. So the known keys are
-//! those that were requested: [`TableReader::finish`] refuses all others and suggests the nearest.
-//! Overrides (`--set`) take precedence wherever their key is requested.
+//! The caller requests each allowed key with its type and bounds. [`TableReader::finish`] then
+//! rejects any key that was not requested, and suggests the most similar known key. Overrides
+//! (`--set`) take precedence wherever their key is requested.
 
 mod distributions;
 
@@ -449,7 +449,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         Ok(all)
     }
 
-    /// Reads those of the `known` keys that have a number.
+    /// Reads the `known` keys that have a numeric value.
     pub fn numbers(
         &mut self,
         known: &[&'static str],

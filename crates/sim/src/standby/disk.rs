@@ -1,4 +1,4 @@
-//! The records of the model of a master, and a host's disk.
+//! The simplified master's records, and a host's simulated disk.
 
 use std::collections::BTreeSet;
 

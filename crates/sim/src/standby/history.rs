@@ -1,4 +1,4 @@
-//! The checkers: they compare disks and acknowledgements with all that was ever acknowledged.
+//! Checkers that compare disks and acknowledgements with the history of all acknowledged records.
 
 use super::disk::{Disk, Record};
 

@@ -1,4 +1,4 @@
-//! Links between hosts: streams that keep their order, and cuts that hold them up.
+//! Links between hosts: ordered streams, and partitions that delay them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

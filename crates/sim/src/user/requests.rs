@@ -39,7 +39,7 @@ impl User {
                 self.submit(template, tasks, Vec::new(), out);
             }
             UserAction::Cancel { divisor, remainder } => {
-                // The numbers behind a submit may be those of other people, or of recomputations.
+                // The task numbers after a submit may belong to other people or to recomputations.
                 let known = self
                     .submits
                     .iter()
@@ -159,8 +159,8 @@ impl User {
         }
     }
 
-    /// Plans a correction for every other failed task, and a retry of two in three. The master adds
-    /// those that have waited for them.
+    /// Plans a correction for every second failed task, and a retry for two out of three. The
+    /// master adds their dependent tasks.
     fn plan_retry(&mut self) {
         let tasks: Vec<TaskId> = self
             .failed

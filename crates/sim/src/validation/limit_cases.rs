@@ -1,8 +1,8 @@
 //! Workloads that test the model at its limits: a saturated CPU, a saturated link, and a task
 //! graph.
 //!
-//! Each is a list of tasks. The simulation reads it as any scenario does, and the real run gets
-//! commands that sleep and write files of the listed sizes.
+//! Each workload is a list of tasks. The simulation reads the list like any scenario's job list,
+//! and the real run uses commands that sleep and write files of the listed sizes.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use crate::scenario::{Costs, FoundJob, JobKind, ListedTask, NamedFile, TaskNames
 /// The workers that saturate a slow master.
 pub const MANY_WORKERS: u32 = 300;
 
-/// A workload.
+/// A workload that tests one limit of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitCase {
     /// More tasks in a second than a slow master can lease to its workers.
@@ -76,7 +76,7 @@ impl LimitCase {
         ),
     ];
 
-    /// Returns the foremen of [`MANY_WORKERS`], if it has these.
+    /// Returns the number of foremen, if the workload uses [`MANY_WORKERS`].
     pub fn foremen(self) -> Option<u32> {
         match self {
             LimitCase::Flat => Some(0),
@@ -85,7 +85,7 @@ impl LimitCase {
         }
     }
 
-    /// Returns the link to its site, unless that is near.
+    /// Returns the wide-area link to the workload's site, or `None` for a nearby site.
     pub fn link(self) -> Option<WideAreaLink> {
         let link = |bytes_per_s| {
             Some(WideAreaLink {
@@ -100,7 +100,8 @@ impl LimitCase {
         }
     }
 
-    /// Draws its tasks in layers. Each task of a later layer reads outputs of the layer before.
+    /// Generates the workload's tasks in layers. Each task of a later layer reads outputs of the
+    /// previous layer.
     pub fn layers(self, tasks: Option<u32>, seed: u64) -> Vec<Vec<FoundJob>> {
         let (usual, depth, mean_ms, bytes) = match self {
             LimitCase::Flat | LimitCase::Foremen => (6_000, 1, 500, 0),
@@ -145,7 +146,7 @@ impl LimitCase {
         all.chunks(width as usize).map(<[_]>::to_vec).collect()
     }
 
-    /// Returns its scenario.
+    /// Returns the workload's scenario as TOML.
     pub fn to_toml(
         self,
         layers: &[Vec<FoundJob>],

@@ -1,4 +1,4 @@
-//! Shapes of work for one distant site, which `muster bench wide-area` runs and simulates.
+//! Workloads for one distant site, which `muster bench wide-area` runs and simulates.
 
 use muster_proto::outcome::{ResourceUsage, ReturnedFile, RunResult};
 use muster_proto::task::{
@@ -60,7 +60,7 @@ impl WorkShape {
         WorkShape::Pipelines,
     ];
 
-    /// Returns its name at the command line.
+    /// Returns the workload's command-line name.
     pub fn name(self) -> &'static str {
         match self {
             WorkShape::Tasks => "tasks",
@@ -70,7 +70,7 @@ impl WorkShape {
         }
     }
 
-    /// Describes it in a few words.
+    /// Returns a short description of the workload.
     pub fn description(self) -> &'static str {
         match self {
             WorkShape::Tasks => "1600 tasks of 0.1 s",
@@ -94,8 +94,8 @@ impl WorkShape {
         Span(sleeps.sum::<u64>().max(sending) + trips)
     }
 
-    /// Returns its submits for a new master, with the results that `host` would give. `store` takes
-    /// the contents of each input.
+    /// Returns the workload's submits for a new master, with the results that `host` would produce.
+    /// `store` receives the contents of each input file.
     ///
     /// # Errors
     /// Returns any error from `store`.

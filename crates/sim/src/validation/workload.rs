@@ -1,4 +1,4 @@
-//! The three workloads; each exercises another part of the model.
+//! The three validation workloads, each of which exercises a different part of the model.
 
 use muster_proto::Span;
 

@@ -1,4 +1,4 @@
-//! Bandwidth shared by transfers, max-min fair over all links on their way.
+//! Shares bandwidth among transfers, with max-min fairness over all links on their paths.
 //!
 //! All rates rise together until a link is saturated. The transfers on that link then keep their
 //! rates, and the other rates continue to rise. No transfer can become faster without slowing down
@@ -39,7 +39,7 @@ pub struct Path {
 /// The number of a transfer, chosen by its owner.
 pub type TransferId = u64;
 
-/// A transfer that has begun, by which it can be cancelled.
+/// A handle for cancelling a started transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StartedTransfer {
     path: usize,
@@ -60,7 +60,8 @@ pub struct Bandwidth {
     completions: BTreeSet<(Time, usize)>,
     /// Channels whose transfers have changed since the rates were last computed.
     changed: Vec<ChannelId>,
-    /// For each path and size of files, the time at which those in order have left, if nothing else is sent.
+    /// For each path and file size, the time by which the files that are sent in order will have
+    /// left, assuming no other traffic.
     order_ends: BTreeMap<(Path, u32), Time>,
     /// Counts the computations of rates.
     round: u64,
@@ -142,7 +143,8 @@ impl Bandwidth {
         StartedTransfer { path, completes_at }
     }
 
-    /// Returns the time, from `ready` on, at which a file starts that is sent after the earlier ones of its kind.
+    /// Returns the start time, no earlier than `ready`, of a file that is queued behind earlier
+    /// files of the same kind.
     pub fn take_turn(&mut self, ready: Time, path: &Path, bytes: u64) -> Time {
         let ends = path
             .channels

@@ -1,7 +1,7 @@
-//! Hosts' monotonic clocks, each with a rate of its own.
+//! The hosts' monotonic clocks, each of which runs at its own rate.
 //!
-//! A state machine's `now` is its host's clock, and its deadlines are kept by that clock. State
-//! machines read no wall clock, so jumps of one need no simulation.
+//! A state machine's `now` and its deadlines use its host's clock. Wall-clock jumps are not
+//! simulated, because state machines never read a wall clock.
 
 use muster_proto::{Span, Time};
 
@@ -24,12 +24,12 @@ impl HostClock {
         offset: Span(0),
     };
 
-    /// Returns what it shows at a virtual time.
+    /// Returns the clock's reading at a virtual time.
     pub fn reading_at(self, now: Time) -> Time {
         Time(now.0 * self.rate_permille / 1_000) + self.offset
     }
 
-    /// Returns the first virtual time at which it shows `shown`.
+    /// Returns the first virtual time at which the clock reads `shown`.
     pub fn time_of_reading(self, shown: Time) -> Time {
         Time((shown.0.saturating_sub(self.offset.0) * 1_000).div_ceil(self.rate_permille.max(1)))
     }

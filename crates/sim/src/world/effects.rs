@@ -1,4 +1,5 @@
-//! Performs the outputs of state machines, in order and not before their gates open.
+//! Performs the outputs of state machines in order. A gated output waits until its journal record
+//! is durable.
 
 use muster_proto::machine::{Gate, Output};
 use muster_proto::wire::Frame;

@@ -1,4 +1,4 @@
-//! Faults of workers' hosts: they cannot run tasks for a while, or two of them have one name.
+//! Faults on worker hosts: a host temporarily cannot run tasks, or two workers have the same name.
 
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::machine::Input;

@@ -121,7 +121,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (route, sender) = (connection.route, connection.endpoints[from as usize].actor);
         let (now, receiver) = (self.now, connection.endpoints[from.other() as usize].actor);
         self.charge(sender, |it| it.message);
-        // What a busy process has decided leaves when its processor has come to it.
+        // A busy process sends a frame only when its CPU has caught up with the earlier work.
         let busy = self.actors[sender.0]
             .processor
             .as_ref()

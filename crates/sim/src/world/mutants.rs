@@ -1,9 +1,9 @@
 //! Mutants: deliberate defects between a state machine and the world, to test that the checkers
 //! find them.
 //!
-//! The state machines are those of the daemons and contain no mutants. So each mutant changes an
-//! output before it is performed, or an input before it is delivered. All hooks are in this file,
-//! and do nothing unless their mutant is active.
+//! The production state machines contain no mutants, so each mutant changes an output before it is
+//! performed, or an input before it is delivered. All hooks are in this file, and do nothing unless
+//! their mutant is active.
 
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ pub enum Mutant {
     SaveOnlyState,
     /// A snapshot does not hold standard output.
     SaveNoStdout,
-    /// The inputs that a task has deleted come back.
+    /// Inputs that a task has deleted reappear when it resumes.
     SaveNoDeletions,
     /// A program that was told to stop and has saved counts as done.
     StoppedIsDone,

@@ -1,4 +1,4 @@
-//! Transfers of large contents between workers of a site, as by their drivers.
+//! Simulates transfers of large files between the workers of a site.
 
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 

@@ -68,7 +68,8 @@ impl Processor {
 }
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Gives a host a processor of this speed. Returns its channels, if the world has costs.
+    /// Gives a host a CPU with the given speed. Returns the host's channels if the world simulates
+    /// costs.
     pub fn add_processor(&mut self, actor: ActorId, speed: f64) -> Option<HostChannels> {
         let channels = self.config.costs.map(|costs| HostChannels {
             transfers: self
@@ -88,14 +89,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         channels
     }
 
-    /// Counts the time of all processors from now on.
+    /// Resets the busy time of all CPUs.
     pub fn reset_processor_times(&mut self) {
         for processor in self.actors.iter_mut().flat_map(|it| &mut it.processor) {
             (processor.used_us, processor.counted_until) = (0.0, self.now);
         }
     }
 
-    /// Returns the seconds for which the processor of a host was busy.
+    /// Returns how many seconds a host's CPU was busy.
     pub fn processor_seconds(&self, actor: ActorId) -> f64 {
         self.actors[actor.0]
             .processor

@@ -1,4 +1,4 @@
-//! Starts, queues, kills and ends runs.
+//! Starts, queues, kills and finishes simulated attempts.
 
 use std::collections::VecDeque;
 

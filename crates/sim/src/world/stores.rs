@@ -1,8 +1,8 @@
-//! The stores of hosts: their size, and what a power cut leaves of them.
+//! Simulated content stores: their capacity, and which files survive a power cut.
 //!
-//! A small disk grows until it holds the files of the largest task that it has met. So each task's
-//! own files always fit, and little else does. That is the condition under which X11 promises
-//! progress.
+//! A small disk grows until it can hold the files of the largest task seen so far. Each task's own
+//! files therefore always fit, but little else does. This is the condition under which X11
+//! guarantees progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(super) struct StoreState {
     pub paused_until: Time,
     /// The bytes of the files of the largest task so far.
     task_bytes_max: u64,
-    /// The files that it has read from the data directories of its site. They take no room.
+    /// The files read from the site's data directories. They use no space in the store.
     pub site_data: BTreeSet<Digest>,
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
     /// The bytes of the files that its state machine has saved.
@@ -81,7 +81,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns whether a disk has room for so many more bytes.
+    /// Returns whether an actor's disk has at least `bytes` of free space.
     pub(super) fn has_room(&self, actor: ActorId, bytes: u64) -> bool {
         let (host, role) = (&self.actors[actor.0].details, self.actors[actor.0].role);
         self.config
@@ -97,7 +97,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             })
     }
 
-    /// Stores the files of a run that has ended. Returns whether they had room.
+    /// Stores the files of a finished attempt. Returns whether they fit on the disk.
     pub(super) fn store_outputs(
         &mut self,
         actor: ActorId,

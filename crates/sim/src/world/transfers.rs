@@ -1,4 +1,4 @@
-//! Transfers of contents between stores.
+//! Simulates file transfers between stores.
 
 use muster_proto::limits::PUSHED_BYTES_MAX;
 use muster_proto::limits::{DISTANT_RTT_MIN, WINDOW_BYTES_MAX};
@@ -135,7 +135,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
-    /// Returns whether a file is sent with the frame that names it, after those before it.
+    /// Returns whether a file is pushed with the frame that names it, after previously pushed
+    /// files.
     fn is_pushed(&self, actor: ActorId, source: ActorId, bytes: u64) -> bool {
         self.are_schedulers(actor, source) && bytes <= PUSHED_BYTES_MAX
     }

@@ -1,4 +1,4 @@
-//! Draws chains of tasks that sites can run ahead of their master (F8).
+//! Generates chains of tasks that sites can run without waiting for their master (F8).
 
 use std::sync::Arc;
 

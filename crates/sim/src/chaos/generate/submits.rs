@@ -1,5 +1,5 @@
-//! Draws submits. Templates and bodies name every field, so a new field does not compile until it
-//! is drawn.
+//! Generates random submits. Templates and bodies list every field explicitly, so adding a field is
+//! a compile error until the generator covers it.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(super) struct SubmitContext {
 
 /// A submit for whose tasks later ones may wait.
 pub(super) struct EarlierSubmit {
-    /// Its first and last task, counted among those of its user.
+    /// The submit's first and last task, as positions among its user's tasks.
     pub first: u64,
     pub last: u64,
     /// What a success returns.
@@ -481,7 +481,7 @@ fn draw_inputs(rng: &mut Rng, prefix: &str) -> Vec<InputFile> {
         file: draw_file(rng),
         kind: *rng.pick(&kinds),
     }));
-    // A tree has several archives, and large files that travel by themselves.
+    // A tree has several archives, and large files that are transferred separately.
     if let [first, second] = &mut inputs[..]
         && first.kind == InputKind::Archive
     {

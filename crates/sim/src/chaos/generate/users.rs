@@ -1,4 +1,4 @@
-//! Draws the users of a world and their scripts.
+//! Generates the users of a world and their scripts.
 
 use muster_proto::certificates::PEOPLE;
 use muster_proto::rng::Rng;

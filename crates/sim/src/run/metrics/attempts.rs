@@ -1,4 +1,4 @@
-//! Attempts, from the lease to the outcome or to the next attempt.
+//! Tracks each attempt from its lease to the outcome or to the next attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ pub(in crate::run) enum LossCause {
     Checkpoint,
     /// It was cancelled as a straggler, or because another attempt finished first.
     Cancelled,
-    /// Its child returned it before it had begun, because others had room for it.
+    /// The child returned the attempt before starting it, because other children had free slots.
     Returned,
     /// Reported by a child.
     Reported(Loss),
@@ -57,7 +57,7 @@ impl LossCause {
     }
 }
 
-/// The end of a run.
+/// How an attempt finished on its worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::run) enum RunEndKind {
     /// By itself, with the cause if it has not succeeded.
@@ -87,7 +87,7 @@ struct OpenAttempt {
     previous: Option<(AttemptNo, LossCause)>,
 }
 
-/// A run that has not ended.
+/// An attempt that is still running.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RunUnderWay {
     pub since: Time,

@@ -1,4 +1,4 @@
-//! Finds the load of each resource of a run, and its bottleneck.
+//! Computes the load on each resource in a simulation, and finds the bottleneck.
 
 use std::collections::BTreeMap;
 

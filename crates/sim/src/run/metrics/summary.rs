@@ -238,7 +238,7 @@ impl RunMetrics {
         self.actors.iter().filter(|actor| actor.was_used).count() as u64
     }
 
-    /// Returns the core time of workers while they were up, including those that still are.
+    /// Returns the core time for which workers were up, including workers that are still up.
     pub(super) fn present_core_us(&self, now: Time) -> u128 {
         let still: u128 = self
             .actors

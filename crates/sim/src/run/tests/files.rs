@@ -68,7 +68,7 @@ fn a_shared_file_crosses_to_each_site_once() {
     let foreman = report.caches.iter().find(|cache| cache.level == "foreman");
     let foreman = foreman.expect("foremen have caches");
     assert_eq!(foreman.misses, 2 + inputs);
-    // 100 MB at 10 MB/s stand before the first start, and 10 rounds of 30 s after it.
+    // Transferring 100 MB at 10 MB/s delays the first start, and 10 rounds of 30 s follow.
     assert!(
         (310.0..335.0).contains(&report.makespan_s),
         "{}",

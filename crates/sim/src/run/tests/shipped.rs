@@ -5,7 +5,7 @@ use crate::scenario::shipped;
 
 const HOUR: f64 = 3_600.0;
 
-/// Returns the number that stands before `unit` in the results that a text states.
+/// Returns the number that precedes `unit` in the results stated in `text`.
 fn stated(text: &str, unit: &str) -> f64 {
     let (_, results) = text.split_once("# Results:").unwrap();
     let (before, _) = results.split_once(unit).unwrap();

@@ -8,7 +8,7 @@ use muster_proto::RelPath;
 use super::{FoundJob, InvalidJobs, category_name};
 use crate::chaos_task::path;
 
-/// A task's name, and those of its predecessors and files.
+/// The names of a task, its predecessors and its files.
 #[derive(Clone, Debug, Default)]
 pub struct TaskNames {
     /// Its name.
@@ -64,7 +64,7 @@ pub struct LinkedFile {
     pub stays: bool,
 }
 
-/// Gives each job its links, and a submit that is not before those of its predecessors.
+/// Resolves each job's dependencies, and ensures that no job is submitted before its predecessors.
 pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
     if jobs.iter().all(|it| it.names.is_none()) {
         return Ok(());
@@ -124,7 +124,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
         let named = BTreeMap::from_iter(named.iter().map(|it| (&*it.name, it.bytes)));
         Vec::from_iter(named.into_iter().map(|(name, bytes)| {
             let file = files[name].clone();
-            // Tasks may give one name to outputs that nobody reads.
+            // Several tasks may use the same name for outputs that no task reads.
             LinkedFile {
                 bytes: bytes.filter(|_| file.readers == 0).or(file.bytes),
                 ..file

@@ -43,7 +43,7 @@ fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
     let run_time = span_of(known(4)?)?;
     let cores = known(8).or(known(5));
     let cores = cores.map_or(usual.cores, |cores| cores as u32);
-    // In kilobytes for each processor.
+    // In kilobytes per CPU.
     let memory = known(10).or(known(7));
     let memory = memory.map(|memory| (memory * 1_024.0 * f64::from(cores)) as u64);
     let category = known(14).map(|program| format!("program{program}"));

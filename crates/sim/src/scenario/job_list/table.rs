@@ -1,4 +1,4 @@
-//! A table with a heading, a row for each job.
+//! Reads a job list from a table with a header and one row per job.
 
 use csv::StringRecord;
 use muster_proto::served_people::OWNER;
@@ -107,7 +107,7 @@ struct Columns {
     gpus: Option<usize>,
     time_limit: Option<usize>,
     submitter: Option<usize>,
-    /// Those of [`GRAPH`].
+    /// The positions of the [`GRAPH`] columns.
     graph: [Option<usize>; 5],
 }
 

@@ -1,6 +1,7 @@
 //! Workflows in WfFormat, the JSON of WfCommons.
 //!
-//! Since version 1.5 the graph and the measurements stand apart. In version 1.4 each task has both.
+//! Since version 1.5, the graph and the measurements are in separate sections. In version 1.4, each
+//! task contains both.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The month of Folding@Work as a bare event model: the scenario's workers and tasks, but no state
-//! machines and no network. It is what the scenario was calibrated with.
+//! A plain event model of the Folding@Work month, which was used to calibrate the scenario. It has
+//! the scenario's workers and tasks, but no state machines and no network.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

@@ -1,8 +1,9 @@
 //! A list scheduler that shares no code with Muster.
 //!
-//! It sees all workers at once, knows no run time in advance, and transfers no files. After each
-//! event it repeatedly takes the next task in its order. The task starts on the smallest worker
-//! that has room. If none has, it closes one worker to the tasks behind it.
+//! The scheduler sees all workers at once, knows no run times in advance, and transfers no files.
+//! After each event, it goes through the waiting tasks in order. A task starts on the smallest
+//! worker with enough free resources. If no worker has enough, the task reserves one worker, which
+//! later tasks may not use.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
