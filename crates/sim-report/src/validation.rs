@@ -92,7 +92,7 @@ pub struct ValidationResult {
     pub simulated: RunSummary,
     /// The duration of the simulation in seconds.
     pub simulating_s: f64,
-    /// Whether a processor is at or near its limit.
+    /// Whether a CPU is at or near saturation.
     pub is_saturated: bool,
 }
 

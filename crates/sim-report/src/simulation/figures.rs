@@ -344,7 +344,7 @@ fn span_s(report: &RunReport) -> f64 {
         .map_or(0.0, |point| point.at_s as f64)
 }
 
-/// Reduces points to what the axis has room for; keeps the last one.
+/// Downsamples points to fit the axis, always keeping the last point.
 fn thinned(points: &[TimelinePoint]) -> Vec<&TimelinePoint> {
     let step = points.len().div_ceil(POINTS_MAX).max(1);
     let last = points.len().saturating_sub(1);

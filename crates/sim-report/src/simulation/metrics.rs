@@ -168,7 +168,7 @@ pub fn top_bytes() -> Metric {
     Metric::new("/top/bytes", "Bytes at the top", Unit::Bytes)
 }
 
-/// The processor time of the masters' state machines.
+/// The CPU time of the masters' state machines.
 pub fn top_processor_time() -> Metric {
     Metric::new(
         "/top/brain_s",
