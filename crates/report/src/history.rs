@@ -1,7 +1,8 @@
-//! What happened in a project: one fold over the lines of a master's event log, of bounded size.
+//! A project's history, aggregated in bounded memory in one pass over the master's event log.
 //!
-//! - [`History`] is the fold; `buckets` has its times, `run_times` its distributions.
-//! - [`figures`], [`tables`] and [`page`] show it.
+//! - [`History`] holds the aggregate, with time series in `buckets` and distributions in
+//!   `run_times`.
+//! - [`figures`], [`tables`] and [`page`] display it.
 
 mod buckets;
 pub mod figures;
@@ -45,7 +46,7 @@ pub struct History {
     pub failed: u64,
     /// Tasks that were cancelled.
     pub cancelled: u64,
-    /// Those of them that had no attempt.
+    /// Cancelled tasks that had no attempt.
     pub cancelled_unassigned: u64,
     /// Failed tasks that no worker has had.
     pub failed_unassigned: u64,
@@ -53,7 +54,7 @@ pub struct History {
     next_task: u64,
     /// Attempts at the tasks that have ended.
     pub attempts: u64,
-    /// Those of them that another followed, by reason.
+    /// Attempts that were followed by another attempt, by reason.
     pub repeated: BTreeMap<String, u64>,
     /// Core time of the runs that counted, in seconds.
     pub core_s: f64,
@@ -88,7 +89,7 @@ pub struct Work {
     pub failed: u64,
     /// Core time of their last runs, in seconds.
     pub core_s: f64,
-    /// The run times of those that succeeded.
+    /// The run times of successful tasks.
     pub run_times: RunTimes,
     /// The most memory that one had, in bytes.
     pub memory_bytes: u64,
@@ -152,7 +153,7 @@ impl History {
             }
             Event::TasksRetried { tasks, retried_ms } => {
                 self.failures.add_retries(tasks);
-                // Those that a command has submitted again are counted already.
+                // Tasks that a command has resubmitted are already counted.
                 let repeated = tasks.iter().filter(|(_, new)| new.0 >= self.next_task);
                 for (failed, new) in repeated.clone() {
                     self.people.add_retry(*failed, *new);

@@ -5,10 +5,11 @@
 //! the reader's light or dark setting.
 //!
 //! - [`markup`], [`page`], [`table`], [`charts`] and [`csv`] are the building blocks.
-//! - [`history`] reports a project from the events of its master.
+//! - [`history`] reports on a project from its master's events.
 //! - [`live`] shows a running project.
-//! - [`timeline`] shows each run of a task.
-//! - [`amounts`], [`escape`], [`outcome`] and [`text_table`] are the texts that reports share with the command line.
+//! - [`timeline`] shows each attempt of a task.
+//! - [`amounts`], [`escape`], [`outcome`] and [`text_table`] format text for both reports and the
+//!   command line.
 
 pub mod amounts;
 pub mod charts;

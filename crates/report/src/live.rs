@@ -21,7 +21,7 @@ use muster_proto::wire::{Overview, SiteActivity, StatusReply, SubmitProgress};
 
 use crate::amounts::{about, count, number};
 
-/// What a view knows of a project.
+/// The project state that a live view displays.
 #[derive(Clone, Debug, Default)]
 pub struct LiveProject {
     /// The project.
@@ -43,7 +43,7 @@ pub struct LiveProject {
 }
 
 impl LiveProject {
-    /// Adds a status that stands for an overview too, with its time in milliseconds.
+    /// Sets both the status and the overview from a status reply taken at `at_ms`.
     pub fn add(&mut self, at_ms: u64, status: StatusReply) {
         self.set_overview(Overview {
             at_ms,
@@ -100,14 +100,14 @@ impl LiveProject {
             .map_or(&[], |it| &it.sites)
     }
 
-    /// Returns the notes of the master and of its sites that say what is wrong or in the way.
+    /// Returns the notes from the master and its sites that report errors or blocked work.
     pub fn warnings(&self) -> impl Iterator<Item = Sentence<Note>> {
         let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
         let warnings = self.notes().filter(|note| !note.is_share()).cloned();
         warnings.chain(is_estimate.then(|| NoteKind::RunningEstimated.into()))
     }
 
-    /// Returns the notes that state what a project uses of a site, and what it is due.
+    /// Returns the notes that report a project's actual and entitled share of a site.
     pub fn share_notes(&self) -> impl Iterator<Item = &Sentence<Note>> {
         self.notes().filter(|note| note.is_share())
     }
@@ -127,8 +127,10 @@ impl LiveProject {
         Duration::from_millis(ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS))
     }
 
-    /// Returns the tasks that end in a second: over the last minute, or over as much longer as it
-    /// took ten tasks to end. Cancelled tasks do not count. None while no task is open.
+    /// Returns the tasks finished per second, or `None` while no task is open.
+    ///
+    /// The rate covers the last minute, extended if necessary to include ten tasks. Cancelled tasks
+    /// are excluded.
     pub fn rate(&self) -> Option<f64> {
         let (now_ms, phases) = (self.overview.at_ms, self.phases());
         let finished = |phases: &PhaseCounts| phases.ended().saturating_sub(phases.cancelled);
@@ -168,8 +170,8 @@ impl LiveProject {
         Some(self.phases().open() as f64 / rate)
     }
 
-    /// Returns the seconds until a submit has ended: at the present rate if it has all open tasks,
-    /// and otherwise at its own mean rate.
+    /// Estimates the seconds until a submit finishes. Uses the project's current rate if all open
+    /// tasks belong to the submit, and otherwise the submit's own mean rate.
     pub fn expected_s_of(&self, submit: &SubmitProgress) -> Option<f64> {
         if submit.open > 0 && submit.open == self.phases().open() {
             return self.expected_s();

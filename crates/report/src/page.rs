@@ -1,4 +1,4 @@
-//! An HTML page of figures and tables that loads nothing and runs nothing.
+//! A self-contained HTML page of figures and tables, without scripts or external resources.
 
 use crate::markup::{Markup, all, tag, text};
 
@@ -13,7 +13,7 @@ pub struct Headline {
 
 /// Returns a page as text: the title, `lead` below it, then `sections`.
 ///
-/// Its content security policy forbids to load or run anything.
+/// The page's content security policy forbids scripts and external resources.
 pub fn page(title: &str, lead: &str, sections: impl IntoIterator<Item = Markup>) -> String {
     let head = tag("head").holding([
         tag("meta").with("charset", "utf-8").empty(),

@@ -6,7 +6,7 @@ use unicode_width::UnicodeWidthStr as _;
 
 use crate::escape::escape_control;
 
-/// A table whose columns are as wide as their contents. It has no rules.
+/// A borderless table whose columns are as wide as their contents.
 #[derive(Clone, Debug)]
 pub struct TextTable<const N: usize> {
     alignment: [Align; N],

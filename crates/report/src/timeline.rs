@@ -1,4 +1,4 @@
-//! The runs of tasks as a timeline in Chrome's trace format, which Perfetto opens.
+//! Exports attempts as a timeline in Chrome's trace format, which Perfetto can open.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ impl Timeline {
         });
     }
 
-    /// Returns the file: a process for each worker, with a row for each of its slots.
+    /// Returns the trace as JSON, with one process per worker and one row per slot.
     pub fn to_json(mut self) -> String {
         let first_ms = self.runs.values().flatten().map(|run| run.begin_ms).min();
         let first_ms = first_ms.unwrap_or(0);

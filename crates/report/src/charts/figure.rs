@@ -44,7 +44,8 @@ impl Figure {
 
     /// Returns the figure as the text of an SVG file.
     ///
-    /// Its colours are those of the light page, written out: programs that convert SVG to PDF support no CSS variables.
+    /// The file uses the light theme's colours as literal values, because SVG-to-PDF converters do
+    /// not support CSS variables.
     pub fn svg_file(&self) -> String {
         let style = tag("style").rules(RULES);
         let background = tag("rect")

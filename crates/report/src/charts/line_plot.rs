@@ -1,4 +1,4 @@
-//! Lines through means with intervals. An axis whose numbers differ widely is logarithmic.
+//! A line plot of means with intervals. An axis is logarithmic if its values span a wide range.
 
 use super::axes::Axes;
 use super::figure::Figure;

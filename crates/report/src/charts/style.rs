@@ -79,7 +79,8 @@ pub fn path(points: impl IntoIterator<Item = (f64, f64)>) -> String {
 
 /// Moves label positions apart so that labels do not overlap.
 ///
-/// `wanted` is sorted. Neighbours end at least `gap` apart, and none is above `high` if there is room.
+/// `wanted` must be sorted. Adjacent labels are placed at least `gap` apart, and no label is above
+/// `high` if space allows.
 pub fn spread_labels(wanted: &[f64], gap: f64, high: f64) -> Vec<f64> {
     let mut places: Vec<f64> = Vec::with_capacity(wanted.len());
     for place in wanted {

@@ -1,8 +1,8 @@
-//! Counts over time, in a bounded number of equal spans that grow with the time that they cover.
+//! Counts over time, in a bounded number of equal buckets that widen as the history grows.
 
 use std::collections::BTreeMap;
 
-/// What happened in each span of time.
+/// A project's activity, divided into time intervals.
 #[derive(Clone, Debug, Default)]
 pub struct Buckets {
     /// The beginning, in milliseconds since 1970; 0 before the first event.
@@ -15,7 +15,7 @@ pub struct Buckets {
     pub spans: Vec<Bucket>,
 }
 
-/// What happened in a span of time.
+/// The activity in one time interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bucket {
     /// Tasks submitted.

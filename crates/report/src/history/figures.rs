@@ -1,4 +1,4 @@
-//! The figures of a project's history: workers and tasks over time, run times by site.
+//! The charts of a project's history: workers and tasks over time, and run times by site.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,8 +85,10 @@ pub fn over_time(history: &History, prediction: Option<&Prediction>) -> Panels {
     }
 }
 
-/// Returns the mean number of running tasks in each bucket. The ends of tasks give it exactly, but
-/// lack the runs that go on, were lost, or were dropped from the log. The samples have those.
+/// Returns the mean number of running tasks in each bucket.
+///
+/// Completion events give exact values, but omit attempts that are still running, were lost, or
+/// were dropped from the log. The load samples include these attempts.
 pub(super) fn running(history: &History) -> Vec<f64> {
     let (buckets, samples) = (&history.buckets, history.load.samples());
     let steps = bucket_steps(history);
@@ -108,7 +110,8 @@ pub(super) fn running(history: &History) -> Vec<f64> {
     sampled.into_iter().enumerate().map(of_bucket).collect()
 }
 
-/// Returns the tasks that are done at the end of each bucket, those that the log has dropped included.
+/// Returns the number of tasks done by the end of each bucket, including tasks dropped from the
+/// log.
 fn done(history: &History) -> Vec<f64> {
     let (steps, mut done) = (bucket_steps(history), 0);
     let mut samples = history.load.samples().iter().peekable();

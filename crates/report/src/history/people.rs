@@ -10,7 +10,7 @@ use super::{GROUPS_MAX, bounded};
 use crate::amounts::{count, number, percent, share};
 use crate::table::Table;
 
-/// What the people of a project have submitted and used.
+/// The submitted tasks and resource usage of each person in a project.
 #[derive(Clone, Debug, Default)]
 pub struct People {
     by_name: BTreeMap<String, Person>,

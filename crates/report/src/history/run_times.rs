@@ -1,4 +1,4 @@
-//! The distribution of run times, by steps of a twentieth.
+//! A histogram of run times, in which each bucket is 5 % wider than the previous bucket.
 
 use std::collections::BTreeMap;
 

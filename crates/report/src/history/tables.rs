@@ -11,7 +11,7 @@ use crate::csv;
 use crate::outcome::describe_group;
 use crate::table::Table;
 
-/// The figures of the whole project, beside those of a prediction.
+/// Returns the project's totals, beside the predicted totals if there are any.
 pub fn totals(history: &History, prediction: Option<&Prediction>) -> Table {
     let columns = ["figure", "measured"]
         .into_iter()
@@ -203,7 +203,7 @@ pub fn slowest(history: &History) -> Table {
     table
 }
 
-/// What happened when, as comma-separated values.
+/// Returns the project's activity over time as CSV.
 pub fn buckets_csv(history: &History) -> String {
     let header = ["begin_s", "submitted", "done", "not_done", "running"]
         .map(str::to_owned)

@@ -1,4 +1,4 @@
-//! Tests of the fold and its page, from lines as a master writes them.
+//! Tests of the history and its page, using event log lines in the master's format.
 
 use muster_proto::logs::load_history::LoadSample;
 

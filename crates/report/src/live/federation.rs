@@ -1,4 +1,4 @@
-//! A federation as a view knows it: the lists of the catalog, and what each master says.
+//! The data behind a federation view: the catalog's listings, and each master's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use muster_proto::wire::{Load, SiteActivity, StandbyState};
 use super::LiveProject;
 use crate::amounts::seconds;
 
-/// What the catalog lists.
+/// The catalog's listings.
 #[derive(Clone, Debug, Default)]
 pub struct CatalogView {
     /// The names of the projects.

@@ -1,4 +1,5 @@
-//! The pages of a running project. They are drawn anew each time, and need no script to be read.
+//! The pages of a running project. They are rendered on each request, and are readable without
+//! JavaScript.
 //!
 //! Links between the pages of a project are relative, because each project has its own directory.
 
@@ -36,7 +37,7 @@ pub fn federation_navigation(has_project: bool) -> Markup {
     tag("nav").with("aria-label", "Pages").holding(links)
 }
 
-/// Says that the master does not answer, if it does not.
+/// Renders a warning if the master is not responding.
 pub fn trouble(project: &LiveProject) -> Markup {
     project
         .trouble

@@ -1,4 +1,4 @@
-//! The status that a master had, computed from its event log.
+//! Reconstructs a master's past status from its event log.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -21,8 +21,8 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// Divides the history of a project, or its last `window_ms`. The whole of an idle project ends
-    /// with its last task. None if nothing has happened.
+    /// Divides a project's history, or its last `window_ms`, into steps. The full history of an
+    /// idle project ends at its last task. Returns `None` if nothing has happened.
     pub fn of(project: &LiveProject, window_ms: Option<u64>, count: usize) -> Option<Steps> {
         let (samples, now_ms) = (project.history.samples(), project.overview.at_ms);
         let first = samples

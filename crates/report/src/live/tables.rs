@@ -179,7 +179,7 @@ fn release_of(worker: &WorkerInfo) -> String {
     }
 }
 
-/// Says when a worker ends; nothing if it does not by itself.
+/// Formats a worker's remaining time, or returns an empty string if it has no time limit.
 pub fn time_left_of(worker: &WorkerInfo) -> String {
     if worker.is_draining {
         return "leaving".to_owned();
@@ -292,7 +292,7 @@ pub fn describe_end(project: &LiveProject, submit: &SubmitProgress) -> String {
     }
 }
 
-/// Returns the site and the worker of a task, as far as it has them.
+/// Formats a task's site and worker, if known.
 pub fn place_of(record: &TaskRecord) -> String {
     let parts = [record.site.as_str(), &record.host];
     parts
@@ -302,7 +302,7 @@ pub fn place_of(record: &TaskRecord) -> String {
         .join("/")
 }
 
-/// Returns the run time of a task; nothing if it has none.
+/// Formats a task's run time, or returns an empty string if it has none.
 pub fn run_time_of(record: &TaskRecord) -> String {
     if record.wall == Span::ZERO {
         String::new()
@@ -325,7 +325,7 @@ const DASH: &str = "\u{2013}";
 /// Tasks that the row of a worker names.
 const TASKS_NAMED_MAX: usize = 4;
 
-/// The workers of each site and pool, or those of one site.
+/// Returns a table of the workers by site and pool, optionally limited to one site.
 pub fn pools(status: &StatusReply, site: Option<&str>) -> Table {
     let mut table = Table::new(
         "Workers by site and pool",
@@ -349,7 +349,7 @@ pub fn pools(status: &StatusReply, site: Option<&str>) -> Table {
     table
 }
 
-/// All that a status says about one site: its pools, the time of their jobs, and its foremen.
+/// Returns the status details of one site: its pools, their jobs' time, and its foremen.
 pub fn site(status: &StatusReply, name: &str) -> Vec<Table> {
     let tables = [pools(status, Some(name)), pool_times(status, name)];
     let tables = tables.into_iter().chain(foremen(status, name));

@@ -1,5 +1,5 @@
-//! Draws a federation in columns: projects, their sites, the sites below those. The replicas of the
-//! catalog are in a row above them.
+//! Draws a federation in columns: projects, their sites, and child sites. The catalog replicas are
+//! in a row at the top.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,7 +87,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     }
 }
 
-/// Places each site that a master links to in the second column, and those below it beside it.
+/// Places the sites linked to a master in the second column, and their child sites next to them.
 fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, Corner> {
     let parent_of = |name: &str| {
         let shares = &federation.sites.get(name)?.shares;

@@ -40,7 +40,7 @@ pub fn sites(project: &LiveProject) -> Markup {
     ])
 }
 
-/// The files: what crossed each link, and which were wanted most.
+/// Renders the files page: the traffic on each link, and the most requested files.
 pub fn files(project: &LiveProject) -> Markup {
     let mut table = Table::new(
         "Files at each site",

@@ -20,7 +20,7 @@ pub struct LiveOutput {
     pub stderr: String,
 }
 
-/// One task: what it is, where it runs or ran, what it wrote last, and its attempts.
+/// Renders a task's page: its details, location, latest output and attempts.
 pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]) -> Markup {
     let details = record.map(|record| {
         let streams = [

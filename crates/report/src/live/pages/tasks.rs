@@ -14,21 +14,22 @@ use crate::table::Table;
 /// The choice of tasks on their page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskChoice {
-    /// Only those of this kind.
+    /// Selects tasks of this kind.
     pub kind: TaskKind,
     /// The first task to look at.
     pub from: u64,
-    /// Only those with each of these words in their site, host, category, command or standard error.
+    /// Selects tasks with all of these words in their site, host, category, command or standard
+    /// error.
     pub words: String,
-    /// Only those at this site, unless it is empty.
+    /// Selects tasks at this site. Ignored if empty.
     pub site: String,
-    /// Only those at this worker, unless it is empty.
+    /// Selects tasks on this worker. Ignored if empty.
     pub worker: String,
-    /// Only those of the submit that begins with this task.
+    /// Selects the tasks of the submit that begins with this task.
     pub submit: Option<TaskId>,
-    /// Only those that have failed with the message of this task.
+    /// Selects tasks that failed with the same message as this task.
     pub like: Option<TaskId>,
-    /// Only those that wait in one queue with this task.
+    /// Selects tasks that wait in the same queue as this task.
     pub queue: Option<TaskId>,
 }
 
@@ -37,9 +38,9 @@ pub struct TaskChoice {
 pub enum TaskKind {
     /// All tasks.
     All,
-    /// Those without an outcome.
+    /// Tasks without an outcome.
     Open,
-    /// Those in one phase.
+    /// Tasks in the given phase.
     In(Phase),
 }
 
