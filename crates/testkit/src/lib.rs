@@ -25,7 +25,7 @@ pub use crate::ports::{reserve_address, reserve_port};
 pub use crate::program::{built_program, enter_test_home};
 pub use crate::skips::{require_program, require_root, require_unprivileged, skip};
 
-/// The tree, with its state at its creation.
+/// A directory tree that a test must not change, with a record of its initial state.
 #[derive(Debug)]
 pub struct ProtectedTree {
     root: PathBuf,

@@ -1,11 +1,11 @@
-//! The program `muster` for tests of the libraries.
+//! Locates the `muster` executable for library tests.
 
 use std::env;
 use std::path::PathBuf;
 
 use tempfile::TempDir;
 
-/// Returns the program that `MUSTER_BIN` names, or else the one that cargo has built.
+/// Returns the `muster` executable named by `MUSTER_BIN`, or else the executable built by cargo.
 ///
 /// # Panics
 /// It has not been built.

@@ -1,4 +1,4 @@
-//! Small values of the protocol, and a summary of the frames that a machine sends.
+//! Sample protocol values, and a summary of the frames that a state machine sends.
 
 use std::sync::Arc;
 
@@ -90,7 +90,8 @@ pub fn input(n: u8) -> InputFile {
     }
 }
 
-/// Returns the result of a run of one second with these output files. Those from 100 on stay at their site.
+/// Returns the result of a one-second attempt with the given output files. Files numbered 100 or
+/// higher stay at their site.
 pub fn ran(result: Result<(), Failure>, files: &[u8]) -> Arc<RunResult> {
     let output = |n: &u8| {
         ReturnedFile::new(

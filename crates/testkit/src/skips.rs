@@ -1,4 +1,4 @@
-//! The only way in which a Rust test leaves out a check.
+//! Skips checks whose prerequisites are missing. Rust tests must not skip checks in any other way.
 //!
 //! Each function takes the name of the `case` that depends on it: a row of a table, or a few words
 //! for the whole test. Call them on the test's own thread, which has the name of the test.
