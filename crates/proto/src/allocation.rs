@@ -3,17 +3,18 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The way in which the resources of a task's first attempt are chosen. One that exceeds them is followed by another with more.
+/// How the resources of a task's first attempt are chosen. If an attempt exceeds them, the next
+/// attempt gets more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AllocationMode {
-    /// Those that its submit says.
+    /// The resources that were requested at submission.
     #[default]
     Fixed,
     /// The most that any task of its category has used.
     Max,
-    /// Those with which the least resources are occupied and not used, for as long as tasks take.
+    /// The allocation that minimizes unused resources, weighted by the run times of the tasks.
     MinWaste,
-    /// Those with which the most tasks run at once, short and long ones alike.
+    /// The allocation that lets the most tasks run concurrently, regardless of their run times.
     MaxThroughput,
 }
 
@@ -33,7 +34,7 @@ impl AllocationMode {
         known.next().map(|(mode, _)| mode)
     }
 
-    /// Its name at the command line.
+    /// Returns the mode's name on the command line.
     pub fn name(self) -> &'static str {
         AllocationMode::ALL[self as usize].1
     }

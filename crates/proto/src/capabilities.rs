@@ -58,24 +58,24 @@ capabilities! {
 impl Capabilities {
     /// The empty set.
     pub const NONE: Capabilities = Capabilities(0);
-    /// Those that only a task's master needs.
+    /// The capabilities that only a task's master needs.
     pub const OF_MASTERS: Capabilities = Capabilities(
         Self::PACING.0 | Self::DEPENDENCIES.0 | Self::RENAMED_INPUTS.0 | Self::DESTINATIONS.0,
     );
 
-    /// Returns those that `other` lacks.
+    /// Returns the capabilities that `other` lacks.
     #[must_use]
     pub const fn without(self, other: Capabilities) -> Capabilities {
         Capabilities(self.0 & !other.0)
     }
 
-    /// Returns those that `other` has too.
+    /// Returns the capabilities that `other` has too.
     #[must_use]
     pub const fn within(self, other: Capabilities) -> Capabilities {
         Capabilities(self.0 & other.0)
     }
 
-    /// Whether it has all of `other`.
+    /// Whether this set includes every capability in `other`.
     pub const fn contains(self, other: Capabilities) -> bool {
         other.0 & !self.0 == 0
     }
@@ -112,7 +112,7 @@ impl fmt::Display for Capabilities {
 }
 
 impl Template {
-    /// Returns what a release must have to run its tasks correctly.
+    /// Returns the capabilities that a release needs to run this template's tasks correctly.
     pub fn needs(&self) -> Capabilities {
         let settings = Capabilities::IN_PLACE.when(self.in_place.is_some())
             | Capabilities::STREAMS.when(!self.streams.is_empty())
@@ -147,7 +147,7 @@ impl Template {
 }
 
 impl TaskBody {
-    /// Returns what a release must have to run it correctly, besides what its template needs.
+    /// Returns the capabilities that this task needs in addition to its template's.
     pub fn needs(&self) -> Capabilities {
         let is_renamed = |it: &crate::task::Dependency| it.output() != it.input_name();
         Capabilities::SOFTWARE.when(self.software.is_some())
@@ -164,7 +164,7 @@ impl TaskBody {
 }
 
 impl Capabilities {
-    /// Returns what a release needs for a task that has this weight with its template.
+    /// Returns the capabilities needed for a task that weighs `bytes`, including its template.
     pub const fn of_weight(bytes: usize) -> Capabilities {
         Capabilities::LARGE_TASKS.when(bytes > BODY_BYTES_MAX)
     }

@@ -1,8 +1,8 @@
-//! Requests for certificates, and what a federation trusts.
+//! Certificate requests, and the data that defines whom a federation trusts.
 //!
-//! A process makes its own key and asks for a certificate. The request travels up to a process that
-//! can read the authority's key. Each request is signed, so the processes between need not be
-//! trusted.
+//! A process generates its own key and requests a certificate. The request is forwarded to a
+//! process that can read the authority's key. Each request is signed, so the processes that forward
+//! it need not be trusted.
 
 pub mod life_cycle;
 
@@ -111,7 +111,8 @@ pub enum CertificateRefusal {
 }
 
 impl CertificateRefusal {
-    /// Returns the refusal of a name that is taken or reserved. Earlier releases can print it.
+    /// Returns the refusal for a name that is taken or reserved, in a form that earlier releases
+    /// can print.
     pub fn name_taken(name: &str) -> CertificateRefusal {
         CertificateRefusal::NotAllowed {
             holder: JOINING.to_owned(),
@@ -121,7 +122,7 @@ impl CertificateRefusal {
         }
     }
 
-    /// Whether it is one of those.
+    /// Whether the request was refused because the name is taken or reserved.
     pub fn is_name_taken(&self) -> bool {
         matches!(self, CertificateRefusal::NotAllowed { holder, .. } if holder == JOINING)
     }
@@ -150,12 +151,12 @@ pub struct TrustReply {
 }
 
 impl TrustQuery {
-    /// The bytes of the query. They begin with a zero, and those of a request never do.
+    /// Encodes the query. The first byte is zero, which distinguishes a query from a request.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(&(0_u8, self)).unwrap_or_default()
     }
 
-    /// Decodes a query; `None` for anything malformed or left over.
+    /// Decodes a query; `None` for malformed input or trailing bytes.
     pub fn decode(bytes: &[u8]) -> Option<TrustQuery> {
         decode(bytes.strip_prefix(&[0])?)
     }
@@ -167,7 +168,7 @@ impl CertificateRequest {
         postcard::to_stdvec(self).unwrap_or_default()
     }
 
-    /// Decodes a request; `None` for anything malformed or left over.
+    /// Decodes a request; `None` for malformed input or trailing bytes.
     pub fn decode(bytes: &[u8]) -> Option<CertificateRequest> {
         decode(bytes)
     }
@@ -179,7 +180,8 @@ impl WantedCertificate {
         postcard::to_stdvec(self).unwrap_or_default()
     }
 
-    /// Decodes them; `None` for anything malformed or left over, and for names that are none.
+    /// Decodes the wanted certificate. Returns `None` for malformed input, trailing bytes or
+    /// invalid names.
     pub fn decode(bytes: &[u8]) -> Option<WantedCertificate> {
         let wanted: WantedCertificate = decode(bytes)?;
         let is_site = wanted.site.as_deref().is_none_or(is_name);
@@ -193,13 +195,13 @@ impl CertificateReply {
         postcard::to_stdvec(self).unwrap_or_default()
     }
 
-    /// Decodes a reply; `None` for anything malformed or left over.
+    /// Decodes a reply; `None` for malformed input or trailing bytes.
     pub fn decode(bytes: &[u8]) -> Option<CertificateReply> {
         decode(bytes)
     }
 }
 
-/// What a federation trusts, as its newest authority has signed it. Any process may pass it on.
+/// A federation's trust list, signed by its newest authority. Any process may forward it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trust {
     /// The authorities that followed the first.
@@ -230,7 +232,7 @@ pub struct TrustList {
     pub revoked: Vec<RevokedKey>,
 }
 
-/// A key that is trusted no longer, and with it all keys that got their certificates by it.
+/// A revoked key. All keys that obtained their certificates through it are revoked too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedKey {
     /// The digest of the public key.
@@ -259,13 +261,15 @@ impl TrustList {
     }
 }
 
-/// Decodes a message of a connection for certificates; `None` for anything malformed or left over.
+/// Decodes a message of a connection for certificates; `None` for malformed input or trailing
+/// bytes.
 pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Option<T> {
     let (value, left) = bounded_decoder::take(bytes).ok()?;
     (left == 0).then_some(value)
 }
 
-/// Returns how long a certificate for `wanted` may live that `holder` asks for; `None` if it may have none.
+/// Returns the maximum lifetime of a certificate for `wanted` that `holder` requests, or `None` if
+/// the request is not allowed.
 ///
 /// The match has no default arm: a new role without a row does not build.
 pub fn life_of_derived(holder: &Peer, wanted: &Peer) -> Option<u64> {
@@ -286,7 +290,7 @@ pub fn life_of_derived(holder: &Peer, wanted: &Peer) -> Option<u64> {
         (Role::Master, Role::Master)
         | (Role::Foreman, Role::Foreman)
         | (Role::Catalog, Role::Catalog) => is_same_site.then_some(CERTIFICATE_LIFE_MS),
-        // The commands of whoever runs them.
+        // For the commands of the person who runs the daemon.
         (Role::Master, Role::Submitter) => {
             (is_same_site && holder.name == wanted.name).then_some(CERTIFICATE_LIFE_MS)
         }
@@ -326,7 +330,8 @@ pub fn person_of(member: &Peer) -> Option<&str> {
     matches!(member.role, Role::User | Role::Submitter | Role::Master).then_some(&member.name)
 }
 
-/// Returns as whom a submitter acts at the master of a project of their own.
+/// Returns the identity with which a submitter acts in their own project, or `None` if `peer` is
+/// not a submitter who owns the project.
 pub fn as_project_owner(peer: &Peer, owner: Option<&str>) -> Option<Peer> {
     // Earlier releases let people join under the reserved name.
     let is_owner = peer.role == Role::Submitter

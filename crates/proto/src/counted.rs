@@ -27,7 +27,7 @@ impl Counted {
     /// No counted resource.
     pub const NONE: Counted = Counted(BTreeMap::new());
 
-    /// Whether it has none.
+    /// Whether there are no resources.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -71,7 +71,8 @@ impl Counted {
         }
     }
 
-    /// Returns how often it fits into `total` beside `used`; `u32::MAX` if it is empty.
+    /// Returns how many times these amounts fit into `total` minus `used`, or `u32::MAX` if they
+    /// are empty.
     pub fn times_beside(&self, used: &Counted, total: &Counted) -> u32 {
         let times = |(name, amount): (&str, u32)| {
             total.get(name).saturating_sub(used.get(name)) / amount.max(1)
@@ -79,12 +80,12 @@ impl Counted {
         self.iter().map(times).min().unwrap_or(u32::MAX)
     }
 
-    /// Returns how often it fits into `total`; `u32::MAX` if it is empty.
+    /// Returns how many times these amounts fit into `total`, or `u32::MAX` if they are empty.
     pub fn times_in(&self, total: &Counted) -> u32 {
         self.times_beside(&Counted::NONE, total)
     }
 
-    /// Splits it into the amounts whose names `other` has, and the rest.
+    /// Splits the amounts into the resources that `other` also has, and the rest.
     pub fn split_by(&self, other: &Counted) -> (Counted, Counted) {
         let (named, rest) = self
             .0
@@ -94,7 +95,8 @@ impl Counted {
         (Counted(named), Counted(rest))
     }
 
-    /// Whether it has at most [`COUNTED_MAX`] valid names, and no zero.
+    /// Whether there are at most [`COUNTED_MAX`] resources, each with a valid name and a nonzero
+    /// amount.
     pub fn is_within(&self) -> bool {
         self.0.len() <= COUNTED_MAX
             && self

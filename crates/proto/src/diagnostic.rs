@@ -6,7 +6,7 @@
 
 use std::error::Error;
 
-/// An error that a command can end with.
+/// An error that a command can exit with.
 ///
 /// Its `Display` text says in one sentence what went wrong and what to do next.
 pub trait Diagnostic: Error {

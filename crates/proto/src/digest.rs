@@ -1,11 +1,11 @@
-//! The name of contents: a BLAKE3 digest.
+//! The BLAKE3 digest that identifies a stored file by its contents.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The BLAKE3 digest of a file's bytes; contents are named by it everywhere.
+/// The BLAKE3 digest of a file's bytes, which identifies the file in every store.
 ///
 /// Written as 64 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

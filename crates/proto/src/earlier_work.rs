@@ -1,16 +1,17 @@
-//! Compares earlier work with wanted work (U2, U3). Commands decide resumes by it, and masters
-//! keys.
+//! Decides whether an earlier task's outcome can be reused (U2, U3). The command line uses this to
+//! resume a run, and masters use it for tasks with keys.
 //!
-//! The caller finds the last task with the same identity, and describes it as an [`EarlierTask`]: a
-//! command from its record and the master's answer, a master from its table of keys. [`runs_again`]
-//! then decides, by one rule for both. A key always counts as [`Resumed::Unchanged`].
+//! The caller finds the last task with the same identity and describes it as an [`EarlierTask`].
+//! The command line builds the description from its record and the master's reply, and a master
+//! builds it from its key table. [`runs_again`] then applies the same rule to both. A task with a
+//! key always uses [`Resumed::Unchanged`].
 
-/// The earlier outcomes that a run keeps.
+/// Which earlier outcomes a resumed run keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resumed {
     /// None: all tasks run.
     Nothing,
-    /// Those of tasks that have ended.
+    /// The outcomes of all finished tasks.
     Ended,
     /// Successes.
     Succeeded,
@@ -18,7 +19,7 @@ pub enum Resumed {
     Unchanged,
 }
 
-/// What has become of the last task with the identity of a wanted one.
+/// The state of the last task that had the same identity as a requested task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlierTask {
     /// There was none, or it was interrupted.
@@ -37,7 +38,8 @@ pub enum EarlierTask {
     LostOutput,
 }
 
-/// Returns whether a wanted task runs, and replaces the earlier one. Otherwise that one counts.
+/// Returns whether a requested task must run and replace the earlier task. Otherwise the earlier
+/// task is reused.
 pub fn runs_again(earlier: EarlierTask, resumed: Resumed) -> bool {
     match earlier {
         // An outdated open task would return the result of a task that is no longer wanted.

@@ -39,12 +39,13 @@ pub fn within_offer<'a>(
         })
 }
 
-/// What the names of the features begin with that say the level of the processor. Workers find them out by themselves.
+/// The prefix of the features that state the CPU level. Workers detect these features
+/// automatically.
 pub const PROCESSOR: &str = "x86-64-v";
 /// What the names of the features begin with that say the version of the C library. Workers find them out by themselves.
 pub const LIBRARY: &str = "glibc-2.";
 
-/// Whether a feature names the generation of a GPU. Workers find it out by themselves.
+/// Whether a feature names the generation of a GPU. Workers detect it automatically.
 pub fn is_of_gpu(feature: &str) -> bool {
     let version = feature
         .strip_prefix("sm_")
@@ -52,12 +53,12 @@ pub fn is_of_gpu(feature: &str) -> bool {
     version.is_some_and(|version| version.starts_with(|first: char| first.is_ascii_digit()))
 }
 
-/// Whether workers find out by themselves that they have a feature.
+/// Whether workers detect this feature automatically.
 pub fn is_of_host(feature: &str) -> bool {
     feature.starts_with(PROCESSOR) || feature.starts_with(LIBRARY) || is_of_gpu(feature)
 }
 
-/// Returns the level of a worker's processor, by its features; 0 if it has none or is not known.
+/// Returns the CPU level that a worker's features state, or 0 if they state none.
 pub fn processor_level(offered: &BTreeSet<String>) -> u8 {
     let levels = offered
         .iter()

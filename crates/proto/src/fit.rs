@@ -17,7 +17,7 @@ pub const WHOLE_GPU: u32 = 1_000;
 /// to exit, it needs up to ten seconds.
 const LEAVING: Span = Span::secs(20);
 
-/// What a task occupies at a worker.
+/// The resources that a task occupies on a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Request {
     /// Its cores, GPUs, memory and disk.
@@ -28,7 +28,7 @@ pub struct Request {
     pub counted: Counted,
 }
 
-/// What a worker offers, as far as it decides which tasks the worker takes.
+/// The properties of a worker that determine which tasks it accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLimits {
     /// Its resources.
@@ -43,7 +43,7 @@ pub struct WorkerLimits {
     pub unseen_places: BTreeSet<u64>,
 }
 
-/// The time that a task needs of a worker, as far as the ends of earlier jobs show.
+/// The worker time that a task needs, inferred from earlier jobs that ended before it finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TimeNeed {
     /// More than this, unless the worker has never had as much. The task then tries a whole job.
@@ -62,7 +62,7 @@ impl TimeNeed {
     }
 }
 
-/// Whether `name`, as users give it to `--exclude`, is that of a host. The domain may be left out.
+/// Whether `name`, as users give it to `--exclude`, matches a host. The domain may be left out.
 pub fn names_host(name: &str, host: &str) -> bool {
     let has_domain = |long: &str, short: &str| {
         (long.strip_prefix(short)).is_some_and(|rest| rest.starts_with('.') && !short.contains('.'))
@@ -92,13 +92,13 @@ pub enum Misfit {
 }
 
 impl Request {
-    /// Returns the thousandths of GPUs that it occupies.
+    /// Returns the thousandths of GPUs that the request occupies.
     #[inline]
     pub fn gpu_milli(&self) -> u64 {
         u64::from(self.resources.gpus) * u64::from(self.milli_of_each_gpu())
     }
 
-    /// Returns the thousandths that it occupies of each of its GPUs.
+    /// Returns the thousandths that the request occupies of each of its GPUs.
     #[inline]
     pub fn milli_of_each_gpu(&self) -> u32 {
         if self.gpu_share_milli == 0 {
@@ -108,13 +108,14 @@ impl Request {
         }
     }
 
-    /// Returns the number of such tasks that a worker runs side by side. No share spans two GPUs.
+    /// Returns how many tasks with this request a worker can run concurrently. A fractional request
+    /// cannot span two GPUs.
     pub fn times_in(&self, shape: &Resources, counted: &Counted) -> u32 {
         self.times_in_shape(shape)
             .min(self.counted.times_in(counted))
     }
 
-    /// Returns the same for a worker that has enough counted resources.
+    /// Returns how many tasks with this request fit `shape`, ignoring counted resources.
     pub fn times_in_shape(&self, shape: &Resources) -> u32 {
         let gpus = shape
             .gpus
@@ -133,7 +134,7 @@ impl From<Resources> for Request {
 }
 
 impl Template {
-    /// Returns what each of its tasks occupies.
+    /// Returns the resources that each task of this template occupies.
     pub fn request(&self) -> Request {
         Request {
             resources: self.resources,
@@ -144,7 +145,7 @@ impl Template {
 }
 
 impl WaitingTasks {
-    /// Returns what each of them occupies.
+    /// Returns the resources that each of these tasks occupies.
     pub fn request(&self) -> Request {
         Request {
             resources: self.resources,
@@ -153,12 +154,12 @@ impl WaitingTasks {
         }
     }
 
-    /// Returns their time limit, if they have one.
+    /// Returns the time limit of these tasks, if any.
     pub fn time_limit(&self) -> Option<Span> {
         (!self.is_estimate && self.span > Span::ZERO).then_some(self.span)
     }
 
-    /// Returns why an idle worker that has been connected for `age` takes none of them.
+    /// Returns why an idle worker that has been connected for `age` takes none of these tasks.
     pub fn misfit(&self, worker: &WorkerLimits, age: Span) -> Option<Misfit> {
         if self.request().times_in(&worker.shape, &worker.counted) == 0 {
             let lack = self.resources.minus(&worker.shape);
@@ -205,8 +206,8 @@ pub fn usable_time(limit: Span) -> Span {
     Span(limit.0 - LEAVING.0.min(limit.0 / 10))
 }
 
-/// Returns the number by which pools tell the directories of tasks in place apart: the FNV-1a hash
-/// of the marker, and 0 for a sandbox.
+/// Returns the id by which pools distinguish the directories of in-place tasks: the FNV-1a hash of
+/// the marker, or 0 for a sandbox.
 pub fn place_id(marker: &str) -> u64 {
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     if marker.is_empty() {

@@ -44,7 +44,8 @@ pub fn version_of(capabilities: Capabilities) -> u16 {
         .unwrap_or(FIRST_VERSION)
 }
 
-/// Returns what a peer of this version can do with tasks. Later ones tell it themselves.
+/// Returns the capabilities that a wire version implies. Later releases announce their
+/// capabilities.
 pub fn capabilities_of(version: u16) -> Capabilities {
     match version {
         ..LAST_VERSION => Capabilities::NONE,

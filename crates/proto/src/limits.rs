@@ -7,7 +7,7 @@ use crate::time::Span;
 
 // Names and texts.
 
-/// Bytes of a name of a site, process or project; fits a DNS label with room.
+/// Maximum bytes in the name of a site, process or project. Any DNS label fits.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Bytes of a host's name; POSIX's `HOST_NAME_MAX`, and more than DNS allows.
 pub const HOST_BYTES_MAX: usize = 255;
@@ -33,10 +33,11 @@ pub const PREDECESSORS_MAX: usize = 100_000;
 pub const FILES_PER_TASK_MAX: usize = 4_096;
 /// Outputs that are returned by themselves. Where there are more, small ones are packed.
 pub const SEPARATE_FILES_MAX: usize = 256;
-/// Large inputs, or outputs, that a task lists by name. More travel in archives, which need the
-/// rest of [`FILES_PER_TASK_MAX`].
+/// Maximum number of large inputs, or of outputs, that a task lists by name. Further files are
+/// packed into archives, which use the rest of [`FILES_PER_TASK_MAX`].
 pub const LISTED_FILES_MAX: usize = 3_072;
-/// Bytes of their names together. With their digests they leave room in [`BODY_BYTES_MAX`].
+/// Maximum total bytes in the names of listed files. The names and digests stay below
+/// [`BODY_BYTES_MAX`].
 pub const LISTED_BYTES_MAX: usize = 256 << 10;
 /// Bytes of the names and places of a task's outputs that go to sites' storage. Its outcome repeats them.
 pub const DESTINATIONS_BYTES_MAX: usize = 16 << 10;
@@ -50,7 +51,8 @@ pub const ENVIRONMENT_MAX: usize = 1_024;
 pub const PROCESS_LIMITS_MAX: usize = 32;
 /// Preferred hosts of one template.
 pub const PREFERRED_MAX: usize = 64;
-/// Bytes of the end of stdout or stderr that travel in an outcome; longer streams travel as files.
+/// Maximum bytes from the end of stdout or stderr that an outcome includes. Longer streams are
+/// transferred as files.
 pub const TAIL_BYTES_MAX: usize = 4 << 10;
 /// Names of killed processes in one result.
 pub const KILLED_PROCESSES_MAX: usize = 4;
@@ -270,7 +272,8 @@ pub const ACTIVITY_DELAY: Span = Span::millis(200);
 pub const WORKER_PAGE_BYTES_MAX: usize = 128 << 10;
 /// Files of a cache that a status lists one by one.
 pub const BUSIEST_MAX: usize = 8;
-/// Notes of one foreman that are handed on to those above: what keeps it from working, not its log.
+/// Maximum number of a foreman's notes that are forwarded to its parents. Notes report what keeps
+/// it from working, and are not a log.
 pub const NOTES_PER_SITE_MAX: usize = 8;
 /// Notes of all foremen in one status; with [`EXPLAINED_BYTES_MAX`] of each, 64 KiB.
 pub const NOTES_MAX: usize = 64;
@@ -280,7 +283,7 @@ pub const FAN_OUT_TIMEOUT: Span = Span::millis(500);
 pub const EXPLAINED_MAX: usize = 512;
 /// Bytes of one of these, so that they fit a frame.
 pub const EXPLAINED_BYTES_MAX: usize = 1 << 10;
-/// Bytes of the type of one sentence. A longer one travels as text alone.
+/// Maximum bytes in the typed value of a sentence. If the value is larger, only the text is sent.
 pub const KIND_BYTES_MAX: usize = 4 << 10;
 /// Bytes of the types of one list of sentences. With the texts, they fit a frame.
 pub const KINDS_BYTES_MAX: usize = 128 << 10;
@@ -349,8 +352,8 @@ const _: () = assert!(
 
 /// Bytes that a client may keep with a submit at the master, such as its command line.
 pub const SUBMIT_NOTE_BYTES_MAX: usize = 128 << 10;
-/// Memory for the submits that a master remembers, beyond those with tasks that it still has. It
-/// holds at least 20 000 submits of ordinary command lines.
+/// Memory for the submits that a master remembers, not counting submits whose tasks it still holds.
+/// It holds at least 20 000 submits of ordinary command lines.
 pub const SUBMITS_BYTES_MAX: usize = 32 << 20;
 
 /// Hosts and sites that a task excludes.

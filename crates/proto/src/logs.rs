@@ -1,4 +1,5 @@
-//! The lines of the logs that masters and foremen write as JSON, for their writers and readers.
+//! The JSON lines of the logs that masters and foremen write. Writers and readers share these
+//! types.
 //!
 //! When a task ends, its master logs an [`event`] with its [`task_record`], and its foreman a
 //! [`site_task`]. Logs drop old lines, so no outcome depends on them.

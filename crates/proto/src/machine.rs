@@ -113,7 +113,7 @@ pub enum Input<L> {
     Local(L),
 }
 
-/// What a store tells its state machine, besides the ends of fetches.
+/// An event from a file store to its state machine, other than a finished fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreEvent {
     /// The space of its disk has changed.
@@ -124,7 +124,7 @@ pub enum StoreEvent {
     SenderGone {
         /// Its number, as in [`Input::Announced`].
         sender: u64,
-        /// Whether it broke, so that the user may come back.
+        /// Whether the connection broke, in which case the user may reconnect.
         may_return: bool,
     },
     /// The answer to [`StoreRequest::Save`]; none if the disk has failed.
@@ -166,7 +166,7 @@ pub enum FetchResult {
     DiskFull,
 }
 
-/// The urgency of contents, by which those on one link are ordered.
+/// The priority of a file transfer relative to other transfers on the same link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Urgency {
     /// Files of tasks with a priority below 0: sent when nothing else is.
@@ -226,7 +226,7 @@ pub enum Output<E, C> {
     Forget {
         /// The digest.
         digest: Digest,
-        /// The condition for it: no reference may come back after a crash.
+        /// Delays the deletion until a crash can no longer restore a reference to the file.
         gate: Gate,
     },
     /// A request to the store.
@@ -259,7 +259,7 @@ pub trait Record: Sized {
     }
 }
 
-/// What the records of a journal add up to.
+/// The state that results from applying the records of a journal.
 pub trait RecordedState: Default + 'static {
     /// Its records.
     type Record: Record;

@@ -1,7 +1,8 @@
 //! The task numbers that a master has issued, and the incarnation that issued each (M11).
 //!
-//! Copies of a master's state share their history up to the copy, and no incarnation after it. So
-//! two masters that agree about one [`TaskIdentity`] agree about all smaller numbers.
+//! Copies of a master's state share their history up to the time of the copy, but never share a
+//! later incarnation. Two masters that agree about one [`TaskIdentity`] therefore agree about all
+//! lower task numbers.
 
 use serde::{Deserialize, Serialize};
 

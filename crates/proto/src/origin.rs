@@ -8,8 +8,8 @@ use crate::limits::URL_BYTES_MAX;
 
 /// A URL of `http` or `https` that may be passed on.
 ///
-/// It has a host, neither spaces nor control characters, at most [`URL_BYTES_MAX`] bytes, and no name or password
-/// before its host: those are secrets of the user. Deserializing checks all of this.
+/// It has a host, neither spaces nor control characters, at most [`URL_BYTES_MAX`] bytes, and no
+/// user name or password, because credentials must stay secret. Deserializing checks all of this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct SourceUrl(Box<str>);

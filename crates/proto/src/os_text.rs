@@ -14,7 +14,7 @@ pub fn encode(bytes: &[u8]) -> Cow<'_, str> {
     encode_except(bytes, |_| false)
 }
 
-/// Returns the text of `bytes`, with the characters that are `special` written byte by byte.
+/// Encodes `bytes` as text, and also escapes the `special` characters byte by byte.
 pub fn encode_except(bytes: &[u8], special: impl Fn(char) -> bool) -> Cow<'_, str> {
     let is_reserved = |character| ESCAPES.contains(&character) || character == SLOT_MARK;
     let is_plain = |character: char| !is_reserved(character) && !special(character);
@@ -60,7 +60,8 @@ pub fn decode(text: &str) -> Cow<'_, [u8]> {
     Cow::Owned(bytes)
 }
 
-/// Returns `text` for people: what is no text is replaced by U+FFFD. It may hold control characters.
+/// Returns `text` for display, with invalid bytes replaced by U+FFFD. The result may contain
+/// control characters.
 pub fn display(text: &str) -> Cow<'_, str> {
     match decode(text) {
         Cow::Borrowed(_) => Cow::Borrowed(text),

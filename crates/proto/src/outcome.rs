@@ -1,4 +1,5 @@
-//! Results: an attempt ends with a run or a loss, a task with one outcome.
+//! Results and outcomes. An attempt either produces a result or is lost, and a task has exactly one
+//! outcome.
 
 mod files;
 mod lower_limit;
@@ -43,8 +44,8 @@ pub enum AttemptEnd {
     Ran(Arc<RunResult>),
     /// The attempt was lost without a result. The task needs another one.
     Lost(Loss),
-    /// The attempt was lost because its files exceed the room of the child, even without others.
-    /// They take at least so many bytes.
+    /// The attempt was lost because its files do not fit on the child's disk, even without other
+    /// tasks. The value is a lower bound on their size in bytes.
     TooLarge(u64),
 }
 
@@ -59,7 +60,10 @@ impl AttemptEnd {
     }
 }
 
-/// The measurements of an attempt at its worker.
+/// The result of an attempt, as measured by its worker.
+///
+/// In this and related identifiers, "run" means the execution of an attempt, not an invocation of
+/// `muster run`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunResult {
     /// Success, or what failed.
@@ -190,7 +194,7 @@ impl RunResult {
         self.outputs.len() + self.dropped_files.len() + self.lower_limits.len()
     }
 
-    /// An upper bound of its bytes on the wire, cheap to tell; batches are cut by it.
+    /// Returns a cheap upper bound on the encoded size in bytes, which is used to split batches.
     pub fn weight(&self) -> usize {
         let limits = self
             .lower_limits
@@ -221,13 +225,14 @@ impl RunResult {
             + 320
     }
 
-    /// Every file of the run that is in a store: outputs, long streams and the checkpoint.
+    /// Every file of the result that is in a store: outputs, long streams and the checkpoint.
     #[inline]
     pub fn files(&self) -> impl Iterator<Item = FileRef> + use<> {
         self.files_at(|_| true)
     }
 
-    /// The files that a master fetches from a site before the run counts: all but those that stay there.
+    /// Returns the files that a master downloads before it accepts the result, which excludes
+    /// outputs that stay at the site.
     #[inline]
     pub fn travelling(&self) -> impl Iterator<Item = FileRef> + use<> {
         self.files_at(|location| !location.is_at_site())
@@ -268,7 +273,7 @@ impl RunResult {
 pub struct ResourceUsage {
     /// From start to end.
     pub wall: Span,
-    /// Processor time, user and system.
+    /// CPU time, user and system.
     pub cpu: Span,
     /// The most memory that its processes had together, as far as it was measured, in bytes.
     pub rss_bytes_max: u64,
@@ -278,7 +283,7 @@ pub struct ResourceUsage {
     pub written_bytes: u64,
     /// The most disk space that it had, without its inputs; 0 if it was not measured.
     pub disk_bytes: u64,
-    /// The level of the worker's processor, from 1 to 4 on x86-64; 0 if it has none or is not known.
+    /// The level of the worker's CPU, from 1 to 4 on x86-64; 0 if it has none or is not known.
     pub processor_level: u8,
     /// Its end by the worker's clock, in milliseconds since 1970; 0 if it is not known.
     pub ended_ms: u64,
@@ -361,7 +366,8 @@ pub enum Failure {
     NoCheckpoint(RelPath),
     /// It needs this output of this task, which the master does not have.
     OutputGone(TaskId, RelPath),
-    /// No worker or site that it has tried has room for its files, which take at least so many bytes.
+    /// The task's files did not fit on any worker or site that it tried. The value is a lower bound
+    /// on their size in bytes.
     NoRoom(u64),
     /// It ran in the user's directory, whose disk or quota was full at its end.
     DirectoryFull,
@@ -441,7 +447,7 @@ impl Loss {
         (Loss::Returned, "evicted"),
     ];
 
-    /// Whether the task may have caused it: after too many of these it is given up.
+    /// Whether the task may have caused this loss. A task is given up after too many such losses.
     ///
     /// A straggler gets more time with each abort, so aborts come to an end by themselves.
     pub fn is_charged(self) -> bool {
@@ -566,8 +572,8 @@ impl AttemptReport {
 }
 
 impl Outcome {
-    /// Returns whether bash has run its line for the default shell. For a task that has not started,
-    /// returns whether it `prefers_bash`.
+    /// Returns whether Bash ran the task's shell command in place of the default shell. For a task
+    /// that has not started, returns `prefers_bash`.
     pub fn is_in_bash(&self, prefers_bash: bool) -> bool {
         match &self.kind {
             OutcomeKind::Ran { ran, .. } if ran.measured.wall.0 > 0 => ran.ran_in_bash,

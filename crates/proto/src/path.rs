@@ -12,9 +12,9 @@ use crate::os_text;
 /// A relative path that stays inside the directory it is joined to.
 ///
 /// Its components are separated by single slashes; none is empty, `.` or `..`; there is no NUL, no
-/// control character, at most [`PATH_BYTES_MAX`] bytes in all and [`PART_BYTES_MAX`] in a component.
-/// Deserializing checks all of this, so a value that exists is a value that is safe to join; links on
-/// the disk are the opener's matter.
+/// control character, at most [`PATH_BYTES_MAX`] bytes in all and [`PART_BYTES_MAX`] in a
+/// component. Deserializing checks all of this, so every value is safe to join. The code that opens
+/// the file must handle symbolic links.
 ///
 /// Names that text cannot hold, or that have control characters, are written as [`os_text`] says. Leading components
 /// [`PARENT`] stand for `..`: an input may be beside the directory of its task.
@@ -51,7 +51,7 @@ pub const PARENT: &str = "\u{ef2e}\u{ef2e}";
 pub const HERE: &str = "\u{ef2e}";
 
 impl RelPath {
-    /// Returns the path of a name as a file system has it. `..` may lead it.
+    /// Creates a path from the bytes of a file name, which may begin with `..`.
     ///
     /// # Errors
     /// Returns the rule that the name violates.
@@ -68,7 +68,7 @@ impl RelPath {
         }
     }
 
-    /// Returns a path whose characters `*`, `?` and `[` stand for themselves where others would be a pattern.
+    /// Returns a path in which `*`, `?` and `[` are literal characters instead of a glob pattern.
     ///
     /// # Errors
     /// Returns the rule that the name violates.
@@ -121,25 +121,25 @@ impl RelPath {
         &self.0
     }
 
-    /// Returns what follows `top` in this path: nothing if they are equal, or else a text that
-    /// begins with a slash. `None` if it is not at or below `top`.
+    /// Returns the part of this path after `top`, which is empty or begins with a slash. Returns
+    /// `None` if the path is not at or below `top`.
     pub fn below(&self, top: &RelPath) -> Option<&str> {
         let rest = self.0.strip_prefix(top.as_str())?;
         (rest.is_empty() || rest.starts_with('/')).then_some(rest)
     }
 
-    /// Returns its name after `from` was renamed to `to`; `None` if it is not at or below `from`,
+    /// Returns this path after `from` was renamed to `to`; `None` if it is not at or below `from`,
     /// or would be too long.
     pub fn moved(&self, from: &RelPath, to: &RelPath) -> Option<RelPath> {
         RelPath::new(&format!("{}{}", to.as_str(), self.below(from)?)).ok()
     }
 
-    /// Its components, outermost first; at least one.
+    /// Iterates over the path's components, outermost first. There is at least one.
     pub fn parts(&self) -> impl Iterator<Item = &str> {
         self.0.split('/')
     }
 
-    /// Returns the number of directories by which the path leaves its own.
+    /// Returns the number of leading `..` components.
     pub fn levels_up(&self) -> usize {
         self.parts().take_while(|part| *part == PARENT).count()
     }

@@ -1,4 +1,4 @@
-//! The identity of a process by its certificate.
+//! The identity of a process, as stated in its certificate.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,7 +20,7 @@ pub enum Role {
     Catalog,
     /// A command of an owner, such as `muster submit`.
     User,
-    /// A command of a person who may submit tasks, and cancel those.
+    /// A command run by a person who may submit tasks and cancel their own tasks.
     Submitter,
     /// A command of a person who may look.
     Observer,

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What happens to a task at present. It is finer than a [`TaskState`](crate::logs::task_record::TaskState).
+/// The current phase of a task, which is more detailed than a
+/// [`TaskState`](crate::logs::task_record::TaskState).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
@@ -42,7 +43,7 @@ impl Phase {
         Phase::ALL.into_iter().find(|phase| phase.as_str() == name)
     }
 
-    /// Returns its name in JSON, selectors and metrics.
+    /// Returns the phase's name in JSON, selectors and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Phase::Waiting => "waiting",
@@ -56,7 +57,7 @@ impl Phase {
         }
     }
 
-    /// Returns its name for people.
+    /// Returns the phase's human-readable name.
     pub fn label(self) -> &'static str {
         if self == Phase::Waiting {
             "waiting for tasks"

@@ -11,7 +11,7 @@ pub enum Protection {
     None,
     /// Landlock denies keys and state to the tasks of invited people.
     Landlock,
-    /// A mount namespace hides them from those tasks.
+    /// A mount namespace hides keys and state from the tasks of invited people.
     Namespace,
     /// All tasks reach only their sandbox, the system's directories and named paths.
     Confined,
@@ -24,7 +24,7 @@ impl Protection {
     /// The number of variants.
     pub const COUNT: usize = 4;
 
-    /// Its name in JSON and in options.
+    /// Returns the protection's name in JSON and in options.
     pub fn as_str(self) -> &'static str {
         match self {
             Protection::None => "none",
@@ -34,7 +34,7 @@ impl Protection {
         }
     }
 
-    /// Says what it means for the tasks of a worker.
+    /// Describes what this protection means for the tasks of a worker.
     pub fn describe(self) -> &'static str {
         match self {
             Protection::None => "all tasks can read the keys of the worker's account",

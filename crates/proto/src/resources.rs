@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Resources {
-    /// Processor cores, in thousandths.
+    /// CPU cores, in thousandths.
     pub cores_milli: u32,
-    /// Graphics processors, whole.
+    /// Whole GPUs.
     pub gpus: u32,
     /// Memory in bytes.
     pub memory_bytes: u64,

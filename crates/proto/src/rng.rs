@@ -45,7 +45,7 @@ impl Rng {
     /// Picks one of `choices`.
     ///
     /// # Panics
-    /// There are none.
+    /// Panics if `choices` is empty.
     pub fn pick<'a, T>(&mut self, choices: &'a [T]) -> &'a T {
         assert!(!choices.is_empty(), "one of nothing cannot be picked");
         &choices[self.below(choices.len() as u64) as usize]

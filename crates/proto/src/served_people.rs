@@ -2,7 +2,7 @@
 
 use crate::task::Template;
 
-/// The name of those who hold the federation's own keys, and need no invitation.
+/// The name of anyone who holds the federation's own keys, and therefore needs no invitation.
 pub const OWNER: &str = "owner";
 
 /// The people whose tasks are run: by default all.
@@ -20,7 +20,7 @@ impl ServedPeople {
         self.allow_person(template.submitter.as_deref())
     }
 
-    /// Whether the tasks of an invited person are run, or without one those of the owner.
+    /// Whether this submitter's tasks may run. `None` means the owner.
     pub fn allow_person(&self, submitter: Option<&str>) -> bool {
         let names = |name: &String| match submitter {
             Some(submitter) => submitter == name,

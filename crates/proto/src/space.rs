@@ -1,4 +1,4 @@
-//! The space of a file system, and how much of it a store may take (X11).
+//! Disk space, and how much of it a file store may use (X11).
 
 /// A measurement of the file system that holds a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,8 +27,10 @@ impl DiskSpace {
         }
     }
 
-    /// Returns the bytes that a cache may hold, if it holds `stored` now. It leaves a quarter of
-    /// its room to sandboxes and other programs, and never makes the disk short of space.
+    /// Returns the size limit of a cache that currently holds `stored` bytes.
+    ///
+    /// The cache leaves a quarter of the available space to sandboxes and other programs, and never
+    /// makes the disk run low on space.
     pub fn cache_limit(self, stored: u64) -> u64 {
         let room = stored.saturating_add(self.free_bytes);
         room.saturating_sub((room / 4).clamp(self.free_bytes_min(), RESERVE_BYTES_MAX))
@@ -44,8 +46,9 @@ impl DiskSpace {
         bytes > self.total_bytes - self.free_bytes_min()
     }
 
-    /// Returns whether a master has room for an input, and then for an output of the same size.
-    /// Inputs that filled its disk would keep out the results that release them.
+    /// Returns whether a master has free space for an input and an output of the same size.
+    ///
+    /// If inputs filled the disk, the master could not store the results that release them.
     pub fn has_room_for_input(self, bytes: u64) -> bool {
         bytes.saturating_add(bytes.min(self.total_bytes / 4).min(SHORT_BYTES)) <= self.free_bytes
     }

@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 use crate::ids::TaskId;
 use crate::task_set::TaskRange;
 
-/// Names a submit among those of one person. The client chooses it.
+/// Identifies one of a person's submits. The client chooses the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SubmitKey(pub [u8; 16]);
 
-/// Proves to a computer that it has written some bytes itself. A master cannot make one.
+/// Lets a user's computer verify that it wrote some data itself. A master cannot forge a signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature(pub [u8; 16]);
 
@@ -31,7 +31,7 @@ impl OutputDir {
     }
 }
 
-/// The rows of an ensemble that the next tasks of a frame are.
+/// The ensemble rows that correspond to the next tasks of a frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rows {
     /// The first row, counted from 0.

@@ -1,8 +1,9 @@
-//! Tagged fields: how a type of the wire or of a journal gains a field without a new version.
+//! Tagged fields, which let a wire or journal type gain a field without a new format version.
 //!
-//! Such a type is its fixed fields in postcard, then a list of `(name, is_required, bytes)`. The
-//! list has only the fields that differ from their default. A reader skips a field that it does not
-//! know, unless it is required: then it refuses the value, and names the field.
+//! The encoding is the type's fixed fields in postcard, followed by a list of
+//! `(name, is_required, bytes)`. The list omits fields that have their default value. A reader
+//! skips an unknown field, unless the field is required. In that case decoding fails with an error
+//! that names the field.
 
 use std::cell::Cell;
 
@@ -145,7 +146,7 @@ pub enum DecodeError {
     UnknownField(String),
 }
 
-/// Decodes a value from the start of untrusted bytes. Returns it and the bytes behind it.
+/// Decodes a value from the start of untrusted bytes. Returns the value and the remaining bytes.
 ///
 /// # Errors
 /// See [`DecodeError`].
@@ -158,7 +159,7 @@ pub fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8])
     }
 }
 
-/// Decodes a value that ends with the bytes.
+/// Decodes a value that must use all of `bytes`.
 ///
 /// # Errors
 /// See [`DecodeError`].

@@ -1,4 +1,4 @@
-//! Tasks: each has a template that it shares with others, and a part of its own.
+//! Tasks. Each task consists of a template, which it shares with other tasks, and its own body.
 
 mod destination;
 mod direct_files;
@@ -82,7 +82,7 @@ pub struct Template {
     pub submit: Option<SubmitKey>,
     /// What the own parts of its tasks need of a worker's release. The master sets it.
     pub body_needs: Capabilities,
-    /// The counted resources that each task occupies. A master removes those of its project.
+    /// The counted resources that each task occupies. A master removes the project-wide resources.
     pub counted: Counted,
     /// The thousandths of its one GPU that each task uses; 0 if it has its GPUs to itself. Earlier
     /// releases give it the whole device.
@@ -108,7 +108,7 @@ pub struct Template {
 pub const WHOLE_DIRECTORY: &str = "***";
 
 impl OutputFile {
-    /// Returns whether it stands for every new or changed file of the sandbox.
+    /// Returns whether this declaration matches every new or changed file of the sandbox.
     pub fn is_whole_directory(&self) -> bool {
         self.name.as_str() == WHOLE_DIRECTORY
     }
@@ -224,8 +224,8 @@ pub struct InPlace {
     pub limits: Vec<(u8, u64, u64)>,
 }
 
-/// A character for private use that stands in command lines and environments for the number of the slot, counted from 1, in which
-/// a task runs.
+/// A private-use character in command lines and environments, which is replaced by the number of
+/// the task's slot, counted from 1.
 pub const SLOT_MARK: char = '\u{ee00}';
 
 /// The time that a program may take by default to exit after SIGTERM.
@@ -256,9 +256,10 @@ impl Command {
     }
 }
 
-/// A program and its arguments as one text, the words separated by NUL.
+/// A program and its arguments in one string, separated by NUL.
 ///
-/// Words hold no NUL themselves (no program could receive it), so one allocation serves any number, and all tasks that run them.
+/// An argument cannot contain NUL, because no program could receive it. One allocation therefore
+/// holds all arguments, and is shared by all tasks that use them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct Argv(ArcStr);
@@ -296,7 +297,7 @@ impl Argv {
         Ok(Self(text.into()))
     }
 
-    /// Returns it for listings, which have at most [`WORD_BYTES_MAX`] of a command line.
+    /// Returns the command line truncated to [`WORD_BYTES_MAX`], for listings.
     pub fn shortened(&self) -> Argv {
         if self.0.len() <= WORD_BYTES_MAX {
             return self.clone();
@@ -306,12 +307,12 @@ impl Argv {
         Self(format!("{}\0...", &self.0[..end]).into())
     }
 
-    /// Whether it is empty.
+    /// Whether the command line is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns the words as one text, separated by NUL.
+    /// Returns the arguments as one string, separated by NUL.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -368,7 +369,7 @@ pub struct Dependency {
     pub kind: DependencyKind,
 }
 
-/// What tasks must do so that another can run.
+/// The condition that predecessors must meet before a task can run.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DependencyKind {
     /// All succeed.
@@ -400,7 +401,7 @@ impl DependencyKind {
 }
 
 impl Dependency {
-    /// Returns the name of the output that it waits for, if it does.
+    /// Returns the name of the output that this dependency waits for, if any.
     pub fn output(&self) -> Option<&RelPath> {
         match &self.kind {
             DependencyKind::Output(output) | DependencyKind::RenamedOutput { output, .. } => {
@@ -435,13 +436,13 @@ pub struct FileAttributes {
 }
 
 impl FileAttributes {
-    /// Whether its owner may execute it.
+    /// Whether the file's owner may execute it.
     pub fn is_executable(&self) -> bool {
         self.mode & 0o100 != 0
     }
 }
 
-/// Contents with their length.
+/// A stored file, identified by its digest, with its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileRef {
     /// The name of the contents.
@@ -456,7 +457,7 @@ impl FileRef {
         format!("{SITE_REFERENCE_PREFIX}{}:{}", self.digest, self.bytes)
     }
 
-    /// Reads what [`FileRef::reference`] wrote; nothing else is one.
+    /// Parses a string from [`FileRef::reference`]. Returns `None` for any other string.
     pub fn of_reference(text: &str) -> Option<FileRef> {
         let (digest, bytes) = text.strip_prefix(SITE_REFERENCE_PREFIX)?.split_once(':')?;
         Some(FileRef {
@@ -505,7 +506,7 @@ pub enum OutputLocation {
 }
 
 impl OutputLocation {
-    /// Whether it stays at the site that has made it.
+    /// Whether the output stays at the site that produced it.
     pub fn is_at_site(self) -> bool {
         self == OutputLocation::Site
     }
@@ -522,7 +523,7 @@ pub enum OutputNeed {
     Present,
 }
 
-/// The results of a program after which an output is returned.
+/// When an output is returned, depending on the result of the task's program.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReturnWhen {
     /// After every result.
@@ -569,7 +570,7 @@ impl Default for Policy {
 /// An algorithm that chooses among the children that a task fits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Algorithm {
-    /// The first child with room.
+    /// The first child with enough free resources.
     FirstCome,
     /// The child that holds most bytes of the task's inputs.
     CachedFiles,
@@ -577,9 +578,9 @@ pub enum Algorithm {
     FastestTime,
     /// The child whose host or site stands first in the policy's list.
     PreferredHosts,
-    /// Any child with room, drawn from the scheduler's seed.
+    /// A random child with enough free resources, chosen with the scheduler's seed.
     Random,
-    /// The child with most room.
+    /// The child with the most free resources.
     WorstFit,
 }
 
@@ -611,36 +612,37 @@ impl TaskBody {
         self.inputs.iter().chain(self.software.as_deref())
     }
 
-    /// Returns the outputs of other tasks that it has received.
+    /// Returns the outputs of other tasks that this task has received.
     pub fn made_inputs(&self) -> &[MadeInput] {
         self.progress.as_ref().map_or(&[], |it| &it.made_inputs)
     }
 
-    /// Returns its last lease ahead.
+    /// Returns the task's last lease ahead.
     #[inline]
     pub fn lease_ahead(&self) -> Option<&LeaseAhead> {
         self.progress.as_ref()?.lease_ahead.as_ref()
     }
 
-    /// Returns the results of predecessors that it has followed since it was leased ahead.
+    /// Returns the checksum of the predecessors' results that the task has used since it was leased
+    /// ahead.
     #[inline]
     pub fn basis(&self) -> Basis {
         self.lease_ahead().map_or(Basis(0), |it| it.basis)
     }
 
-    /// Returns the checkpoint from which its next attempt continues.
+    /// Returns the checkpoint from which the task's next attempt continues.
     #[inline]
     pub fn checkpoint(&self) -> Option<&Checkpoint> {
         self.progress.as_ref()?.checkpoint.as_ref()
     }
 
-    /// Returns the run time that its checkpoint holds.
+    /// Returns the run time that the task's checkpoint holds.
     #[inline]
     pub fn saved_time(&self) -> Span {
         self.checkpoint().map_or(Span::ZERO, |it| it.run_time)
     }
 
-    /// An upper bound of its bytes on the wire, cheap to tell; batches are cut by it.
+    /// Returns a cheap upper bound on the encoded size in bytes, which is used to split batches.
     #[inline]
     pub fn weight(&self) -> usize {
         self.argv.0.len()
@@ -679,13 +681,13 @@ impl<'a> Iterator for ProgressFiles<'a> {
 }
 
 impl Template {
-    /// Returns its inputs and its software: the files that a worker needs for each task.
+    /// Returns the template's inputs and software: the files that a worker needs for each task.
     #[inline]
     pub fn files(&self) -> impl Iterator<Item = &InputFile> + Clone {
         self.inputs.iter().chain(self.software.as_deref())
     }
 
-    /// Whether its tasks are known to change something other than their outputs.
+    /// Whether the template's tasks are known to change something other than their outputs.
     pub fn has_side_effects(&self) -> bool {
         self.side_effects
             || self.in_place.is_some()
@@ -741,7 +743,8 @@ fn files_weight<'a>(inputs: impl Iterator<Item = &'a InputFile>, outputs: &[Outp
     inputs.chain(outputs).sum()
 }
 
-/// Adds inputs in the place of those with their names. Archives are unpacked beside each other.
+/// Adds inputs, replacing existing inputs with the same name. Archives do not replace each other,
+/// because they are unpacked side by side.
 pub fn replace_inputs(inputs: &mut Vec<InputFile>, new: &[InputFile]) {
     let names: std::collections::BTreeSet<&RelPath> = new.iter().map(|input| &input.name).collect();
     inputs.retain(|input| input.kind == InputKind::Archive || !names.contains(&input.name));

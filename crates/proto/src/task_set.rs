@@ -1,4 +1,5 @@
-//! A compact set of task ids: tasks end in nearly the order of their numbers.
+//! A set of task ids, which stays compact because tasks finish roughly in the order of their
+//! numbers.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,7 @@ impl TaskSet {
         is_new
     }
 
-    /// Adds the tasks of a range. One that ends before it begins has none.
+    /// Adds the tasks of a range. A reversed range is empty.
     pub fn insert_range(&mut self, (TaskId(first), TaskId(mut last)): TaskRange) {
         if first > last {
             return;
@@ -143,7 +144,7 @@ pub fn format_ranges(ranges: &[TaskRange]) -> String {
     Vec::from_iter(ranges.iter().map(text)).join(",")
 }
 
-/// Describes tasks in a message, such as `task 5` or `tasks 1-3,7`. Many ranges are cut.
+/// Describes tasks in a message, such as `task 5` or `tasks 1-3,7`. A long list is truncated.
 pub fn describe_tasks(ranges: &[TaskRange]) -> String {
     let (named, others) = ranges.split_at(ranges.len().min(RANGES_NAMED_MAX));
     let others: u64 = others

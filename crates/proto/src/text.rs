@@ -1,6 +1,7 @@
-//! Helpers that read and write text for people and shells. They are neither model nor wire.
+//! Helpers that parse and format text for users and shells.
 //!
-//! They are here because crates without IO need them too. They keep no state.
+//! They keep no state, and are not part of the data model or the wire protocol. They are in this
+//! crate because crates without IO need them too.
 
 pub mod csv;
 pub mod error_excerpt;

@@ -54,7 +54,7 @@ impl Span {
         Span(n.saturating_mul(1_000))
     }
 
-    /// Seconds as a fraction, for people.
+    /// Returns fractional seconds, for display.
     pub fn as_secs_f64(self) -> f64 {
         self.0 as f64 / 1e6
     }

@@ -11,7 +11,7 @@ use crate::peer::is_name;
 use crate::time::Span;
 
 impl Key {
-    /// Returns whether it is a valid key of its kind.
+    /// Returns whether the key is valid for its kind.
     pub fn is_well_formed(&self) -> bool {
         let name = self.name.as_str();
         match self.kind {

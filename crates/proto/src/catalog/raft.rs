@@ -1,8 +1,8 @@
-//! The messages between replicas: those of Raft, field by field.
+//! The Raft messages that replicas exchange.
 //!
-//! The Raft library has messages of its own, in an encoding whose decoder can crash on hostile
-//! bytes. So no bytes of a peer reach it. Peers send these types, which have only the fields that
-//! each kind needs.
+//! The Raft library has its own message types, but their decoder can crash on malicious input, so
+//! bytes from a peer never reach it. Peers send these types instead, which have only the fields
+//! that each kind of message needs.
 
 use serde::{Deserialize, Serialize};
 

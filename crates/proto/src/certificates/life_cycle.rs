@@ -11,7 +11,7 @@ pub const CLOCK_SLACK_MS: u64 = DAY_MS;
 /// The time before the end of a certificate from which people are warned.
 pub const WARNING_MS: u64 = 7 * DAY_MS;
 
-/// What decides about a certificate.
+/// The facts that decide whether a certificate is renewed or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldCertificate {
     /// The beginning of its validity.
@@ -53,7 +53,7 @@ pub enum Need {
 }
 
 impl HeldCertificate {
-    /// Returns what it needs now.
+    /// Returns the action that the certificate needs now.
     pub fn need(&self, now_ms: u64) -> Need {
         let issued_ms = self.begins_ms + CLOCK_SLACK_MS;
         let fresh_ms = DAY_MS.min(self.ends_ms.saturating_sub(issued_ms) / 3);
@@ -81,7 +81,7 @@ impl Need {
 /// The back-off of attempts that have left a need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewalAttempts {
-    /// Those in a row.
+    /// The number of consecutive failures.
     failures: u32,
     /// The time of the last.
     at_ms: u64,
@@ -103,7 +103,7 @@ impl RenewalAttempts {
             || !(self.at_ms..self.at_ms.saturating_add(wait_ms)).contains(&now_ms)
     }
 
-    /// Notes an attempt, and the need that it has left.
+    /// Records a renewal attempt, and what the certificate still needs afterwards.
     pub fn note(&mut self, now_ms: u64, left: Need, trust: u64) {
         let failures = if left == Need::Nothing {
             0

@@ -1,6 +1,6 @@
-//! Frames as wire versions 1 to 8 have them. Payloads are written as tuples of their fields.
+//! The frame formats of wire versions 1 to 8. Payloads are encoded as tuples of their fields.
 //!
-//! A peer of version 8 gets the last schema of each kind, one of version 1 the first.
+//! A version 8 peer is sent the last schema of each kind of frame, and a version 1 peer the first.
 
 use super::outcome::{self, AttemptReport, Outcome, RESULT_SCHEMA};
 use super::task::{TaskBody, Template};

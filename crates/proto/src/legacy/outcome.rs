@@ -1,4 +1,4 @@
-//! Results as wire versions 1 to 8 and their journals have them.
+//! The format of results in wire versions 1 to 8, and in the journals of the same releases.
 //!
 //! From schema 7 on, a list of further measurements follows a payload, with one for each result.
 

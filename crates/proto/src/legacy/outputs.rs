@@ -1,8 +1,8 @@
 //! The list of outputs, as all wire versions and journals encode it.
 //!
-//! One list holds returned files, dropped files and lower limits, each in the shape of a file. The
-//! model has three lists, and [`ListLayout`] has the rest, so that whatever is decoded is encoded
-//! to the same bytes again.
+//! The encoded list mixes returned files, dropped files and lower limits, and represents each as a
+//! file entry. The model has three separate lists. [`ListLayout`] keeps the remaining details, so
+//! that a decoded list encodes to the same bytes again.
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -53,7 +53,8 @@ pub enum EntryKind {
     Direct(FileAttributes, u64),
 }
 
-/// What a decoded list had beyond the model: a slot for each dropped file, then for each limit.
+/// The details of a decoded list that the model lacks: a slot for each dropped file, then for each
+/// limit.
 ///
 /// It is empty for a list as this release writes it: returned files, dropped files, limits, and
 /// zeros in the fields without a meaning. Earlier workers list special files among the others.

@@ -1,4 +1,4 @@
-//! Notes and explanations as wire versions 1 to 9 have them: sentences without types.
+//! Notes and explanations in wire versions 1 to 9, which send plain text without a typed value.
 //!
 //! This is the only place that matches the words of a sentence. Released clients match the same
 //! words, so the wording in [`crate::text`] must keep them; `tests/proto/reasons.rs` checks that.
@@ -60,7 +60,7 @@ pub fn is_share(note: &str) -> bool {
     note.contains(" of what is used here, and is due ")
 }
 
-/// Whether a note says that a link stands and is silent.
+/// Whether a note says that a link is connected but unresponsive.
 pub fn is_silent_link(note: &str) -> bool {
     note.contains(": no answer for ")
 }

@@ -1,7 +1,7 @@
-//! Tasks as wire versions 1 to 8 and their journals have them.
+//! The format of tasks in wire versions 1 to 8, and in the journals of the same releases.
 //!
-//! There, six settings are environment variables, dependencies and software are inputs, and the
-//! other settings are parts of the command.
+//! In this format, six settings are encoded as environment variables, dependencies and software are
+//! inputs, and the other settings are parts of the command.
 
 use std::sync::Arc;
 

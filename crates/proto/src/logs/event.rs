@@ -1,4 +1,4 @@
-//! The lines of a master's event log, for its writer and its readers.
+//! The line format of a master's event log.
 
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ pub enum Event {
 }
 
 impl Event {
-    /// Its time, if it has one.
+    /// Returns the event's time, if it has one.
     pub fn at_ms(&self) -> Option<u64> {
         match self {
             Event::TasksSubmitted {

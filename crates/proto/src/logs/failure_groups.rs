@@ -64,7 +64,8 @@ impl FailureGroups {
         self.retries.extend(tasks.iter().copied());
     }
 
-    /// Returns the size and the first task of each group. Those with most unrepaired tasks come first.
+    /// Returns the size and the first task of each group. The groups with the most unrepaired tasks
+    /// come first.
     pub fn largest(&self) -> Vec<(u64, TaskRecord)> {
         let mut repaired = TaskSet::default();
         for (failed, retry) in self.retries.iter().rev() {

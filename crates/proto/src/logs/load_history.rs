@@ -64,7 +64,7 @@ impl LoadSample {
     }
 }
 
-/// Samples in the order of their times. The older they are, the more of them are merged.
+/// Load samples in time order. Older samples are merged into longer intervals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadHistory {
     samples: Vec<LoadSample>,
@@ -76,7 +76,8 @@ impl LoadHistory {
         &self.samples
     }
 
-    /// Adds a sample. One from a clock that was set back counts as just after the last.
+    /// Adds a sample. If the clock was set back, the sample is placed just after the previous
+    /// sample.
     pub fn add(&mut self, mut sample: LoadSample) {
         if let Some(last) = self.samples.last() {
             sample.at_ms = sample.at_ms.max(last.at_ms.saturating_add(1));
@@ -89,7 +90,7 @@ impl LoadHistory {
         }
     }
 
-    /// Merges neighbours until a quarter of the room is free.
+    /// Merges adjacent samples until a quarter of the capacity is free.
     fn downsample(&mut self) {
         let begin_ms = self.samples.first().map_or(0, LoadSample::begin_ms);
         let end_ms = self.samples.last().map_or(0, |last| last.at_ms);

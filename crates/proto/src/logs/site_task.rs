@@ -14,7 +14,7 @@ pub struct SiteTask {
     /// The site; empty in logs of earlier releases.
     #[serde(default)]
     pub site: String,
-    /// Who submitted it; `owner` if that was nobody who was invited.
+    /// The invited person who submitted the task, or otherwise `owner`.
     pub person: String,
     /// The master or foreman that brought it.
     pub project: String,
@@ -22,7 +22,7 @@ pub struct SiteTask {
     pub task: TaskId,
     /// The worker.
     pub host: String,
-    /// Its program and arguments, as many as there is room for.
+    /// The task's program and arguments, truncated to fit.
     pub command: Vec<String>,
     /// Whether it succeeded.
     pub is_done: bool,
@@ -31,7 +31,7 @@ pub struct SiteTask {
     pub is_interrupted: bool,
     /// The time that it ran.
     pub wall: Span,
-    /// Its processor time.
+    /// The task's CPU time.
     pub cpu: Span,
     /// Cores that it asked for, in thousandths.
     pub cores_milli: u32,

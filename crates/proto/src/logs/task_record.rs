@@ -38,7 +38,7 @@ pub struct TaskRecord {
     /// The time that it ran.
     #[serde(default)]
     pub wall: Span,
-    /// Processor time of its last run.
+    /// The CPU time of the last attempt.
     #[serde(default)]
     pub cpu: Span,
     /// The most memory that its last run had, in bytes.
@@ -74,7 +74,7 @@ pub struct TaskRecord {
     /// The description of its batch job, if `sbatch` has submitted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch_job: Option<String>,
-    /// Its program and arguments, as many as there is room for.
+    /// The task's program and arguments, truncated to fit.
     #[serde(default)]
     pub command: Vec<String>,
     /// Whether bash runs its command, which names `sh`.
@@ -86,7 +86,7 @@ pub struct TaskRecord {
     /// The error message on its standard output, if standard error has only a backtrace or a stop code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub printed_error: Option<String>,
-    /// The names of a failed task's inputs, as many as there is room for.
+    /// The names of a failed task's inputs, truncated to fit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<String>,
     /// Whether its command and category are unknown, because the event log has dropped them.
@@ -139,7 +139,7 @@ impl TaskState {
             .find(|state| state.as_str() == name)
     }
 
-    /// Its name in lists.
+    /// Returns the name that task lists show.
     pub fn as_str(self) -> &'static str {
         match self {
             TaskState::Waiting => "waiting",
@@ -158,7 +158,7 @@ impl TaskRecord {
             .is_ok_and(|argv| TaskRecord::waiting(self.task, &argv).command == self.command)
     }
 
-    /// Returns its command with the shell that really runs it.
+    /// Returns the task's command, with `sh` replaced by `bash` if Bash runs it.
     pub fn shown_command(&self) -> Vec<String> {
         let mut words = self.command.clone();
         let shell = words
@@ -248,12 +248,12 @@ impl TaskRecord {
         record
     }
 
-    /// Returns the time at which its run has ended, as well as that is known.
+    /// Returns the best known time at which the task's attempt finished.
     pub fn end_of_run_ms(&self) -> Option<u64> {
         self.run_ended_ms.or(self.ended_ms)
     }
 
-    /// Returns its phase.
+    /// Returns the task's phase.
     pub fn phase(&self) -> Phase {
         match self.state {
             TaskState::Waiting => self.open_phase.unwrap_or(Phase::Queued),
@@ -264,7 +264,7 @@ impl TaskRecord {
         }
     }
 
-    /// Returns the error message in its standard error.
+    /// Returns the error message in the task's standard error.
     pub fn error_message(&self) -> String {
         self.printed_error
             .clone()
@@ -281,7 +281,7 @@ impl TaskRecord {
         cause + &without_numbers(&self.error_message())
     }
 
-    /// Its exit code, if it has run to its end.
+    /// Returns the task's exit status, if its program exited.
     pub fn exit_code(&self) -> Option<i32> {
         match (self.state, &self.failure) {
             (TaskState::Done, _) => Some(0),

@@ -1,4 +1,5 @@
-//! What a simulation needs of an ended task beside its record: files, predecessors and policy.
+//! The data that a simulation needs about a finished task in addition to its record: files,
+//! predecessors and policy.
 
 use std::cmp::Reverse;
 
@@ -47,12 +48,12 @@ pub struct LoggedSettings {
     pub gpus: u32,
 }
 
-/// A number that is equal for equal contents, and their bytes.
+/// A file in the log: a number that is equal for identical files, and the size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LoggedFile(pub u64, pub u64);
 
 impl TaskWork {
-    /// Describes a task, with the result of its run if it has one.
+    /// Describes a task, with the result of its attempt if it has one.
     pub fn of(template: &Template, body: &TaskBody, ran: Option<&RunResult>) -> TaskWork {
         let made = body.made_inputs().iter().flat_map(|it| it.all_files());
         let own = body.submitted_files().chain(made).map(|it| logged(it.file));
@@ -84,7 +85,7 @@ impl TaskWork {
         }
     }
 
-    /// Whether it says nothing.
+    /// Whether there is nothing to log.
     pub fn is_empty(&self) -> bool {
         *self == TaskWork::default()
     }

@@ -3,7 +3,7 @@
 use crate::path::{HERE, RelPath};
 use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation};
 
-/// A returned output. Its contents are kept.
+/// A returned output, whose file is kept in a store.
 ///
 /// Frames and journals hold it as a [`crate::legacy::outputs::OutputEntry`], which has these
 /// combinations only: an archive is with the master and has no attributes, and an unchanged single
@@ -38,7 +38,7 @@ pub enum Packing {
     Archive,
 }
 
-/// Something that a task has written and that is gone with its sandbox.
+/// A file that a task wrote, but that was discarded with its sandbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DroppedFile {
     /// Its name in the sandbox.
@@ -90,22 +90,23 @@ impl ReturnedFile {
         self
     }
 
-    /// Whether it is an archive of files.
+    /// Whether this output is an archive of files.
     pub fn is_archive(&self) -> bool {
         self.packing == Packing::Archive
     }
 
-    /// Whether it is one file that the task has written.
+    /// Whether this output is a single file that the task has written.
     pub fn is_written_file(&self) -> bool {
         !self.is_unchanged && !self.is_archive()
     }
 
-    /// Whether the user downloads it: the task has written it, and the master has it.
+    /// Whether the user downloads this output, which requires that the task wrote it and the master
+    /// has it.
     pub fn is_for_user(&self) -> bool {
         !self.is_unchanged && !self.location.is_at_site()
     }
 
-    /// Returns it as an input of another attempt.
+    /// Converts this output to an input of another attempt.
     pub fn to_input(&self) -> InputFile {
         let kind = match (self.packing, self.attributes) {
             (Packing::Archive, _) => InputKind::Archive,
@@ -126,7 +127,7 @@ impl ReturnedFile {
 }
 
 impl DroppedFile {
-    /// Creates the note of a socket, a pipe, a device, or a link that is not followed.
+    /// Creates the note of a socket, a pipe, a device, or a symbolic link that is not followed.
     pub fn special(name: RelPath) -> Self {
         Self {
             name,

@@ -1,4 +1,4 @@
-//! Limits of a worker's processes that are lower than those of the user's shell.
+//! Resource limits that are lower on a worker than in the user's shell.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! The lines of `muster explain`: the history and the state of a task, and the places of a file.
+//! The lines of `muster explain`: the history and the state of a task, and the locations of a file.
 
 use serde::{Deserialize, Serialize};
 
@@ -123,8 +123,8 @@ pub enum TaskEvent<Child> {
     Retried(AttemptNo),
     /// An attempt took more of this than it may, and another gets more.
     NeedsMore(AttemptNo, Resource),
-    /// An attempt met an instruction that processors of this level lack, and another runs on a
-    /// higher one.
+    /// An attempt hit an instruction that this CPU level lacks, so the next attempt uses a higher
+    /// level.
     NeedsProcessor(AttemptNo, u8),
     /// An attempt was interrupted, and another goes on with what it has saved.
     Interrupted(AttemptNo),
@@ -200,7 +200,7 @@ pub struct FileInCache {
 pub enum CacheState {
     /// It has all.
     Stored,
-    /// It receives them, and serves those that it has.
+    /// The cache is downloading the file, and serves the parts that have arrived.
     Streaming,
     /// It receives them.
     Fetching,
@@ -224,7 +224,7 @@ impl Sentence<Explanation> {
         Sentence::cut_text(&format!("{foreman}: {self}"))
     }
 
-    /// Returns the task and its reason, if it says that a task waits in the master's queue.
+    /// Returns the task and its reason, if this line says that a task waits in the master's queue.
     pub fn wait(&self) -> Option<(TaskId, &Wait)> {
         let Explanation::State {
             task,
@@ -236,7 +236,7 @@ impl Sentence<Explanation> {
         Some((*task, wait))
     }
 
-    /// Whether it is the state of a task that may wait for more than the next free slot.
+    /// Whether this line gives the state of a task that may wait for more than the next free slot.
     pub fn may_wait(&self) -> bool {
         match self {
             Sentence::Typed(line) => {
@@ -246,12 +246,12 @@ impl Sentence<Explanation> {
         }
     }
 
-    /// Whether it says that a site or worker has the task.
+    /// Whether this line says that a site or worker has the task.
     pub fn is_leased(&self) -> bool {
         matches!(self, Sentence::Typed(line) if matches!(&**line, Explanation::State { state: CurrentState::Leased { .. }, .. }))
     }
 
-    /// Whether it says that no worker accepts a call, and no pool says that it starts none.
+    /// Whether this line says that no worker accepts a call, and has no notes from pools.
     pub fn is_refused_call(&self) -> bool {
         if let Sentence::Text(text) = self {
             return sentences::is_refused_call(text);
@@ -266,7 +266,7 @@ impl Sentence<Explanation> {
         })
     }
 
-    /// Returns the cause in words, if it says that an attempt was lost.
+    /// Returns the cause in words, if this line says that an attempt was lost.
     pub fn loss_text(&self) -> Option<&str> {
         if let Sentence::Text(text) = self {
             return sentences::loss_in(text);
@@ -281,7 +281,7 @@ impl Sentence<Explanation> {
         Some(describe_loss(*loss))
     }
 
-    /// Returns the person, if it says who has submitted the task.
+    /// Returns the person, if this line says who has submitted the task.
     pub fn submitter(&self) -> Option<&str> {
         if let Sentence::Text(text) = self {
             return sentences::submitter_in(text);

@@ -1,4 +1,4 @@
-//! The notes and warnings of a status, of a page of workers and of pools.
+//! The notes and warnings in status replies, worker lists and pool reports.
 
 use std::mem::discriminant;
 
@@ -175,7 +175,7 @@ pub enum QuarantineCause {
     Failures(u64),
 }
 
-/// What a list that was cut lacks.
+/// The kind of items that a truncated list omits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OmittedItems {
@@ -211,7 +211,7 @@ impl From<NoteKind> for Sentence<Note> {
 }
 
 impl Sentence<Note> {
-    /// Returns it as the parent of `foreman` passes it on.
+    /// Returns this note in the form in which the parent of `foreman` forwards it.
     #[must_use]
     pub fn relayed_from(self, foreman: &Peer) -> Sentence<Note> {
         match self {
@@ -223,7 +223,7 @@ impl Sentence<Note> {
         }
     }
 
-    /// Returns the site that it comes from or is about.
+    /// Returns the site that this note comes from or is about.
     pub fn site(&self) -> Option<&str> {
         match self {
             Sentence::Typed(note) => {
@@ -237,7 +237,7 @@ impl Sentence<Note> {
         }
     }
 
-    /// Whether it states a project's share of a site, which is no warning.
+    /// Whether this note states a project's share of a site, which is not a warning.
     pub fn is_share(&self) -> bool {
         match self {
             Sentence::Typed(note) => matches!(note.kind, NoteKind::Share { .. }),
@@ -245,7 +245,7 @@ impl Sentence<Note> {
         }
     }
 
-    /// Whether it says that a link stands and is silent.
+    /// Whether this note says that a link is connected but unresponsive.
     pub fn is_silent_link(&self) -> bool {
         match self {
             Sentence::Typed(note) => matches!(note.kind, NoteKind::LinkSilent { .. }),
@@ -253,7 +253,7 @@ impl Sentence<Note> {
         }
     }
 
-    /// Whether it says that this pool starts no workers.
+    /// Whether this note says that the given pool starts no workers.
     pub fn is_about_pool(&self, site: &str, pool: &str) -> bool {
         match self {
             Sentence::Typed(note) => matches!(
@@ -265,7 +265,8 @@ impl Sentence<Note> {
         }
     }
 
-    /// Whether both say the same of the same thing, perhaps with the numbers of another moment.
+    /// Whether two notes make the same statement about the same subject, apart from numbers that
+    /// change over time.
     pub fn is_like(&self, other: &Sentence<Note>) -> bool {
         match (self.typed(), other.typed()) {
             (Some(one), Some(other)) => one.origin == other.origin && one.kind.is_like(&other.kind),
@@ -285,7 +286,8 @@ impl NoteKind {
         (count > 0).then_some(NoteKind::Omitted { count, items })
     }
 
-    /// Whether tasks may wait for ever because of it, so that commands print it while they wait.
+    /// Whether this note describes a problem that may block tasks for ever. Commands print these
+    /// notes while they wait.
     pub fn is_obstacle(&self) -> bool {
         matches!(
             self,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::limits::{EXPLAINED_BYTES_MAX, KIND_BYTES_MAX, KINDS_BYTES_MAX};
 use crate::tagged;
 
-/// A line for people, with its meaning if this release knows that.
+/// A human-readable line, with its typed value if this release knows the type.
 ///
 /// It serializes as its text, which is all that released peers read. The frame carries the types
 /// of a list of sentences in a tagged field: see [`Kinds`].
@@ -21,7 +21,7 @@ pub enum Sentence<T> {
 }
 
 impl<T> Sentence<T> {
-    /// Returns its meaning, if that is known.
+    /// Returns the sentence's typed value, if this release knows it.
     pub fn typed(&self) -> Option<&T> {
         match self {
             Sentence::Typed(kind) => Some(kind),
@@ -29,7 +29,7 @@ impl<T> Sentence<T> {
         }
     }
 
-    /// Returns it with a text that is within the limit of what is passed on.
+    /// Truncates the sentence's text to the limit for forwarded messages.
     #[must_use]
     pub fn cut(self) -> Sentence<T> {
         match self {
@@ -136,13 +136,14 @@ impl<T: Display + Serialize + DeserializeOwned> HasSentence for Sentence<T> {
 
 /// The types of a list of sentences: the bytes of each, in the order of the list.
 ///
-/// Each type is encoded by itself, so that one that a reader does not know spoils no other. A
-/// sentence without a type has no bytes.
+/// Each value is encoded separately, so that an unknown type does not prevent a reader from
+/// decoding the others. A sentence without a type has no bytes.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kinds(Vec<Vec<u8>>);
 
 impl Kinds {
-    /// Encodes the types of a list. Those beyond [`KINDS_BYTES_MAX`] travel as text alone.
+    /// Encodes the typed values of a list. Sentences beyond [`KINDS_BYTES_MAX`] are sent as text
+    /// only.
     pub fn of<E: HasSentence>(list: &[E]) -> Kinds {
         let kinds = list.iter().map(|it| it.sentence().encode_kind());
         let mut kinds: Vec<Vec<u8>> = within_budget(kinds).collect();

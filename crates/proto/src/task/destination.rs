@@ -22,7 +22,7 @@ impl DataPlace {
     /// The last part of a path that stands for all files of its directory.
     pub const ALL_BELOW: &str = "*";
 
-    /// Reads the place of an input. That of a directory may end in `/` or `/*`.
+    /// Parses the location of an input. A directory may end in `/` or `/*`.
     pub fn parse_input(text: &str) -> Option<DataPlace> {
         DataPlace::parse(
             text.strip_suffix("/*")
@@ -38,7 +38,7 @@ impl DataPlace {
         Some(DataPlace { site, path }).filter(DataPlace::is_valid)
     }
 
-    /// Whether it names something below a storage of a site.
+    /// Whether this names a path inside a site's storage.
     pub fn is_valid(&self) -> bool {
         let path = self.path.as_bytes();
         is_name(&self.site)

@@ -1,4 +1,5 @@
-//! Files that pass between a command and the workers of its own host without a store.
+//! Files that a `muster` command exchanges directly with workers on the same host, bypassing the
+//! file stores.
 //!
 //! The command copies an input into the template's `direct_dir`, and the worker moves that copy
 //! into the sandbox. An output goes the other way. No parent fetches, hashes or keeps such a file.

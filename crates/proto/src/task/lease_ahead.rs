@@ -11,7 +11,7 @@ use crate::outcome::RunResult;
 use crate::rng::mix;
 use crate::{AttemptNo, TaskId};
 
-/// The last lease of a task that was given before its predecessors had their outcomes.
+/// A task's latest lease that was issued before its predecessors had outcomes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAhead {
     /// Its attempt. All earlier attempts were leased ahead too, and no later one is.
@@ -22,9 +22,9 @@ pub struct LeaseAhead {
     pub basis: Basis,
 }
 
-/// A checksum of the runs of predecessors that an attempt has followed, in any order.
+/// An order-independent checksum of the predecessors' results that an attempt used.
 ///
-/// The default stands for none. The sum is a part of the wire format and of journals.
+/// The default value means no results. The checksum is part of the wire and journal formats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Basis(pub u64);
 
@@ -32,7 +32,8 @@ impl LeaseAhead {
     /// An upper bound of its bytes on the wire.
     pub const WEIGHT: usize = 5 * PREDECESSORS_AHEAD_MAX + 48;
 
-    /// Ends the wait for a predecessor, which has this result or has ended without a run.
+    /// Stops waiting for a predecessor, and adds its result to the checksum. `run` is `None` if the
+    /// predecessor ended without running.
     pub fn follow(&mut self, task: TaskId, run: Option<(AttemptNo, &RunResult)>) {
         self.awaited.retain(|awaited| *awaited != task);
         let run = run.map_or(0, |(attempt_no, ran)| checksum(attempt_no, ran));

@@ -1,4 +1,4 @@
-//! What a task gains between its submit and its outcome: outputs of others, and a checkpoint.
+//! The data that is added to a task after submission: its predecessors' outputs and its checkpoint.
 
 use super::{Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, files_weight};
 use crate::outcome::{Failure, ReturnedFile};
@@ -157,12 +157,12 @@ impl MadeInput {
         Ok(more.chain([part(files, pack)]).collect())
     }
 
-    /// Returns its files and its archive.
+    /// Returns the input's files and archive.
     pub fn all_files(&self) -> impl Iterator<Item = &InputFile> {
         self.files.iter().chain(&self.pack)
     }
 
-    /// Returns the dependency that it meets.
+    /// Returns the dependency that this input satisfies.
     pub fn dependency(&self) -> Dependency {
         Dependency {
             first: self.producer,
@@ -181,7 +181,7 @@ impl MadeInput {
 }
 
 impl Checkpoint {
-    /// Returns its files, its layout and its streams.
+    /// Returns the checkpoint's files, layout and streams.
     pub fn all_files(&self) -> impl Iterator<Item = &InputFile> {
         self.files
             .iter()
@@ -190,8 +190,8 @@ impl Checkpoint {
             .chain(&self.stderr)
     }
 
-    /// Adds files in the place of those with their names. A worker of wire version 8 returns only
-    /// what has changed.
+    /// Adds files and replaces existing files with the same name. A worker of wire version 8
+    /// returns only what has changed.
     pub fn merge(&mut self, saved: &[InputFile]) {
         super::replace_inputs(&mut self.files, saved);
         self.files

@@ -1,4 +1,5 @@
-//! The variables by which a task sees its settings. They have no effect on the settings.
+//! The environment variables that show a task its settings. Changing a variable does not change the
+//! setting.
 
 use super::Template;
 use crate::allocation::AllocationMode;
@@ -19,7 +20,8 @@ pub const GPU_SHARE: &str = "MUSTER_GPU_SHARE";
 pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
 
 impl Template {
-    /// Returns the user's variables and those that show the settings. The user cannot set those.
+    /// Returns the user's environment variables and the variables that show the task's settings.
+    /// The user cannot override the latter.
     pub fn variables(&self) -> Vec<(String, String)> {
         let is_fixed = self.allocation == AllocationMode::Fixed;
         let settings = [

@@ -10,7 +10,7 @@ pub struct ErrorExcerpt<'a> {
     pub cause: String,
     /// Whether the program wrote only a backtrace or a line such as `ERROR STOP 1`.
     pub lacks_message: bool,
-    /// A few lines in their original order: those of the cause, and the last ones.
+    /// The lines that state the cause and the last few lines, in their original order.
     pub lines: Vec<&'a str>,
 }
 

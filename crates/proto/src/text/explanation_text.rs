@@ -243,7 +243,8 @@ fn describe_job_end(cause: JobEndCause) -> &'static str {
     }
 }
 
-/// Says the same for the name of a cause in a status or an event log. An unknown name stays.
+/// Describes why an attempt was lost, given the cause's name in a status or event log. An unknown
+/// name is returned unchanged.
 pub fn describe_named_loss(name: &str) -> &str {
     match name {
         "failed" => "the task failed and was retried (--retries)",

@@ -31,7 +31,7 @@ pub fn describe_failure(failure: &Failure) -> String {
     with_advice(describe_cause(failure), failure)
 }
 
-/// Like [`describe_failure`], with what only the result of the run tells, such as the worker.
+/// Like [`describe_failure`], with details from the attempt's result, such as the worker.
 pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     let streams = [("output", &ran.stdout), ("error", &ran.stderr)];
     let too_long =

@@ -1,4 +1,5 @@
-//! Quotes arguments for a shell, and finds the line in a command that starts one.
+//! Quotes arguments for a shell, and extracts the shell command from a command line such as
+//! `sh -c COMMAND`.
 //!
 //! The exact text is part of stored data: job logs and the keys of Makeflow's tasks contain it.
 

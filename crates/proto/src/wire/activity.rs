@@ -1,4 +1,4 @@
-//! What workers and sites do at present, as they tell their parents.
+//! The current activity that workers and sites report to their parents.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,22 +11,23 @@ use crate::resources::Resources;
 use crate::tagged_fields;
 use crate::time::Span;
 
-/// What a child does. It is sent on each new link and shortly after a change, and replaces the
-/// previous one. Only views use it: no decision depends on it.
+/// A child's current activity. It is sent on each new link and shortly after a change, and replaces
+/// the previous one. Only views use it: no decision depends on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Activity {
     /// Of a worker.
     Worker(WorkerActivity),
-    /// Of a foreman: its own site and those below, with the loads of the receiver's masters only.
+    /// A foreman's report on its own site and the sites below. Includes only the loads of the
+    /// receiver's masters.
     Sites(Vec<SiteActivity>),
 }
 
-/// What a worker does.
+/// A worker's current activity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkerActivity {
     /// The resources that its runs occupy.
     pub used: Resources,
-    /// The tasks that run, and those whose inputs are being fetched.
+    /// The tasks that are running or fetching their inputs.
     pub tasks: Vec<ActiveTask>,
     /// The number of its batch job; empty if it has none.
     pub batch_job: String,
@@ -64,11 +65,11 @@ pub struct SiteActivity {
     pub workers: u64,
     /// Their cores, in thousandths.
     pub cores_milli: u64,
-    /// Those of them that tasks of any project occupy.
+    /// The cores in use by tasks of any project, in thousandths.
     pub used_cores_milli: u64,
     /// Their GPUs, in thousandths. Earlier releases report none.
     pub gpus_milli: u64,
-    /// Those of them that tasks of any project occupy.
+    /// The GPUs in use by tasks of any project, in thousandths.
     pub used_gpus_milli: u64,
     /// The tasks of each master.
     pub loads: Vec<(MasterId, Load)>,
@@ -97,7 +98,7 @@ tagged_fields!(SiteActivity {
     ignorable: [gpus_milli, used_gpus_milli],
 });
 
-/// The tasks of one master at one site, without those that only wait there.
+/// The tasks of one master at one site, excluding tasks that are only waiting there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
     /// Tasks that run.
@@ -155,7 +156,7 @@ impl Load {
 }
 
 impl SiteActivity {
-    /// Whether it has no link, and its tasks have been given to others.
+    /// Whether the site is disconnected and its tasks have been reassigned.
     pub fn is_lost(&self) -> bool {
         self.is_silent && self.workers == 0 && self.load().unreachable == 0
     }

@@ -1,12 +1,12 @@
-//! What a process tells its children and clients about addresses.
+//! The network addresses that a process announces to its children and clients.
 
 use super::bounds::{Bounded, is_line};
 use crate::limits::{ADDRESS_BYTES_MAX, ADDRESSES_MAX};
 use crate::tagged_fields;
 use crate::time::Span;
 
-/// Sent on each new link by the side that has accepted it, and again when the catalog changes.
-/// Drivers handle it; no state machine does.
+/// Announces addresses. Sent on each new link by the side that has accepted it, and again when the
+/// catalog changes. Drivers handle it; no state machine does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
     /// The IP address from which the receiver's packets come.

@@ -1,4 +1,5 @@
-//! What waits at a site, so that its parent can move it to a free slot elsewhere (S1).
+//! Reports of the tasks that wait at a site, which let the parent move them to free slots elsewhere
+//! (S1).
 
 use serde::{Deserialize, Serialize};
 

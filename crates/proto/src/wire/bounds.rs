@@ -121,12 +121,13 @@ fn all<T>(sequence: &[T]) -> bool {
     sequence.len() <= BATCH_MAX
 }
 
-/// Whether a text may stand in a log or on a terminal as it is.
+/// Whether a text can be written to a log or terminal without escaping.
 pub(super) fn is_line(text: &str, bytes_max: usize) -> bool {
     text.len() <= bytes_max && !text.contains(char::is_control)
 }
 
-/// The bytes of a type are limited when it is decoded. Its texts all stand in its wording.
+/// The size of the typed value is limited during decoding. All its strings appear in its formatted
+/// text.
 impl<T: std::fmt::Display> Bounded for Sentence<T> {
     fn within(&self) -> bool {
         match self {
@@ -233,7 +234,7 @@ impl Bounded for Submit {
 }
 
 impl Submit {
-    /// Whether each template has room in a record of the journal, together with its tasks.
+    /// Whether each template fits in one journal record together with its tasks.
     fn fits_a_record(&self) -> bool {
         self.templates().all(|(template, tasks)| {
             let own: usize = tasks.iter().map(TaskBody::weight).sum();

@@ -1,23 +1,25 @@
-//! The protocol on a stream of a bulk connection: one request and its answer.
+//! The file transfer protocol. Each stream of a bulk connection carries one request and its reply.
 //!
 //! A stream opens with `length u32` and a [`BulkRequest`] in postcard. The answer depends on the
 //! request:
 //!
-//! * `Get`: for each digest in order, `bytes u64` ([`ABSENT`] if the answerer does not have the contents) and that
-//!   many bytes. For contents that were pushed it is [`PUSHED`] and the number of that push as `u64`.
-//! * `Parts`: the length of the whole contents in the same way, and then the requested groups with their proofs, in
-//!   the bao format with groups of [`GROUP_BYTES`].
-//! * `Put`: the asker sends `bytes u64` and the contents of each file. The answer is one byte, 1, when all are
-//!   verified and visible.
-//! * `Have`: one byte for each digest, 1 or 0.
-//! * `SitePeers`: a length and the [`SitePeer`]s in postcard.
-//! * `SourceUrl`: a length and the URL, or a length of 0.
-//! * `Push`: the asker sends digest, `bytes u64` or [`ABSENT`], and contents of one file after the other. There is no
-//!   answer.
-//! * `PutSourceUrl`: one byte, 1.
-//! * `Proof`: a length and 64 bytes for each parent on the way to the groups, or a length of 0.
-//! * `Range`: the length of the whole contents as for `Get`, and those of the bytes that exist.
-//! * `Offer`: one byte, 1, when the contents are verified and visible.
+//! - `Get`: for each digest in order, `bytes u64` ([`ABSENT`] if the server does not have the file)
+//!   and that many bytes. For a file that was pushed, the answer is [`PUSHED`] and the number of
+//!   that push as `u64`.
+//! - `Parts`: the length of the whole file in the same way, and then the requested groups with
+//!   their proofs, in the bao format with groups of [`GROUP_BYTES`].
+//! - `Put`: the requester sends `bytes u64` and the data of each file. The answer is one byte, 1,
+//!   when all files are verified and visible.
+//! - `Have`: one byte for each digest, 1 or 0.
+//! - `SitePeers`: a length and the [`SitePeer`]s in postcard.
+//! - `SourceUrl`: a length and the URL, or a length of 0.
+//! - `Push`: for each file in turn, the requester sends the digest, `bytes u64` or [`ABSENT`], and
+//!   the data. There is no answer.
+//! - `PutSourceUrl`: one byte, 1.
+//! - `Proof`: a length and 64 bytes for each parent node on the path to the groups, or a length of
+//!   0.
+//! - `Range`: the length of the whole file as for `Get`, and the part of the range that exists.
+//! - `Offer`: one byte, 1, when the file is verified and visible.
 
 use core::net::SocketAddr;
 
@@ -104,17 +106,17 @@ pub enum BulkRequest {
     OverTcp,
 }
 
-/// A worker that has some contents or is about to, as its parent sees it.
+/// A worker that has a file or is about to download it, as seen by its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SitePeer {
-    /// Its name; role and site are those of the asker.
+    /// The peer's name. It has the same role and site as the requester.
     pub name: String,
     /// The address at which it serves files to the other workers.
     pub address: SocketAddr,
 }
 
 impl SitePeer {
-    /// The bytes of an answer, its length before them.
+    /// Encodes an answer with a length prefix.
     ///
     /// # Panics
     /// If there are more than [`SITE_PEERS_MAX`], or a name is longer than names are.
@@ -135,16 +137,18 @@ impl SitePeer {
     }
 }
 
-/// Bytes of the answer to [`BulkRequest::SitePeers`] at most: for each a name, an address and what stands before them.
+/// Maximum bytes in the reply to [`BulkRequest::SitePeers`]: a name, an address and their prefixes
+/// for each peer.
 pub const SITE_PEERS_BYTES_MAX: usize = 1 + SITE_PEERS_MAX * (NAME_BYTES_MAX + 24);
 
 /// Groups whose proof is asked for at once: 256 MiB of contents, a mebibyte of proof.
 pub const PROOF_GROUPS_MAX: u32 = 16 << 10;
 
-/// Bytes of a proof at most: no more parents than groups, but for those above them all.
+/// Maximum bytes in a proof: at most one parent node for each group, plus the ancestors of all the
+/// groups.
 pub const PROOF_BYTES_MAX: usize = 64 * (PROOF_GROUPS_MAX as usize + 64);
 
-/// Consecutive groups of some contents.
+/// A range of consecutive groups of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Groups {
     /// The number of the first, counted from the beginning of the contents.
@@ -177,7 +181,7 @@ impl BulkRequest {
         (left == 0 && is_within).then_some(request)
     }
 
-    /// The bytes of a request, its length before it.
+    /// Encodes a request with a length prefix.
     ///
     /// # Panics
     /// If it asks for more than [`DIGESTS_PER_REQUEST_MAX`] or [`PARTS_PER_REQUEST_MAX`].
@@ -191,7 +195,7 @@ impl BulkRequest {
     }
 }
 
-/// The bytes of an answer to [`BulkRequest::SourceUrl`], its length before it.
+/// Encodes an answer to [`BulkRequest::SourceUrl`] with a length prefix.
 pub fn encode_source_url(source_url: Option<&SourceUrl>) -> Vec<u8> {
     framed(source_url.map_or("", SourceUrl::as_str).as_bytes())
 }
@@ -201,7 +205,7 @@ pub fn decode_source_url(bytes: &[u8]) -> Option<SourceUrl> {
     SourceUrl::new(std::str::from_utf8(bytes).ok()?)
 }
 
-/// The bytes of an answer to [`BulkRequest::Proof`], its length before it.
+/// Encodes an answer to [`BulkRequest::Proof`] with a length prefix.
 ///
 /// # Panics
 /// If it is longer than [`PROOF_BYTES_MAX`].

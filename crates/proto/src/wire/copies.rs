@@ -1,4 +1,4 @@
-//! The protocol of connections about copies of a master's state: standbys, backups and fencing.
+//! The protocol for standbys, backups and fencing, which all deal with copies of a master's state.
 //!
 //! A message is `length u32` and a value in postcard. The dialer opens a stream with a
 //! [`CopyRequest`] and gets a [`Reply`]. What follows depends on the request:
@@ -28,7 +28,7 @@ pub fn encode(message: &impl Serialize) -> Vec<u8> {
     [&(bytes.len() as u32).to_le_bytes()[..], &bytes].concat()
 }
 
-/// Decodes a message without its length; `None` for anything malformed or left over.
+/// Decodes a message without its length; `None` for malformed input or trailing bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (message, left) = bounded_decoder::take(bytes).ok()?;
     (left == 0).then_some(message)

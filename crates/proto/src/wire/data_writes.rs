@@ -63,10 +63,11 @@ pub struct FileVersion {
 }
 
 impl FileVersion {
-    /// Returns whether it has to be written in the place of a version of the same person.
+    /// Returns whether this version should overwrite an `earlier` version from the same person.
     ///
-    /// A task replaces what was written before its submit, as a repeated command does. Two tasks
-    /// that were open together would lose one result in silence.
+    /// A task overwrites a file that was written before its submit, as a repeated command would.
+    /// Two tasks that were open at the same time must not overwrite each other's files, because one
+    /// result would be lost silently.
     ///
     /// # Errors
     /// Fails if the existing version must be kept and has different contents.

@@ -1,4 +1,4 @@
-//! Tasks that wait for workers, as pools learn them.
+//! The demand for workers: summaries of waiting tasks that are sent to pools.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ use crate::{MasterId, TaskId, tagged_fields};
 /// The number of workers that the pools of a user or foreman can still start. The reply is [`Demand`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolCapacity {
-    /// Workers, those on their way included.
+    /// The number of workers, including workers that are already starting.
     pub workers: u32,
 }
 
@@ -37,7 +37,7 @@ tagged_fields!(Demand {
     ignorable: [samples],
 });
 
-/// Tasks without a worker that need the same.
+/// Tasks with equal requirements that wait for a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WaitingTasks {
     /// The resources that each occupies.

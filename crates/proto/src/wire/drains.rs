@@ -1,4 +1,4 @@
-//! Times in which tasks are kept away from hosts and sites.
+//! Drains: periods during which tasks are kept off a host or site.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,18 +16,19 @@ pub struct Drains {
     pub windows: Vec<DrainWindow>,
 }
 
-/// What becomes of windows.
+/// How a frame changes the set of drain windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DrainChange {
     /// They are all that there are.
     All,
     /// They are added, each in the place of one with the same name.
     Add,
-    /// Those with these names end; all if none is named.
+    /// Removes the drains with these names, or all drains if the list is empty.
     Remove,
 }
 
-/// A time in which no task starts at a host or site, nor one that would not end before it begins.
+/// A period in which no task starts on a host or site. Before the period, a task starts only if it
+/// will finish in time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DrainWindow {
     /// A host, a worker or a site.

@@ -71,7 +71,7 @@ macro_rules! frames {
         }
 
         impl Frame {
-            /// Its kind.
+            /// Returns the frame's kind.
             pub fn kind(&self) -> FrameKind {
                 match self {
                     $(Frame::$name(_) => FrameKind::$name,)*
@@ -122,7 +122,7 @@ frames! {
     Started = 8,
     /// Templates that will not be referred to again.
     RetireTemplates = 9,
-    /// Files of results that stay with a child, and those that need not any more.
+    /// Tells a child which result files to keep and which to release.
     RetainFiles = 10,
     /// Attempts that are told to exit, and whose results are still wanted. Since version 2.
     Stop = 11,
@@ -264,7 +264,7 @@ pub struct Offer {
     pub host: String,
     /// Shapes and how many workers have each.
     pub shapes: Vec<(Resources, u32)>,
-    /// The highest level of their processors, from 1 to 4 on x86-64; 0 if it is not known.
+    /// The highest CPU level of the workers, from 1 to 4 on x86-64, or 0 if unknown.
     pub processor_level: u8,
     /// What its release can do with tasks; of a foreman, what it and at least one child can.
     pub capabilities: Capabilities,
@@ -276,7 +276,8 @@ pub struct Offer {
     pub protection: ProtectionCounts,
     /// The workers among `shapes` that have counted resources, and how many there are of each kind.
     pub counted: Vec<(crate::counted::CountedWorker, u32)>,
-    /// Whether a foreman has no room for files. Its masters release what they keep there as a cache.
+    /// Whether a foreman's disk is full. Its masters then release the files that they only cache
+    /// there.
     pub is_disk_full: bool,
     /// A hash of a worker's user and search paths. Workers of a host that differ in these may not
     /// find the same programs, and count as different hosts.
@@ -365,7 +366,8 @@ pub struct Stop {
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
-/// Attempts that others could start: the child returns those that wait for a slot, as lost.
+/// Recalls attempts that other children could start. The child reports an attempt as lost if it is
+/// still waiting for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recall {
     /// Their master.
@@ -392,7 +394,7 @@ pub struct Inventory {
     pub last: bool,
     /// Whether what is not listed is not there: a foreman that has just started waits for its workers first.
     pub settled: bool,
-    /// Files that a foreman retains. Their master frees those that it does not know.
+    /// Files that a foreman retains. Their master frees any file that it does not know.
     pub retained: Vec<(MasterId, Digest)>,
 }
 
@@ -424,14 +426,16 @@ pub struct Started {
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
-/// The time until a worker ends by itself, for example with its batch job. Tasks that take longer are not assigned to it.
+/// The time until a worker exits on its own, for example because its batch job ends. Tasks that
+/// take longer are not assigned to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeLeft {
     /// Counted from the arrival of the frame.
     pub span: Span,
 }
 
-/// Which process of a master speaks. Two processes with copies of one state have the same master and epoch.
+/// Identifies one process of a master. Two processes with copies of one state have the same master
+/// and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MasterProcess {
     /// The master.
@@ -451,8 +455,8 @@ pub struct RetireTemplates {
     pub templates: Vec<TemplateId>,
 }
 
-/// Files of results that stay with the child, which keeps them for its parent, and those that need not any more.
-/// Precedes the acknowledgement of the results it speaks of.
+/// Tells a child which result files to keep for its parent and which to release. Sent before the
+/// results are acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainFiles {
     /// Their master.
@@ -512,7 +516,7 @@ pub struct TaskGroup {
 }
 
 impl Submit {
-    /// Iterates over its templates, each with its tasks.
+    /// Iterates over the submit's templates, each with its tasks.
     pub fn templates(&self) -> impl Iterator<Item = (&Template, &[TaskBody])> + Clone {
         let groups = self.groups.iter().map(|it| (&*it.template, &it.tasks[..]));
         [(&*self.template, &self.tasks[..])]
@@ -529,7 +533,7 @@ impl Submit {
         })
     }
 
-    /// Whether its tasks have keys.
+    /// Whether the submit's tasks have keys.
     pub fn has_keys(&self) -> bool {
         self.groups.iter().any(|group| !group.keys.is_empty())
     }
@@ -572,7 +576,7 @@ pub enum SubmitRefusal {
     OutputOfOthers(TaskId),
 }
 
-/// Asks for the outcomes of these tasks, those that are there and those to come; replaces the watch before it.
+/// Subscribes to the existing and future outcomes of these tasks. Replaces the previous watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
     /// First and last task of each range. One that ends at `u64::MAX` holds only the tasks of the
@@ -583,7 +587,7 @@ pub struct Watch {
 /// Outcomes for a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcomes {
-    /// One for each task, those sent before a crash once more.
+    /// One outcome for each task. Outcomes that were sent before a crash are sent again.
     pub outcomes: Vec<Outcome>,
     /// Tasks of the watched ranges that have no outcome yet, or whose outcome follows. At 0 the watcher has been sent all.
     pub open: u64,
@@ -609,36 +613,37 @@ pub struct CancelTasks {
     pub ranges: Vec<(TaskId, TaskId)>,
 }
 
-/// Tasks to end: those that run are told to exit, and what they save is returned. Answered by [`Cancelled`] when all have
-/// ended.
+/// Stops tasks. Running tasks are told to exit, and the files that they save are returned. The
+/// reply is [`Cancelled`], after all tasks have stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopTasks {
     /// Inclusive ranges.
     pub ranges: Vec<(TaskId, TaskId)>,
 }
 
-/// Tasks to cancel, except those that a worker or foreman has. Answered by [`Cancelled`].
+/// Cancels tasks unless they are leased to a worker or foreman. The reply is [`Cancelled`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CancelWaiting {
     /// Inclusive ranges.
     pub ranges: Vec<(TaskId, TaskId)>,
 }
 
-/// Ended tasks to run again, under new numbers. Answered by [`Retried`]; a repeated one is answered as the first was.
+/// Retries finished tasks under new numbers. The reply is [`Retried`], and a repeated request gets
+/// the same reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryTasks {
     /// Each task, and the number under which the user has submitted it again, if it has.
     pub tasks: Vec<(TaskId, Option<TaskId>)>,
 }
 
-/// Tasks that run again. Of those that are missing, the master does not have all files any more.
+/// The tasks that are being retried. A task is omitted if the master no longer has all its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retried {
     /// Each task and its new number.
     pub tasks: Vec<(TaskId, TaskId)>,
 }
 
-/// The number of tasks that a cancellation has ended.
+/// The number of tasks that were cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cancelled {
     /// Tasks.
@@ -659,20 +664,22 @@ pub enum ExplainSubject {
     Task(TaskId),
     /// Contents: where they are, who needs them, how often they were moved.
     File(Digest),
-    /// The tasks from the first number to the last: a [`TaskRecord`](crate::logs::task_record::TaskRecord) in a line of JSON for
-    /// each, in order, as many as one reply has room for. Only their master knows.
+    /// An inclusive range of tasks. Only their master can answer.
+    ///
+    /// The reply has one JSON line with a [`TaskRecord`](crate::logs::task_record::TaskRecord) for
+    /// each task, in order, for as many tasks as fit.
     Tasks(TaskId, TaskId),
 }
 
 /// The reply to an [`Explain`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExplainReply {
-    /// The lines, oldest first. Those of a list of tasks are JSON, and have no type.
+    /// The lines, oldest first. In a task list, the lines are JSON and have no typed value.
     pub lines: Vec<Sentence<Explanation>>,
 }
 
 impl ExplainReply {
-    /// Returns as much of `lines` and of the `last` ones as one frame has room for.
+    /// Builds a reply from as much of `lines` and `last` as fits in one frame.
     #[must_use]
     pub fn cut(
         lines: Vec<Sentence<Explanation>>,

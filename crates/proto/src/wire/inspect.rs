@@ -110,7 +110,7 @@ pub struct SubmitProgress {
     pub done: u64,
     /// Tasks that failed.
     pub failed: u64,
-    /// Those of them that were submitted again. The new tasks belong to the submit too.
+    /// Failed tasks that were retried. The new tasks belong to the submit too.
     pub retried: u64,
     /// Tasks that were cancelled.
     pub cancelled: u64,

@@ -13,8 +13,10 @@ pub struct Vacate {
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
-/// Slow attempts whose submit limits its starts, which only the master can count. A foreman asks
-/// for speculative runs of them. The master returns those that the limits permit.
+/// A foreman's request to start speculative copies of slow attempts, or the master's reply with the
+/// permitted attempts.
+///
+/// Used if a submit limits its starts, because only the master can count them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Speculate {
     /// Their master.

@@ -1,4 +1,4 @@
-//! The ends of batch jobs that have cut tasks short, with the reasons of the batch system (S2).
+//! Reports of batch jobs that ended while tasks were running, with the batch system's reason (S2).
 
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +28,7 @@ impl JobEndCause {
         (JobEndCause::NodeFailure, "node_failure"),
     ];
 
-    /// The name of its losses.
+    /// Returns the name under which attempts lost to this cause are counted.
     pub fn as_str(self) -> &'static str {
         JobEndCause::ALL[self as usize].1
     }

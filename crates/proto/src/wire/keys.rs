@@ -25,7 +25,7 @@ pub struct KeyedTasks {
     pub tasks: Vec<TaskId>,
 }
 
-/// Ends the keys of the sender's tasks whose results it has taken. The reply is [`KeysReleased`].
+/// Releases the keys of tasks whose results the sender has consumed. The reply is [`KeysReleased`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseKeys {
     /// Ended tasks. They count as delivered.

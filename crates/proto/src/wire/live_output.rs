@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{AttemptNo, MasterId, TaskId};
 use crate::path::RelPath;
 
-/// Asks for a part of what a running task has written. Passed down to where it runs; the answer comes back the same way.
+/// Requests part of a running task's output. The request is forwarded to the task's worker, and the
+/// reply takes the same route back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOutput {
     /// The number of the request, chosen by the sender and used once on a link; the reply repeats it.

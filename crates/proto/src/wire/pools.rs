@@ -66,7 +66,7 @@ impl PoolNote {
         }
     }
 
-    /// Whether it is about these tasks.
+    /// Whether this note is about these tasks.
     pub fn concerns(&self, tasks: &WaitingTasks) -> bool {
         self.tasks.as_ref().is_none_or(|kind| kind.is_like(tasks))
     }
@@ -116,7 +116,7 @@ pub struct PoolSize {
     pub slots: u32,
 }
 
-/// The seconds of a pool's jobs, by what became of them.
+/// The time of a pool's jobs in seconds, broken down by use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolTime {
     /// In the queue of the batch system.

@@ -1,4 +1,4 @@
-//! Tells foremen, at any depth, which project a master has.
+//! Announces a master's project to the foremen at every level below it.
 
 use serde::{Deserialize, Serialize};
 

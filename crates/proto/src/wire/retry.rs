@@ -1,4 +1,4 @@
-//! The frame by which a user runs tasks again with other options.
+//! The request to retry tasks with changed options.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,12 +8,12 @@ use crate::task::Template;
 use crate::time::Span;
 use crate::wire::RetryTasks;
 
-/// As [`RetryTasks`], with other options for some of the tasks.
+/// Retries tasks like [`RetryTasks`], but changes the options of some tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryChanged {
     /// Each task, and the number under which the user has submitted it again, if it has.
     pub tasks: Vec<(TaskId, Option<TaskId>)>,
-    /// Those of them that get the changes.
+    /// The subset of `tasks` to which the changes apply.
     pub changed: Vec<TaskId>,
     /// The changes.
     pub changes: OptionChanges,

@@ -6,7 +6,8 @@ use crate::ids::MasterId;
 use crate::path::RelPath;
 use crate::task::FileRef;
 
-/// Asks for a file that lies at a site. Passed on to a foreman there; the answer comes back the same way.
+/// Looks up a file at a site. The request is forwarded to the site's foreman, and the reply takes
+/// the same route back.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindData {
     /// The number of the request, chosen by the sender and used once on a link; the reply repeats it.
@@ -54,7 +55,7 @@ pub enum DataUnavailable {
     /// There is no such file in the directory, or it cannot be read.
     #[error("that site's directory has no such file, or the foreman cannot read the file")]
     NoFile,
-    /// The site has no room for a copy.
+    /// The site has no free space for a copy.
     #[error("that site has no room for a copy")]
     NoRoom,
     /// The object store fails. Since version 10.

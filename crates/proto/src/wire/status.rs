@@ -43,7 +43,7 @@ pub struct StatusReply {
     pub failed: u64,
     /// A master's id, which its tasks have in `MUSTER_MASTER`.
     pub master: MasterId,
-    /// The workers by site and pool, those of foremen included.
+    /// The workers by site and pool, including the workers of foremen.
     pub pools: ThinVec<PoolSummary>,
     /// The owner of a master's project.
     pub owner: Option<Box<str>>,
@@ -51,8 +51,8 @@ pub struct StatusReply {
     pub certificates_left: Option<Span>,
     /// How the workers at any depth protect keys.
     pub protection: ThinVec<(Protection, u32)>,
-    /// The texts of those [obstacles](StatusReply::obstacles) whose type the reader may not know.
-    /// The codec fills it for version 9.
+    /// The texts of the [obstacles](StatusReply::obstacles) whose type the reader may not know. The
+    /// codec fills it for version 9.
     pub pool_notes: ThinVec<String>,
     /// A master's standby, if it has had one since its start; filled in by its driver.
     pub standby: Option<Box<StandbyStatus>>,
@@ -96,7 +96,8 @@ tagged_fields!(StatusReply {
 });
 
 impl StatusReply {
-    /// Returns the tasks by phase. Those of an earlier release are estimated from its slots.
+    /// Returns the number of tasks in each phase. For a peer of an earlier release, the numbers are
+    /// estimated from its slots.
     pub fn phases(&self) -> PhaseCounts {
         if let Some(activity) = &self.activity {
             return activity.phases;
@@ -148,7 +149,7 @@ impl StatusReply {
         }
     }
 
-    /// Keeps as many sites and links as one frame has room for, and says so if some are not listed.
+    /// Truncates the lists of sites and links to fit in one frame, and notes any omission.
     #[must_use]
     pub fn cut(mut self) -> StatusReply {
         let pools = self.pools.iter();
@@ -239,7 +240,7 @@ pub enum StandbyState {
 }
 
 impl StandbyState {
-    /// Returns its name in JSON and metrics.
+    /// Returns the state's name in JSON and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             StandbyState::CatchingUp => "catching_up",
@@ -251,7 +252,7 @@ impl StandbyState {
 }
 
 impl StandbyStatus {
-    /// Describes it for people.
+    /// Returns a human-readable description of the state.
     pub fn describe(&self) -> String {
         let lag = format!(
             "{} and {} ms behind",

@@ -38,7 +38,7 @@ pub struct RaiseEpoch {
     pub epoch: Epoch,
 }
 
-/// What a master says of itself to a foreman that is linked to one of the same name.
+/// Identifies a master to a foreman that is already linked to a master with the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningMaster {
     /// Its process.
@@ -48,8 +48,8 @@ pub struct RunningMaster {
 }
 
 impl RunningMaster {
-    /// Compares it with a process that the foreman has served for `known_for`. The greater one goes
-    /// on. Masters of different projects have no order.
+    /// Compares this master with a process that the foreman has served for `known_for`. The greater
+    /// of the two continues. Returns `None` for different projects.
     pub fn rank(&self, known: MasterProcess, known_for: Span) -> Option<Ordering> {
         let is_later = self.take_over_age.is_some_and(|age| age < known_for);
         if self.process.master != known.master {

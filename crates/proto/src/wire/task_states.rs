@@ -48,7 +48,7 @@ impl QueueSize {
         QueueSize { tasks, bytes }
     }
 
-    /// Checks that a queue of this size has room and numbers for `added`.
+    /// Checks that a queue of this size has enough capacity and unused task numbers for `added`.
     ///
     /// # Errors
     /// Returns the limit that would be exceeded.
@@ -111,7 +111,7 @@ pub enum ChangedOutputs {
 }
 
 impl StateRange {
-    /// Appends it to `ranges`, or extends the last of them.
+    /// Appends this range to `ranges`, or merges it into the last range.
     pub fn append_to(self, ranges: &mut Vec<StateRange>) {
         let range = self.range;
         match ranges.last_mut() {

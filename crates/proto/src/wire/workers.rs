@@ -50,7 +50,7 @@ pub struct WorkerInfo {
     pub batch_job: String,
     /// Its resources.
     pub shape: Resources,
-    /// Those that tasks of any project occupy.
+    /// The resources in use by tasks of any project.
     pub used: Resources,
     /// The time until it ends by itself.
     pub time_left: Option<Span>,
@@ -130,8 +130,8 @@ impl WorkerPage {
         page
     }
 
-    /// Merges the pages of several sites. It ends where the first of them is cut, so that the next
-    /// page misses no worker.
+    /// Merges the pages of several sites. The merged page stops at the earliest truncation point,
+    /// so that the next page misses no worker.
     pub fn merge(pages: Vec<WorkerPage>) -> WorkerPage {
         let cut = pages.iter().filter(|page| page.is_cut);
         let end = cut

@@ -1,5 +1,4 @@
-//! Values of every type of the wire, drawn from a seed, with lengths and numbers that favour the
-//! extremes.
+//! Generates random values of every wire type from a seed, favouring extreme lengths and numbers.
 
 mod frames;
 

@@ -1,6 +1,7 @@
-//! The bytes of everything that crosses a wire are frozen in `tests/golden/`, a line of hexadecimal
-//! digits for each sample. A file that is missing is written when `MUSTER_GOLDEN=write` is set; one
-//! that is there is never changed.
+//! Checks wire encodings against `tests/golden/`, which has one line of hexadecimal for each
+//! sample.
+//!
+//! `MUSTER_GOLDEN=write` creates missing files, but never changes an existing file.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Frames with the fields of checkpoints, made inputs and corrected retries.
+//! Sample frames with checkpoints, inputs from predecessors, and amended retries.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Data of the wire appears as JSON in exports of journals and snapshots of the catalog. Its names
-//! are frozen in `tests/json/`, a line for each sample.
+//! Checks the JSON names of wire types against `tests/json/`, which has one line for each sample.
+//! The names appear in journal exports and catalog snapshots.
 
 use std::fs;
 use std::path::PathBuf;

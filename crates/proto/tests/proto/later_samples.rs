@@ -1,4 +1,4 @@
-//! Frames with what the latest schemas have added.
+//! Sample frames with the fields that the latest schemas added.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The one encoded list of outputs, and the three lists of the model.
+//! Tests of the conversion between the encoded output list and the model's three lists.
 
 use muster_proto::legacy::outputs::{EntryKind, ListLayout, OutputEntry, join, split};
 use muster_proto::outcome::{

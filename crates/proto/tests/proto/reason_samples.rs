@@ -1,5 +1,4 @@
-//! A sample of each kind of note, of reason to wait, and of line of `explain`, in the order of
-//! their numbers on the wire.
+//! A sample of every note, wait reason and `explain` line, in the order of their wire numbers.
 
 use muster_proto::counted::Counted;
 use muster_proto::outcome::{Failure, Loss, MixedInput, Resource};

@@ -1,4 +1,4 @@
-//! Reasons travel as types, with a text for the readers that do not know them.
+//! Reasons are sent as typed values, with a fallback text for readers that do not know the type.
 
 use std::collections::BTreeSet;
 
@@ -265,7 +265,7 @@ fn frames() -> Vec<Frame> {
     frames_with(notes())
 }
 
-/// Returns the frames with only those notes that the golden files have.
+/// Returns the frames with only the notes that the golden files have.
 fn released_frames() -> Vec<Frame> {
     let is_released = |kind: &NoteKind| !matches!(kind, NoteKind::ExcludedBySites { .. });
     frames_with(

@@ -1,4 +1,4 @@
-//! Samples of the frames about sites' storage, and the forms of a place.
+//! Sample frames for site storage, and the syntax of an output destination.
 
 use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::wire::{

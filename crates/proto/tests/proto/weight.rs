@@ -1,4 +1,5 @@
-//! Weights are upper bounds: batches cut by them always fit a frame.
+//! A weight is an upper bound on the encoded size, so a batch that is split by weight always fits
+//! in a frame.
 
 use muster_proto::batch::cut;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX, FRAME_BYTES_MAX};

@@ -1,4 +1,4 @@
-//! Frames and their parts, drawn from a seed.
+//! Generates random frames and their parts from a seed.
 
 use std::sync::Arc;
 
