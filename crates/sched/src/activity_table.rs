@@ -91,7 +91,7 @@ impl ActivityTable {
         }
     }
 
-    /// Replaces the report of a child. One that does not suit its role is ignored.
+    /// Replaces the report of a child. A report that does not match the child's role is ignored.
     pub fn set_report(&mut self, now: Time, link: LinkId, activity: Activity) {
         if let Some(child) = self.children.get_mut(&link)
             && (child.peer.role == Role::Worker) == matches!(activity, Activity::Worker(_))
@@ -109,7 +109,7 @@ impl ActivityTable {
         }
     }
 
-    /// Says what the copies of inputs cost the workers, if that is much.
+    /// Returns a note about the disk space that workers use for copies of inputs, if it is large.
     pub fn copies_note(&self) -> Option<NoteKind> {
         let kept = self.children.values().filter_map(|it| match &it.report {
             Some((Activity::Worker(worker), _)) => Some(worker.copies_bytes).filter(|it| *it > 0),

@@ -1,13 +1,14 @@
 //! Decides which tasks fetch their inputs when the disk is full.
 //!
-//! With enough space every task fetches its inputs. On a full disk that would be a deadlock: each
-//! task holds some of its inputs, none has all, and none ends. So one task goes on, the others
-//! release their inputs and are parked, and parked tasks are admitted again in order, as far as
-//! there is space.
+//! With enough free space, every task fetches its inputs. On a full disk that would deadlock,
+//! because each task would hold some of its inputs and no task could start. Instead, one task
+//! continues, while the others release their inputs and are parked. Parked tasks are readmitted in
+//! order as space becomes available.
 //!
-//! Workers and foremen use it alike. The size of the disk does not say what fits, because others
-//! write to it too. So the limit is learned: it falls to what is needed when the disk is full
-//! ([`Admission::limit`]), and rises with each file that is stored ([`Admission::raise_limit`]).
+//! Both workers and foremen use this module. The size of the disk does not say what fits, because
+//! other processes write to it too. So the limit is learned: it falls to what is needed when the
+//! disk is full ([`Admission::limit`]), and rises with each file that is stored
+//! ([`Admission::raise_limit`]).
 
 use std::collections::BTreeSet;
 

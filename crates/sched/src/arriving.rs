@@ -1,8 +1,9 @@
 //! Results whose files a parent fetches from a child before it acknowledges them.
 //!
-//! On a full disk each of several results may hold a part of its files, so that none completes.
-//! Then one result goes on. The others are deferred: they give up what has arrived, and stay at
-//! their children. They are resumed in groups that double in size (X11).
+//! On a full disk, several results may each hold some of their files, so that none can complete.
+//! One result then continues. The others are deferred: the parent discards their downloaded files,
+//! and the children keep the results. Deferred results are resumed in groups that double in size
+//! (X11).
 
 use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
@@ -176,8 +177,9 @@ impl<K: Ord + Copy> ResultFetches<K> {
                 .all(|fetch| fetch.full_disks >= FULL_DISKS_MAX)
     }
 
-    /// Defers all results but the one that lacks least, and returns them. If a single one is stuck,
-    /// the next deferred one gets its turn, because this one may never fit.
+    /// Defers all results except the one with the fewest missing bytes, and returns them. If only
+    /// one result is stuck, the next deferred result gets a turn, because the stuck result may
+    /// never fit.
     pub fn defer(&mut self) -> Vec<K> {
         let mut lacking: BTreeMap<K, u64> = BTreeMap::new();
         for fetch in self.fetches.values() {

@@ -1,5 +1,5 @@
-//! Gives tasks to a child: first the templates that its link has not carried, then the tasks, cut
-//! into frames.
+//! Assigns tasks to a child. Sends the templates that were not yet sent on its link, and then the
+//! tasks, split into frames.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

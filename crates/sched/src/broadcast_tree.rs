@@ -1,9 +1,9 @@
-//! Decides from which worker each worker of a site takes a large file: a broadcast tree, so that
-//! the source sends few copies.
+//! Arranges a site's workers in a broadcast tree for each large file, so that the source sends only
+//! a few copies.
 //!
-//! Workers are numbered in the order in which they ask. The first [`ROOTS`] take the file from the
-//! source, each later one from a worker with a lower number, which serves [`BRANCHES`] others at
-//! most, if need be while it still receives:
+//! Workers are numbered in the order of their requests. The first [`ROOTS`] workers download the
+//! file from the source. Every later worker downloads it from a worker with a lower number. A
+//! worker serves at most [`BRANCHES`] others, and can do so while it is still downloading:
 //!
 //! ```text
 //! source ─┬─> 0 ─┬─> 2 ─┬─> 6 ...
@@ -15,9 +15,9 @@
 //! So there are no cycles, and the last of a thousand workers is nine hops from the source. A
 //! worker that has left or cannot be reached is skipped: the workers that it would serve ask the
 //! next worker above. A newcomer takes the number of a worker above it that has left; otherwise all
-//! would come to the source in the end.
+//! workers would eventually download from the source.
 //!
-//! The transfers themselves are the business of a driver, or of the simulated world.
+//! The driver or the simulator performs the transfers.
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;

@@ -277,7 +277,7 @@ impl Cache {
         entry.and_then(|entry| entry.urgency).unwrap_or_default()
     }
 
-    /// Takes back one call of [`Cache::request`].
+    /// Undoes one call of [`Cache::request`].
     pub fn release(&mut self, task: TaskKey, digest: Digest) {
         if let Some(CachedFile {
             state: FileState::Fetching(fetch),
@@ -428,7 +428,7 @@ impl Cache {
         self.idle.remove(&(last_used, file.digest));
     }
 
-    /// Takes back one call of [`Cache::begin_retention`].
+    /// Undoes one call of [`Cache::begin_retention`].
     pub fn end_retention(&mut self, digest: Digest) {
         let Some(count) = self.retentions.get_mut(&digest) else {
             return;
@@ -540,12 +540,12 @@ impl Cache {
         self.limit.set_space(now, space, self.stored.disk_bytes);
     }
 
-    /// The limit that its user has set.
+    /// Returns the size limit that the user configured.
     pub fn configured_bytes(&self) -> u64 {
         self.limit.configured
     }
 
-    /// Counts files outside the store against that limit.
+    /// Counts files outside the store against the configured limit.
     pub fn set_other_bytes(&mut self, bytes: u64) {
         self.limit.others = bytes;
     }

@@ -46,7 +46,7 @@ struct KnownChild {
     /// The name of its site, which all its outcomes share.
     site: Arc<str>,
     link: LinkState,
-    /// The highest level of its processors; 0 if it is not known.
+    /// The child's highest CPU level, or 0 if unknown.
     processor_level: u8,
     /// Its workers that have features.
     featured: Vec<FeaturedWorker>,
@@ -83,7 +83,7 @@ struct InventoryProgress {
     has_come: bool,
 }
 
-/// A child whose grace is over, for some of its tasks or for all.
+/// A child whose grace period is over, for some of its tasks or for all.
 #[derive(Debug)]
 pub struct ExpiredChild {
     /// Its id, which is not used again.
@@ -234,8 +234,8 @@ impl ChildRegistry {
         Protection::sum(self.linked().flat_map(|(_, child)| &child.protection))
     }
 
-    /// Returns the sites of connected foremen and of those below them, each with the link that leads
-    /// there. The nearest come first.
+    /// Returns the sites of connected foremen and of the foremen below them, each with the link
+    /// that leads there. The nearest come first.
     pub fn sites(&self) -> impl Iterator<Item = (&String, LinkId)> {
         let foremen = || {
             self.linked()
@@ -262,7 +262,7 @@ impl ChildRegistry {
         })
     }
 
-    /// Returns the highest level of a connected child's processors.
+    /// Returns the highest CPU level among the connected children.
     pub fn processor_level(&self) -> u8 {
         let children = self.children.values();
         let connected = children.filter(|child| matches!(child.link, LinkState::Connected { .. }));
@@ -270,7 +270,7 @@ impl ChildRegistry {
         levels.max().unwrap_or(0)
     }
 
-    /// Notes the time after which a worker ends by itself.
+    /// Notes the time after which a worker exits on its own.
     pub fn set_time_left(&mut self, now: Time, link: LinkId, left: Span, sched: &mut Scheduler) {
         if let Some(child) = self.by_link.get(&link) {
             sched.set_end(*child, now, left);
@@ -333,7 +333,7 @@ impl ChildRegistry {
         }
     }
 
-    /// Removes the children whose grace is over, here and in the scheduler; returns them.
+    /// Removes the children whose grace period is over, here and in the scheduler; returns them.
     pub fn expire(&mut self, now: Time, sched: &mut Scheduler) -> Vec<ExpiredChild> {
         let mut expired = Vec::new();
         while let Some((until, child)) = self
@@ -413,7 +413,7 @@ impl ChildRegistry {
         Some((child, self.link_of(child)?))
     }
 
-    /// Whether a child is connected or in its grace.
+    /// Whether a child is connected or in its grace period.
     pub fn contains(&self, peer: &Peer) -> bool {
         self.by_peer.contains_key(peer)
     }

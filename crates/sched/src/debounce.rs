@@ -4,7 +4,8 @@ use muster_proto::Time;
 use muster_proto::limits::ACTIVITY_DELAY;
 use muster_proto::machine::Deadline;
 
-/// A timer that the first change starts. The delay also hides the gap between two runs in a slot.
+/// A timer that the first change starts. The delay also hides the gap between two attempts in a
+/// slot.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Debounce {
     due: Option<Time>,

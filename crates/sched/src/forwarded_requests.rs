@@ -49,7 +49,8 @@ impl ForwardedRequests {
         self.open.remove(&number).map(|request| request.requester)
     }
 
-    /// Drops the requests that came over a lost link, and fails those that were forwarded over it.
+    /// Drops the requests that came over a lost link, and fails the requests that were forwarded
+    /// over it.
     pub fn disconnect(&mut self, link: LinkId) {
         self.failed.retain(|requester| requester.link != link);
         self.open.retain(|_, request| {

@@ -2,11 +2,12 @@
 //!
 //! Frames may be lost with a link, and no journal records single leases. So on each new link a
 //! child sends its unacknowledged results ([`send_results`]), and then the attempts that it holds
-//! ([`send_inventory`]). The order matters: the parent takes a lease for lost if the inventory
+//! ([`send_inventory`]). The order matters: the parent considers a lease lost if the inventory
 //! lacks it, and an attempt that has ended is not listed.
 //!
-//! A restarted parent knows from its journal only which children had leases. It waits for these
-//! with [`AwaitedInventories`], so that it does not start tasks again which still run.
+//! A restarted parent knows from its journal only which children had leases. It waits for their
+//! inventories with [`AwaitedInventories`], so that it does not restart tasks that are still
+//! running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +47,8 @@ pub fn send_results<'a, E, C>(
     }
 }
 
-/// Sends a parent the attempts that are held for it, cut into frames, of which the last says so.
+/// Sends a parent the attempts that are held for it, split into frames. The last frame is marked as
+/// final.
 ///
 /// `settled` is false while the sender may still find more, because its own children have not sent their inventories.
 pub fn send_inventory<E, C>(

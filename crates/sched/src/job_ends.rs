@@ -1,7 +1,7 @@
-//! Finds out why the job of a worker has ended, for the masters of the tasks that ran there (S2).
+//! Determines why a worker's batch job ended, so that the masters of its tasks can be told (S2).
 //!
-//! A worker that reaches the time limit which it has announced needs no further evidence. For any
-//! other, the reason comes from its pool, which asks the batch system, seconds or minutes later.
+//! If a worker reaches the time limit that it announced, the reason is already known. Otherwise the
+//! worker's pool asks the batch system, and reports the reason seconds or minutes later.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,7 +14,7 @@ use muster_proto::{LinkId, MasterId, Role, Span, TaskKey, Time};
 
 use crate::{ChildId, ChildRegistry, Scheduler};
 
-/// The workers of a parent, and those that have lately left with running tasks.
+/// Tracks a parent's connected workers, and the workers that recently left while running tasks.
 #[derive(Debug, Default)]
 pub struct JobEnds {
     /// The connected workers, with the time of their first offer and their memory.
@@ -167,5 +167,6 @@ fn worker_at(link: LinkId, children: &ChildRegistry) -> Option<(ChildId, &str)> 
 
 /// The time before its announced end from which a worker leaves because of that. Clocks drift.
 const END_SLACK: Span = Span::secs(2);
-/// Workers whose reasons are awaited: those of a large job that ends at once.
+/// Maximum number of departed workers whose reason is still awaited. Enough for all workers of a
+/// large job.
 const UNEXPLAINED_MAX: usize = 1_024;

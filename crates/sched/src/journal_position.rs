@@ -1,4 +1,4 @@
-//! The position of a master or foreman in its journal, which decides when messages may leave.
+//! The position of a master or foreman in its journal, which decides when messages may be sent.
 
 use muster_proto::Lsn;
 

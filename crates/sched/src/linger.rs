@@ -1,4 +1,4 @@
-//! Delays messages for a short time, so that several leave in one frame.
+//! Delays messages briefly, so that several can be sent in one frame.
 
 use muster_proto::limits::{LINGER, LINGER_BATCH_MIN, LINGER_MAX};
 use muster_proto::machine::Deadline;
@@ -23,7 +23,7 @@ impl Linger {
         self.is_over_after(now, gathered, Span::ZERO)
     }
 
-    /// The same for a batch that waits at least for `least`, which may change between calls.
+    /// Like [`Linger::is_over`], but waits at least for `least`, which may change between calls.
     pub fn is_over_after(&mut self, now: Time, gathered: usize, least: Span) -> bool {
         let delay = self.delay.get_or_insert(Delay {
             since: now,
@@ -34,7 +34,7 @@ impl Linger {
         now >= delay.until
     }
 
-    /// Ends the delay: the batch has left, or there is none.
+    /// Resets the delay, because the batch was sent or is empty.
     pub fn end(&mut self) {
         self.delay = None;
     }

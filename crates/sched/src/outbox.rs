@@ -82,7 +82,7 @@ impl Outbox {
             .push((attempt.key.task, attempt.attempt_no));
     }
 
-    /// Ends an attempt at a child, which reports it with what it has saved.
+    /// Tells a child to stop an attempt, and to report it with the files that it saved.
     pub fn stop(&mut self, link: LinkId, attempt: AttemptId) {
         self.stops
             .entry((link, attempt.key.master))
@@ -96,7 +96,8 @@ impl Outbox {
         attempts.push((attempt.key.task, attempt.attempt_no));
     }
 
-    /// Asks a parent for a speculative run of an attempt, or permits it to a child.
+    /// Asks a parent for permission to start a speculative copy of an attempt, or grants a child
+    /// that permission.
     pub fn speculate(&mut self, link: LinkId, attempt: AttemptId) {
         let attempts = self
             .speculated

@@ -28,7 +28,8 @@ impl PoolRooms {
         }
     }
 
-    /// Returns the notes about all tasks, and those about tasks that no pool with room can run.
+    /// Returns the notes that apply to all tasks, or to tasks that no pool with spare capacity can
+    /// run.
     pub fn notes(&self) -> Vec<PoolNote> {
         let is_final = |note: &&PoolNote| {
             note.tasks
@@ -44,7 +45,7 @@ impl PoolRooms {
             .collect()
     }
 
-    /// Returns whether the pools behind a link have room, and name no obstacle.
+    /// Returns whether the pools behind a link have spare capacity and report no obstacle.
     pub fn is_ready(&self, link: LinkId) -> bool {
         self.has_room(link) && !self.notes.contains_key(&link)
     }

@@ -62,8 +62,8 @@ impl PoolTable {
         self.has_changed = true;
     }
 
-    /// Replaces what the peer at `link` has reported. A foreman speaks only for its site and those below,
-    /// and a user for no workers.
+    /// Replaces what the peer at `link` has reported. A foreman may report only its own site and
+    /// the sites below, and a user may not report workers.
     pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
         let foreman = children
             .child_at(link)

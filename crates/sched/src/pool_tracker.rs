@@ -47,9 +47,9 @@ impl PoolTracker {
 
     /// Returns the waiting tasks for which the pools behind a link may start workers.
     ///
-    /// Every site hears of all tasks, because nobody knows whose batch queue will move first (S4). A
-    /// link that is no child's leads to the pools of this process, which get the tasks in the order
-    /// of service and also learn of their workers.
+    /// Every site is told about all tasks, because any site's batch queue may move first (S4). A
+    /// link that does not belong to a child leads to this process's own pools. They get the tasks
+    /// in the order of service, and are also told about their workers.
     pub fn demand(
         &mut self,
         link: LinkId,
@@ -134,7 +134,7 @@ impl PoolTracker {
         }
     }
 
-    /// Forgets a link. Returns whether that may have changed the total room.
+    /// Forgets a link. Returns whether that may have changed the total capacity of the pools.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
         self.operators.remove(&link);
         if let Some(table) = &mut self.table {

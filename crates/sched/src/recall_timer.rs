@@ -10,8 +10,8 @@ use muster_proto::{Span, TaskKey, Time};
 
 use crate::{ChildId, Placement, Scheduler};
 
-/// Looks for such tasks soon after each change. While the answer is the same, it asks at growing
-/// intervals.
+/// Looks for tasks to recall shortly after each change. While it finds the same tasks, it repeats
+/// the recall at growing intervals.
 #[derive(Debug, Default)]
 pub struct RecallTimer {
     /// The earliest time of the next search, which looks at every child.
@@ -25,7 +25,7 @@ pub struct RecallTimer {
     wait: Span,
     /// The tasks that were asked for last and have not been returned.
     asked: BTreeSet<Placement>,
-    /// Those of the request before, whose answers may still be on their way.
+    /// The tasks of the previous request, whose replies may still be in flight.
     asked_before: BTreeSet<Placement>,
     /// Tasks that were recalled because a larger task needs their worker, their inputs are slow to
     /// arrive, or a parent wants them.
@@ -77,7 +77,7 @@ impl RecallTimer {
             self.due = Some(self.next_repeat.max(self.next_search));
             return Vec::new();
         }
-        // A task may be returned later: when it has its inputs, or has come back from a worker.
+        // A task may be returned later, after its inputs arrive or a worker returns it.
         let longer = (self.wait + self.wait).min(WAIT_MAX);
         self.wait = if is_known { longer.max(pause) } else { pause };
         self.next_repeat = now + self.wait;

@@ -2,7 +2,8 @@
 
 use muster_proto::{Span, Time};
 
-/// The run time of an attempt, with that of the checkpoint from which it began.
+/// Measures an attempt's run time, including the time saved in the checkpoint from which it
+/// started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunClock {
     before: Span,
@@ -10,7 +11,7 @@ pub struct RunClock {
 }
 
 impl RunClock {
-    /// Returns the clock of an attempt that has the run time `before` now, and runs.
+    /// Starts the clock of a running attempt that has already accumulated the run time `before`.
     pub fn start(now: Time, before: Span) -> RunClock {
         RunClock { before, since: now }
     }

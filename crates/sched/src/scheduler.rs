@@ -11,24 +11,24 @@
 //! ```
 //!
 //! [`Scheduler::place`] serves the classes in the order of `service_order`, at the children that
-//! `eligibility` allows. A class whose first task fits nowhere lets others pass, except at the
-//! workers that are kept for it (see `reservation`).
+//! `eligibility` allows. If the first task of a class fits nowhere, later classes may overtake it,
+//! except on the workers that are reserved for it (see `reservation`).
 //!
-//! A task fits a child only if one shape of the child's offer holds its request. Slots in which a
-//! task can start at once are filled first, at all children. Then children get prefetched tasks, so
-//! that they are not idle for a round trip: at most `limits::PREFETCH_MAX` of work as measured,
-//! none while run times are unknown, and never more than an even share of the queue. A site gets
-//! more for the time that its tasks take beside their runs, staging included. While a class waits
-//! for a slot, classes behind it prefetch nothing where it could run.
+//! A task fits a child only if its request fits one of the worker shapes that the child offers. The
+//! free slots of all children are filled first. Children then prefetch tasks, so that they are not
+//! idle for a round trip. A child prefetches at most `limits::PREFETCH_MAX` of work by measured run
+//! times, nothing while run times are unknown, and never more than an even share of the queue. A
+//! site gets extra tasks to cover its overhead, such as staging. While a class waits for a slot,
+//! later classes do not prefetch on the children that could run it.
 //!
-//! A child that fails whatever it is given gets work at growing intervals; see `quarantine`. One
-//! that fails one kind of tasks gets no more of them; see `host_faults`. Tasks that wait at a child
-//! beside a free slot are taken back; see `recall`. So are tasks whose inputs are still being
-//! fetched over a slow link; see `transfers`.
+//! A child on which every task fails gets work at growing intervals; see `quarantine`. A child on
+//! which one class of tasks fails gets no more tasks of that class; see `host_faults`. A task is
+//! recalled if it waits at one child while another has a free slot (see `recall`), or if its inputs
+//! are held up by a slow link (see `transfers`).
 //!
-//! The scheduler is deterministic: integers, ordered sets, ties broken by the order of joining, one
-//! seeded generator. Callers pass the time. Attempts, retries, links and journals are not its
-//! business.
+//! The scheduler is deterministic: it uses integers, ordered sets and one seeded generator, and
+//! breaks ties by the order in which children joined. Callers pass in the time, and handle
+//! attempts, retries, links and journals.
 
 mod avoidance;
 mod capabilities;
@@ -217,8 +217,8 @@ impl Scheduler {
         ClassId(number)
     }
 
-    /// Takes back one call of [`Scheduler::acquire_class`]. After the last, and when its last task is gone, the number
-    /// may be given to another class.
+    /// Undoes one call of [`Scheduler::acquire_class`]. After the last, and when its last task is
+    /// gone, the number may be given to another class.
     pub fn release_class(&mut self, class: ClassId) {
         self.classes.release(class.0);
         self.remove_unused_class(class.0);
@@ -239,7 +239,8 @@ impl Scheduler {
         }
     }
 
-    /// Adds a child, which gets tasks once it has offered shapes. Of a known child, updates kind, site and host.
+    /// Adds a child, which gets tasks once it has offered shapes. For a known child, updates kind,
+    /// site and host.
     pub fn add_child(&mut self, child: ChildId, kind: ChildKind, site: &str, host: &str) {
         let Some(number) = self.children.find(child) else {
             self.children.insert(child, kind, site, host);
@@ -258,14 +259,16 @@ impl Scheduler {
         }
     }
 
-    /// Tells the workers of one host by their search paths. Until then each counts as a host.
+    /// Sets a worker's search paths, by which the workers of one host are recognised. Until then,
+    /// each worker is treated as a separate host.
     pub fn set_search_paths(&mut self, child: ChildId, search_paths: u64) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).identify_host(search_paths);
         }
     }
 
-    /// Sets the workers of a child that have counted resources. They count from its next offer on.
+    /// Sets the workers of a child that have counted resources. They take effect with its next
+    /// offer.
     pub fn set_counted_workers(&mut self, child: ChildId, workers: &[(CountedWorker, u32)]) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).counted_workers = workers.to_vec();
@@ -350,7 +353,7 @@ impl Scheduler {
         self.children.placeable()
     }
 
-    /// Ends a pause.
+    /// Resumes placing tasks on a paused child.
     pub fn resume(&mut self, child: ChildId) {
         if let Some(number) = self.children.find(child) {
             self.children
@@ -529,8 +532,8 @@ impl Scheduler {
         self.remove_task(task);
     }
 
-    /// Removes a task whose lease ended without a run. Unlike [`Scheduler::forget`], remembers how often it was
-    /// aborted as a straggler.
+    /// Removes a task whose lease ended without a result. Unlike [`Scheduler::forget`], remembers
+    /// how often it was aborted as a straggler.
     pub fn remove(&mut self, key: TaskKey) {
         if let Some(task) = self.tasks.find(key) {
             self.remove_task(task);
@@ -549,13 +552,14 @@ impl Scheduler {
         Some(self.children.get(child).id)
     }
 
-    /// Sets the weight of a master: its part of the children while other masters have tasks, too, in thousandths of the usual
-    /// one.
+    /// Sets a master's weight, in thousandths of the default. The weight determines its share of
+    /// the children while other masters also have tasks.
     pub fn set_weight(&mut self, master: MasterId, weight: u32) {
         self.classes.projects.set_weight(master, weight);
     }
 
-    /// Returns the percentage that each master uses of what all masters use, and the one that it is due; nothing for a single one.
+    /// Returns each master's actual and fair share of the total usage, in percent. Returns nothing
+    /// if there is only one master.
     pub fn shares(&self) -> Vec<(MasterId, u64, u64)> {
         self.classes.projects.parts(&self.total)
     }
@@ -583,7 +587,7 @@ impl Scheduler {
             .map_or(0, |number| self.children.get(number).core_slots)
     }
 
-    /// The tasks that a child holds, in order, without speculative runs. Sorts them at each call.
+    /// The tasks that a child holds, in order, without speculative copies. Sorts them at each call.
     pub fn leases_of(&self, child: ChildId) -> impl Iterator<Item = TaskKey> + use<> {
         let leases = self
             .children

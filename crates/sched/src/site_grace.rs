@@ -10,7 +10,7 @@ use muster_proto::limits::{FOREMAN_GRACE, FOREMAN_GRACE_MAX};
 pub struct SiteGrace {
     /// That of all sites without their own.
     pub all: Option<Span>,
-    /// Those of single sites.
+    /// The grace times of individual sites.
     pub sites: BTreeMap<String, Span>,
 }
 

@@ -10,8 +10,10 @@ use crate::cache::inputs;
 use crate::{Admission, Cache, InputState};
 
 impl Cache {
-    /// Requests the inputs of a task, and fetches from `link` those that are not under way. Returns how many inputs the
-    /// task waits for. Those of a task that waits for others are fetched in the background.
+    /// Requests a task's inputs, and returns how many inputs the task must wait for.
+    ///
+    /// Missing inputs are fetched from `link`, unless they are already being fetched. If the task
+    /// waits for other tasks, its inputs are fetched in the background.
     pub fn request_inputs<E, C>(
         &mut self,
         task: TaskKey,
@@ -43,7 +45,7 @@ impl Cache {
         missing
     }
 
-    /// Takes back [`Cache::request_inputs`]. Returns the files that nothing needs any more.
+    /// Undoes [`Cache::request_inputs`]. Returns the files that nothing needs any more.
     pub fn release_inputs(
         &mut self,
         task: TaskKey,
@@ -58,7 +60,8 @@ impl Cache {
         digests
     }
 
-    /// Marks the snapshot from which a run has continued as obsolete, if its result supersedes it.
+    /// Marks the snapshot from which an attempt has continued as obsolete, if its result supersedes
+    /// it.
     pub fn drop_superseded(&mut self, body: &TaskBody, ran: &RunResult) {
         if let Some(previous) = body.checkpoint()
             && (ran.result.is_ok() || ran.checkpoint().is_some())
@@ -72,7 +75,7 @@ impl Cache {
         }
     }
 
-    /// Bytes that the inputs of a task would add to the needed ones.
+    /// Returns how many more bytes would be pinned by requesting a task's inputs.
     pub fn unpinned_bytes(&self, template: &Template, body: &TaskBody) -> u64 {
         let files = inputs(template, body).into_values().map(|input| input.file);
         let unpinned = files.filter(|file| !self.is_pinned(file.digest));

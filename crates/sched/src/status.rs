@@ -25,8 +25,7 @@ impl ChildRegistry {
         })
     }
 
-    /// Says which children do nothing at present although they hold or should get tasks, and why: silent ones, and those in
-    /// quarantine.
+    /// Returns notes about children that should be working but are unresponsive or in quarantine.
     pub fn notes(&self, now: Time, sched: &Scheduler) -> Vec<NoteKind> {
         let mut silent = self.disconnected();
         let named = silent.by_ref().take(NAMED_MAX);

@@ -1,8 +1,8 @@
-//! Users' questions that a master or foreman passes to the foremen below it: status, workers,
-//! files, and live output of tasks.
+//! Forwards users' queries to the foremen below a master or foreman: status, workers, files, and
+//! live output of tasks.
 //!
-//! A query travels from the master down the tree of foremen. Foremen that do not reply in time are
-//! listed as missing, because a prompt partial answer is more useful than a late complete one.
+//! A query is forwarded from the master down the tree of foremen. Foremen that do not reply in time
+//! are listed as missing, because a prompt partial answer is more useful than a late complete one.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ pub struct KnownWorkers {
     pub foremen: BTreeMap<LinkId, Vec<TaskId>>,
 }
 
-/// A part of a foreman's reply about its site and those below.
+/// A part of a foreman's reply about its site and the sites below.
 #[derive(Debug)]
 enum StatusRow {
     Site(SiteStatus),

@@ -1,5 +1,5 @@
-//! What the workers of the latest jobs of pools have offered. Pools learn from it what their batch
-//! system gives by default.
+//! Samples of the resources that recent pool workers offered. Pools use them to learn their batch
+//! system's defaults.
 
 use std::collections::VecDeque;
 

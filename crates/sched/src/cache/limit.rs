@@ -39,7 +39,8 @@ impl CacheLimit {
     pub fn set_space(&mut self, now: Time, space: DiskSpace, stored: u64) {
         let peak = std::mem::replace(&mut self.peak, stored).max(stored);
         (self.space, self.of_disk) = (space, space.cache_limit(stored));
-        // Half is left to the other files of the user. What has fitted since shows more room.
+        // Leave half of the quota to the user's other files. If more data has fitted since, the
+        // limit can rise.
         self.of_quota = if space.was_over_quota {
             Some((peak / 2, now + QUOTA_REMEMBERED))
         } else {

@@ -1,7 +1,7 @@
-//! Ends a task's avoidance of a child.
+//! Limits how long a task avoids a child.
 //!
-//! A task that was lost or has failed at a child prefers another. A site has other workers, so the
-//! task avoids it only for a short time, and does not wait beside its free slots (S1).
+//! A task that was lost or failed on a child prefers a different child. A site has other workers,
+//! so the task avoids a site only briefly instead of waiting while the site has free slots (S1).
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::Loss;

@@ -6,7 +6,7 @@ use muster_proto::Capabilities;
 use super::{ChildId, Scheduler};
 
 impl Scheduler {
-    /// Sets what a child's release can do. It counts from the child's next offer on.
+    /// Sets the capabilities of a child's release. They take effect with the child's next offer.
     pub fn set_capabilities(&mut self, child: ChildId, capabilities: Capabilities) {
         if let Some(number) = self.children.find(child) {
             self.children.get_mut(number).capabilities = capabilities;

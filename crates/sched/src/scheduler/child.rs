@@ -1,10 +1,11 @@
 //! A child as the scheduler sees it: its slots, and which of its leases run.
 //!
-//! Every lease counts as **running** or as **prefetched**. Running leases are those that the child
-//! can run at the same time: of each class at most as many as its shapes hold, together at most the
-//! sum of the shapes. Prefetched leases are the others; they save the child a round trip whenever a
-//! task ends. When a slot becomes free, a prefetched lease takes it, one of the same class first:
-//! the child does the same before any message about it arrives.
+//! Every lease is either **running** or **prefetched**. The running leases are the ones that the
+//! child can run concurrently: each class is limited to the number of tasks that fit the child's
+//! shapes, and all classes together to the sum of the shapes. The remaining leases are prefetched,
+//! which saves a round trip whenever a task finishes. When a slot becomes free, the scheduler gives
+//! it to a prefetched lease, preferably of the same class, because the child does the same before
+//! it can report the change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher as _;
@@ -49,7 +50,8 @@ impl ChildKind {
         }
     }
 
-    /// Returns the number of files that are remembered for a child of this kind: a foreman has those of its whole site.
+    /// Returns the number of files that are remembered for a child of this kind. A foreman has the
+    /// files of its whole site.
     pub(super) fn files_max(self) -> usize {
         match self {
             ChildKind::Worker => 4_096,
@@ -61,7 +63,7 @@ impl ChildKind {
 /// The leases of one class at one child.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClassLeases {
-    /// The number of tasks of the class for which the shapes have room, each shape counted by itself.
+    /// The number of tasks of the class that fit the shapes, counting each shape separately.
     pub slots: u32,
     running: u32,
     pub prefetched: u32,
@@ -146,7 +148,7 @@ pub(super) struct Child {
     /// Whether its pool waits for it to become idle, in order to cancel its job.
     pub is_retiring: bool,
     pub shapes: Vec<(Resources, u32)>,
-    /// The number of one-core tasks for which the shapes have room.
+    /// The number of one-core tasks that fit the shapes.
     pub core_slots: u32,
     /// The sum of the shapes.
     total: ResourceSum,
@@ -232,7 +234,7 @@ impl Child {
         }
     }
 
-    /// Whether one of the names of `--exclude` is its site or, if it is a worker, its own or its host's.
+    /// Whether a name from `--exclude` matches the child's site or, for a worker, its name or host.
     pub fn has_name_among(&self, names: &[String]) -> bool {
         let is_worker = self.kind == ChildKind::Worker;
         names.iter().any(|name| {
@@ -240,7 +242,8 @@ impl Child {
         })
     }
 
-    /// Returns the number of tasks with this request for which its shapes have room: a sum of counts, never of shapes.
+    /// Returns the number of tasks with this request that fit the child. Each shape is counted
+    /// separately, because a task cannot span workers.
     pub fn slots(&self, request: &Request) -> u32 {
         slots(&self.shapes, &self.counted_workers, request)
     }
@@ -278,7 +281,8 @@ impl Child {
         }
     }
 
-    /// Whether it has room to start a task of `class` at once. The caller checks its eligibility.
+    /// Whether the child has the resources to start a task of `class` immediately. The caller
+    /// checks its eligibility.
     pub fn has_free_slot(&mut self, class: u32, request: &Request) -> bool {
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
         running < slots
@@ -297,11 +301,15 @@ impl Child {
         }
     }
 
-    /// Whether it may prefetch a task of `class` whose tasks take `mean`, when its share of the queue is `share` tasks. A worker that
-    /// several masters share prefetches little, since prefetched tasks go before those of a master that is due more.
+    /// Whether the child may prefetch a task of `class`, given the mean run time `mean` and its
+    /// `share` of the queued tasks.
     ///
-    /// Work that lasts less than a few round trips is not shared out: that would cost more than it gains. A large
-    /// prefetch is refilled when half of it is used up, not one task at a time, so that short tasks travel in batches.
+    /// A worker with several masters prefetches little, because prefetched tasks would delay the
+    /// tasks of a master that is below its fair share.
+    ///
+    /// Work that lasts less than a few round trips is not shared out: that would cost more than it
+    /// gains. A large prefetch is refilled when half of it is used up, not one task at a time, so
+    /// that short tasks are sent in batches.
     pub fn may_prefetch(
         &mut self,
         class: u32,
@@ -319,8 +327,8 @@ impl Child {
         let other_classes = Span((all_ns - leases.prefetched_ns) / 1_000);
         let tasks_in = |span: Span, mean: Span| slots.saturating_mul(span.0) / mean.0.max(1);
         let hiding = leases.tasks_in_overhead(mean);
-        // The next ones may take longer than those so far, which perhaps did nothing. Half of them
-        // are used before a refill.
+        // Later tasks may take longer than the measured tasks, which may have done nothing. Half of
+        // the prefetched tasks are used before a refill.
         let unshared = tasks_in(UNSHARED_SPAN, mean.max(LEAST_RUN)) + 2 * hiding;
         let most = if has_several_masters && self.kind == ChildKind::Worker {
             SHARED_PREFETCH_MAX
@@ -604,7 +612,8 @@ impl Child {
     }
 }
 
-/// Returns the number of tasks with this request for which the workers have room, each by itself.
+/// Returns the number of tasks with this request that fit the workers, counting each worker
+/// separately.
 fn slots(shapes: &[(Resources, u32)], counted: &[(CountedWorker, u32)], request: &Request) -> u32 {
     let each = shapes
         .iter()

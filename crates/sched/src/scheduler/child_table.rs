@@ -1,4 +1,4 @@
-//! Every child, by number and by id, and the log of their changes.
+//! The table of children, indexed by number and by id, with a log of their changes.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::num::NonZeroU32;
@@ -22,8 +22,11 @@ pub(super) struct ChildTable {
     by_id: SeqMap<ChildId, u32>,
     last_joined: Option<NonZeroU32>,
     placeable: u64,
-    /// The changes in order, each with the number of its child. A class reads those after its last look. Changes that a
-    /// later one of the same child replaces are skipped, and dropped when they are the majority.
+    /// The changes in order, each with its child's number. A class reads the changes made since its
+    /// last search.
+    ///
+    /// A change is skipped if a later change of the same child supersedes it. Superseded changes
+    /// are dropped once they are the majority.
     changes: VecDeque<(u64, u32)>,
     last_change: u64,
     /// The last change that any class has read; a child that changed later need not be logged again.
@@ -38,7 +41,7 @@ impl ChildTable {
         self.by_id.get(&id).copied()
     }
 
-    /// Returns a position in the order of joining that nobody has had.
+    /// Returns the next unused position in the order of joining.
     pub fn next_joined(&mut self) -> NonZeroU32 {
         let next = self
             .last_joined

@@ -67,9 +67,9 @@ pub struct ClassSpec {
 /// The tasks that share the limits of a class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LimitGroup {
-    /// Those of one template.
+    /// The tasks of one template.
     Template(TemplateId),
-    /// Those of one submit, whichever templates they have.
+    /// The tasks of one submit, whichever templates they have.
     Submit(SubmitKey),
 }
 

@@ -1,4 +1,5 @@
-//! Says which tasks wait and what workers have refused, so that pools start the right workers.
+//! Reports which tasks are waiting and which were refused by workers, so that pools start suitable
+//! workers.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,8 +13,8 @@ use super::service_order::Turn;
 use super::{ChildId, ChildKind, Scheduler};
 
 impl Scheduler {
-    /// Returns the tasks that wait for a slot, by what they need. Of a
-    /// class with a limit, only those that it permits.
+    /// Returns the tasks that wait for a slot, grouped by their requirements. A class with a limit
+    /// contributes only as many tasks as the limit permits.
     pub fn waiting_tasks(&self) -> Vec<WaitingTasks> {
         let mut waiting: Vec<WaitingTasks> = Vec::new();
         for rank in self.order.all() {
@@ -106,7 +107,8 @@ impl Scheduler {
             .then(|| self.describe_class(task.class))
     }
 
-    /// Adds what is known here of a worker: its time, and the directories that it has not found.
+    /// Adds what the scheduler knows about a worker to its limits: its lifetime, and the
+    /// directories that it could not find.
     pub fn complete_limits(&self, worker: ChildId, limits: &mut WorkerLimits) {
         let Some(child) = self
             .children
@@ -171,7 +173,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the names of `--exclude`, and those of the hosts and sites at which a class fails.
+    /// Returns the names from `--exclude`, and the hosts and sites on which a class fails.
     fn excluded_names(&self, class: u32) -> Vec<String> {
         let mut names = self.classes.get(class).spec.excluded.clone();
         let mut bytes: usize = names.iter().map(String::len).sum();

@@ -1,8 +1,8 @@
-//! Drains: times in which the tasks of one master or of all are kept away from hosts and sites. And
-//! workers that end by themselves, with their batch job for example.
+//! Drains: periods during which the tasks of one or all masters are kept off a host or site. Also
+//! handles workers with a limited lifetime, for example in a batch job.
 //!
-//! Before a drain begins, only tasks start that will have ended by then: by their time limit or,
-//! without one, by twice the recent run time of their category.
+//! Before a drain, a task starts only if it is expected to finish in time. The estimate is the
+//! task's time limit or, if it has none, twice the recent run time of its category.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -170,7 +170,7 @@ impl Scheduler {
             && self.classes.iter().nth(1).is_some()
     }
 
-    /// Notes that a child will end by itself in so much time.
+    /// Records how long a child has left until it exits on its own.
     pub fn set_end(&mut self, child: ChildId, now: Time, left: Span) {
         if let Some(number) = self.children.find(child) {
             let ends = Some((now + left, left));
@@ -178,7 +178,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the time at which a child ends by itself, if it has said so.
+    /// Returns the time at which a child exits on its own, if it has said so.
     pub fn end_of(&self, child: ChildId) -> Option<Time> {
         let (ends, _) = self.children.get(self.children.find(child)?).ends?;
         Some(ends)

@@ -147,7 +147,7 @@ impl Scheduler {
         })
     }
 
-    /// Returns the number of each submitter's tasks that wait for a slot here or below, and of those
+    /// Returns two counts for each submitter: tasks that wait for a slot here or below, and tasks
     /// that have a slot. The owner's name is empty.
     pub fn tasks_by_person(&self) -> BTreeMap<&str, (u64, u64)> {
         let waiting_below = self.waiting_at_children();
@@ -294,7 +294,7 @@ impl Scheduler {
         })
     }
 
-    /// Whether one of the names of `--exclude` is that of a child.
+    /// Whether a name from `--exclude` matches a child.
     pub fn is_excluded(&self, child: super::ChildId, excluded: &[String]) -> bool {
         let number = self.children.find(child);
         number.is_some_and(|it| self.children.get(it).has_name_among(excluded))

@@ -36,7 +36,8 @@ impl Group {
     }
 }
 
-/// A group's position among those of a person and a priority: most waiting tasks for each leased one first.
+/// A group's rank among the groups with the same person and priority. The highest ratio of waiting
+/// to leased tasks comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
     person: u32,

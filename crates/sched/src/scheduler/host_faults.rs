@@ -28,7 +28,7 @@ use muster_proto::{MasterId, Span, TaskKey, Time};
 use super::child::Child;
 use super::{ChildId, ChildKind, Scheduler};
 
-/// A run that has ended at the child which holds its task.
+/// An attempt ("run") that has finished on the child that holds its task.
 #[derive(Clone, Copy, Debug)]
 pub struct HostRun<'a> {
     /// The result.
@@ -46,13 +46,14 @@ pub struct HostRun<'a> {
 pub enum MoveScope {
     /// None: the task may not start again by this parent's decision.
     None,
-    /// Those of a foreman. It leaves the last move to the master, unless it has a good host.
+    /// A foreman's moves. The foreman leaves the last move to the master, unless it has a good
+    /// host.
     Site,
-    /// Those of a master.
+    /// A master's moves.
     Project,
 }
 
-/// What a run says about its host.
+/// What an attempt says about its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostVerdict {
     /// The host runs such tasks, and the result counts.
@@ -95,7 +96,7 @@ pub(super) struct HostFaults {
     moved: BTreeMap<TaskKey, MovedTask>,
     /// The end of each exclusion, with its child and class. Some may be over already.
     exclusions: BTreeSet<(Time, ChildId, u32)>,
-    /// The sites whose pools have room, and no obstacle. Some may have left.
+    /// The sites whose pools have spare capacity and report no obstacle. Some sites may have left.
     pool_sites: BTreeSet<ChildId>,
     /// The end of each wait for such a site, with its class. The class may be gone.
     site_waits: BTreeSet<(Time, u32)>,
@@ -156,7 +157,8 @@ struct Place {
 }
 
 impl Scheduler {
-    /// Notes what a run shows about its host, and decides whether its task moves. The lease stays.
+    /// Notes what an attempt shows about its host, and decides whether its task moves. The lease
+    /// stays.
     pub fn judge_host(&mut self, now: Time, key: TaskKey, run: HostRun<'_>) -> HostVerdict {
         let task = self.tasks.find(key).map(|task| self.tasks.get(task));
         let Some((class, child)) = task.and_then(|it| Some((it.class, it.state.child()?))) else {
@@ -207,7 +209,7 @@ impl Scheduler {
         self.host_faults.moved.get(&key).map_or(0, |it| it.moves)
     }
 
-    /// Notes that other parents have moved a task so many times.
+    /// Records how many times other parents have moved a task.
     pub fn note_moves(&mut self, key: TaskKey, moves: u8) {
         if moves > 0 {
             let moved = self.moved_task(key);
@@ -692,7 +694,7 @@ fn symptom_of_failure(failure: &Failure) -> Symptom {
         | Failure::CannotStart(_)
         | Failure::NoInterpreter(_)
         | Failure::Exit(126 | 127) => Symptom::CannotStart,
-        // The master gives a task that has met an illegal instruction a later processor.
+        // After an illegal instruction, the master retries the task on a newer CPU.
         Failure::Signal(4) | Failure::Exit(132) => Symptom::Unrelated,
         Failure::Exit(_) | Failure::Signal(_) | Failure::OutputMissing(_) => Symptom::AtOnce,
         Failure::TimeLimit

@@ -1,7 +1,8 @@
-//! Limits that the classes of a submit share: the runs at once, and the time between two starts.
+//! Limits that the classes of a submit share: the number of concurrent attempts, and the interval
+//! between starts.
 //!
-//! Second tries and speculative runs count as any other run. The interval begins when a child
-//! reports the start, because a leased task may wait for its files or for a slot.
+//! Second tries and speculative copies count like any other attempt. The interval begins when a
+//! child reports the start, because a leased task may wait for its files or for a slot.
 //!
 //! A class with limits belongs to a [`LimitGroup`]. Placement asks `limit_of` before each task. The
 //! scheduler calls `count_run` when a lease begins, `count_start` when the child reports the start,
@@ -54,14 +55,15 @@ impl Limits {
         }
     }
 
-    /// Returns the number of further runs that a class may have.
+    /// Returns the number of further attempts that a class may have.
     pub fn room(&self, spec: &ClassSpec) -> u32 {
         let runs = spec.group.map_or(0, |group| self.groups[&group].runs);
         spec.leased_max
             .map_or(u32::MAX, |most| most.saturating_sub(runs))
     }
 
-    /// Stops waiting for starts at a child that cannot report them at present. They may be now.
+    /// Stops waiting for start reports from a child that currently cannot send them. The tasks may
+    /// be starting right now.
     pub fn forget_starts_at(&mut self, now: Time, child: u32) {
         for state in self.groups.values_mut() {
             let awaited = state.starting.len();
@@ -78,8 +80,8 @@ impl Limits {
 }
 
 impl Scheduler {
-    /// Counts a speculative run of a task that a foreman has. Returns whether the limits permit it.
-    /// The foreman reports its start, also if it cannot use the permit.
+    /// Counts a speculative copy of a task that a foreman holds, and returns whether the limits
+    /// permit it. The foreman reports a start even if it cannot use the permit.
     pub fn permit_speculation(&mut self, key: TaskKey) -> bool {
         let Some(task) = self.tasks.find(key) else {
             return false;

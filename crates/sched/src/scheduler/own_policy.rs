@@ -8,13 +8,14 @@ use muster_proto::{Resources, Span};
 
 use super::{ChildKind, Scheduler};
 
-/// Chooses among the children that have room for a task, in the place of the task's algorithm.
+/// Chooses among the children that have capacity for a task, overriding the task's placement
+/// algorithm.
 pub trait PlacementPolicy: Debug + Send + Sync {
     /// Returns the cost of a placement. The least wins; of equals, the child that joined first.
     fn cost(&self, candidate: &Candidate<'_>) -> f64;
 }
 
-/// A task, and a child that has room for it.
+/// A task, and a child that has capacity for it.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Candidate<'a> {

@@ -1,4 +1,4 @@
-//! Parks classes that no child could run, so that they cost a turn nothing.
+//! Parks classes that no child could run, so that placement spends no time on them.
 //!
 //! A parked class is looked at again only when a child joins, or changes what it offers or refuses.
 
@@ -10,7 +10,8 @@ use super::child_table::ChildRef;
 use super::eligibility::Ineligible;
 
 impl Scheduler {
-    /// Parks a class that has found no slot, unless a child could run it when it has room.
+    /// Parks a class that has found no slot, unless a child could run it once resources become
+    /// free.
     pub(super) fn park_if_unfit(&mut self, class: u32) {
         let known = self.classes.get(class).fitting_child;
         let known = known.filter(|child| self.children.resolve(*child).is_some());

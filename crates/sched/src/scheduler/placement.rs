@@ -4,14 +4,15 @@
 //!
 //! 1. `serve_heads` picks the class whose turn it is (see `service_order`).
 //! 2. `serve_class` checks its limits, and takes tasks from the head of its queue.
-//! 3. `choose_child` collects the children with a free slot or, failing that, those that may
+//! 3. `choose_child` collects the children with a free slot or, failing that, the children that may
 //!    prefetch. The task's algorithm picks one of them.
 //! 4. A class that finds no child is blocked. No class behind it prefetches where it could run, and
-//!    `reservation` makes room for a task that needs more than one slot frees. `parking` sets it
+//!    `reservation` reserves a worker for a task that needs several slots. `parking` sets the class
 //!    aside if no child could ever run it.
 //!
-//! A class does not search all children. It keeps those that may have a slot, adds those that have
-//! changed since its last look, and drops each that turns out to be full.
+//! A class does not search all children, but keeps a set of candidates that may have a slot. It
+//! adds the children that have changed since its last search, and removes any child that turns out
+//! to be full.
 
 use std::cmp::Reverse;
 use std::num::NonZeroU32;
@@ -363,7 +364,8 @@ impl Scheduler {
         }
     }
 
-    /// Notes that a class waits for a slot, so that others leave it those that become free.
+    /// Notes that a class waits for a slot, so that other classes leave it the slots that become
+    /// free.
     fn mark_blocked(&mut self, class: u32) {
         self.park_if_unfit(class);
         if self.pass.blocked.len() < BLOCKED_MAX
@@ -505,7 +507,7 @@ impl Scheduler {
         let SchedulingState::Ready { avoid, .. } = task.state else {
             return None;
         };
-        // The avoided child may be the only one with room, or the best for a moved task.
+        // The avoided child may be the only one with a slot, or the best for a moved task.
         avoid.filter(|avoid| {
             !self.too_small.contains_key(&task.key)
                 && self.moves_of(task.key) == 0
@@ -531,8 +533,8 @@ impl Scheduler {
         numbers.min_by_key(|number| measure(self, *number))
     }
 
-    /// Collects up to `wanted` children with a slot for a task of `class`, in order of joining, and removes those
-    /// without one from the class's sets.
+    /// Collects up to `wanted` children with a slot for a task of `class`, in order of joining, and
+    /// removes children without a slot from the class's sets.
     pub(super) fn collect_candidates(
         &mut self,
         class: u32,
@@ -612,7 +614,8 @@ impl Scheduler {
     }
 }
 
-/// The run time from which tasks wait a second for those of a master that has received less.
+/// Tasks that usually run longer than this may be held for a second, in favour of a master that is
+/// below its fair share.
 const LONG_RUN: Span = Span::secs(60);
 
 /// The passes of one call. Each further pass fills the workers that the previous pass has released.

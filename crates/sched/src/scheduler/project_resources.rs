@@ -81,7 +81,7 @@ impl Scheduler {
         &self.project.total
     }
 
-    /// Returns how much of them the leases occupy.
+    /// Returns how much of the project's counted resources the leases occupy.
     pub fn used_project_resources(&self) -> &Counted {
         &self.project.used
     }

@@ -1,4 +1,4 @@
-//! Quarantine: a child that fails whatever it is given gets work at growing intervals.
+//! Quarantine: a child on which every task fails gets work at growing intervals.
 //!
 //! ```text
 //!          host fault, or a row of failures          interval over             success
@@ -114,7 +114,7 @@ impl Health {
             };
         }
         self.row.length += 1;
-        // The row itself is among those that have failed since.
+        // Subtract the streak itself from the failures since it began.
         let failed = counts.failed - self.row.before.failed - (self.row.length - 1);
         let succeeded = counts.succeeded - self.row.before.succeeded;
         let length = self.row.length;
@@ -175,7 +175,7 @@ impl Scheduler {
             AttemptQuality::HostFault(loss) if known.kind == ChildKind::Worker => {
                 Some(QuarantineCause::Loss(loss))
             }
-            // A foreman has other workers, and offers only those that can run tasks.
+            // A foreman has other workers, and offers only the workers that can run tasks.
             AttemptQuality::Failed | AttemptQuality::HostFault(_) => {
                 counts.failed += 1;
                 let length = known.health.add_failure(category, before);
@@ -213,9 +213,10 @@ impl Scheduler {
         holder.is_some_and(|holder| self.can_avoid(task.class, holder.offering_since))
     }
 
-    /// Takes ready tasks that no child could run, however long they wait. Their loss is
-    /// [`Loss::NotServed`] if the children that they fit have refused them, are drained or end too soon.
-    /// Otherwise those have left or are in quarantine.
+    /// Removes and returns the ready tasks that no child could run, however long they wait.
+    ///
+    /// The loss is [`Loss::NotServed`] if the suitable children have refused the task, are drained
+    /// or exit too soon. Otherwise the suitable children have left or are in quarantine.
     pub fn take_stranded(&mut self) -> Vec<(TaskKey, Loss)> {
         let mut stranded = Vec::new();
         for rank in self.order.all() {
@@ -291,7 +292,7 @@ impl Scheduler {
         true
     }
 
-    /// Removes a child that leaves, or is healthy, from those in quarantine.
+    /// Removes a child from the quarantine list because it has left or is healthy.
     pub(super) fn forget_quarantine(&mut self, number: u32) {
         if let Some((until, _)) = self.children.get(number).health.quarantine {
             self.quarantined.remove(&(until, number));

@@ -90,8 +90,10 @@ impl Scheduler {
         }
     }
 
-    /// Returns the number of tasks of a class for which a site has free cores, although its slots are
-    /// leased: the tasks that wait there need other workers, such as those with a feature.
+    /// Returns how many tasks of a class fit a site's free cores although all its slots are leased.
+    ///
+    /// This happens if the tasks that wait there need other workers, for example workers with a
+    /// feature.
     pub(super) fn unused_slots(class: u32, request: &Request, child: &mut Child) -> u32 {
         let unclaimed_milli = child.backlog.as_ref().map_or(0, |site| {
             let is_waiting = site.waiting_classes.values().any(|it| it.contains(&class));
@@ -117,9 +119,11 @@ impl Scheduler {
         self.counts.leased > 0 && (self.prefetched > 0 || !self.backlogged.is_empty())
     }
 
-    /// Returns leased tasks that may not have begun, at most `most`, while other children have free
-    /// slots for them. Of a foreman these are as many as there are slots. Of a worker they are all:
-    /// their run times were not what was known, so they are shared out anew.
+    /// Returns up to `most` leased tasks that may not have started, and for which other children
+    /// have free slots.
+    ///
+    /// From a foreman, it takes as many tasks as there are free slots. From a worker it takes all
+    /// of them for redistribution, because the run time estimate was wrong.
     ///
     /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
     pub fn held_beside_free_slots(&mut self, most: usize) -> Vec<Placement> {
@@ -141,7 +145,7 @@ impl Scheduler {
                 let would_refuse =
                     |other: &u32| *other == holder || !self.could_run_task(task, *other);
                 if self.moves_of(key) > 0 && open.iter().all(would_refuse) {
-                    // It would only come back.
+                    // No other child would take the task, so it would return to this child.
                     continue;
                 }
                 let free = *(room.entry(class)).or_insert_with(|| self.free_among(class, &open));
@@ -164,8 +168,8 @@ impl Scheduler {
         held
     }
 
-    /// Returns the tasks to ask a worker for, so that it returns those that wait like this one. The
-    /// worker alone knows which they are.
+    /// Returns the tasks to recall from a worker in order to get back waiting tasks like `key`.
+    /// Only the worker knows which tasks have not started.
     pub fn unstarted_like(&mut self, key: TaskKey) -> Vec<Placement> {
         let task = self.tasks.find(key).map(|task| self.tasks.get(task));
         let Some((class, holder)) = task.and_then(|it| Some((it.class, it.state.child()?))) else {
@@ -217,7 +221,8 @@ impl Scheduler {
         backlog
     }
 
-    /// Returns the foremen that have reported waiting tasks since the last call, with those tasks.
+    /// Returns the foremen that have reported waiting tasks since the last call, each with its
+    /// tasks.
     pub(super) fn take_new_backlogs(&mut self) -> Vec<(u32, WaitingByClass)> {
         let mut backlogs = Vec::new();
         for id in &self.backlogged {

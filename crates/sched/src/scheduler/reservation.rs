@@ -2,11 +2,13 @@
 //!
 //! Without them, narrow tasks would take each core that becomes free, and a wide task would never
 //! start. So a blocked class reserves one worker for each of its tasks that is ahead in the order
-//! of service, and prefers the workers that will have room first. A later task may still start on a
-//! reserved worker if it will end in time, or if the wide task leaves room for it (backfill).
+//! of service, and prefers the workers that will have enough free resources first. A later task may
+//! still start on a reserved worker if it will finish in time, or if it fits alongside the wide
+//! task (backfill).
 //!
 //! A worker is only considered when a later task is about to start on it, so busy workers cost
-//! nothing. A foreman reserves its workers itself: it gets the wide task although it is full.
+//! nothing. A foreman makes its own reservations, so it is sent the wide task even if its site is
+//! full.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +35,7 @@ pub(super) struct Reservations {
     to_recall: Vec<Placement>,
 }
 
-/// When a worker is expected to have room for a task. The earliest opening is the least.
+/// When a worker is expected to have enough free resources for a task. Earlier openings sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Opening {
     at: Time,
@@ -143,7 +145,7 @@ impl Reservations {
         }
     }
 
-    /// Returns a worker that should have had room for the class by now.
+    /// Returns a worker that should have had enough free resources for the class by now.
     fn overdue(&self, now: Time, class: u32) -> Option<u32> {
         let first = self.by_class.get(&class)?.first()?;
         (first.at < now).then_some(first.worker)
@@ -160,7 +162,7 @@ impl Reservations {
 
 impl Scheduler {
     /// Returns whether the next task of `class` may take a free slot at a child, although classes
-    /// that are ahead of it wait for more room. Reserves the child if one of them needs it.
+    /// that are ahead of it wait for more resources. Reserves the child if one of them needs it.
     pub(super) fn leaves_room(&mut self, class: u32, child: u32) -> bool {
         for index in 0..self.pass.blocked.len() {
             let blocked = self.pass.blocked[index];
@@ -194,8 +196,8 @@ impl Scheduler {
         true
     }
 
-    /// Makes room for the first blocked class at a child whose prefetched tasks would take each
-    /// slot that becomes free.
+    /// Frees resources for the first blocked class at a child whose prefetched tasks would take
+    /// each slot that becomes free.
     pub(super) fn displace_prefetched(&mut self) {
         let Some(&class) = self.pass.blocked.first() else {
             return;
@@ -294,8 +296,8 @@ impl Scheduler {
         std::mem::take(&mut self.reservations.to_recall)
     }
 
-    /// Gives foremen the tasks for which they have to make room. Returns whether all of these fit
-    /// into `out`, which may have `full` entries.
+    /// Assigns to foremen the tasks for which they must reserve workers. Returns whether all these
+    /// tasks fit in `out`, which is limited to `full` entries.
     pub(super) fn hand_over(&mut self, full: usize, out: &mut Vec<Placement>) -> bool {
         while let Some((class, child)) = self.reservations.handed_over.pop_first() {
             if out.len() >= full {
@@ -367,8 +369,8 @@ impl Scheduler {
         due.min(self.startable_count(class))
     }
 
-    /// Predicts when a worker has room for a task of `class`, and what is occupied once that task
-    /// has started.
+    /// Predicts when a worker will have enough free resources for a task of `class`, and what is
+    /// occupied once that task has started.
     fn forecast(&self, class: u32, worker: u32) -> (Opening, Occupancy) {
         let child = self.children.get(worker);
         let request = &self.classes.get(class).spec.request;

@@ -1,4 +1,4 @@
-//! Measured run times of tasks, by category: everywhere and at each child.
+//! Measured run times for each category of tasks, both overall and per child.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,12 +18,13 @@ pub(super) struct RunTimes {
 }
 
 impl RunTimes {
-    /// Makes the weighted mean that of the next run: those before it say nothing about the present ones.
+    /// Restarts the weighted mean at the next sample, because the earlier samples no longer predict
+    /// run times.
     pub fn restart(&mut self) {
         self.is_outdated = self.samples > 0;
     }
 
-    /// Adds a run.
+    /// Adds the run time of a finished attempt.
     pub fn add(&mut self, wall: Span) {
         let wall = wall.0.min(WALL_US_MAX);
         let scaled = wall << SCALE_BITS;
@@ -36,7 +37,8 @@ impl RunTimes {
         self.total_us = self.total_us.saturating_add(wall);
     }
 
-    /// Adds a run that was ended before it was done: the mean is all time divided by the runs that were done.
+    /// Adds the run time of an attempt that was stopped early. The mean is the total time divided
+    /// by the number of finished attempts.
     pub fn add_unfinished(&mut self, wall: Span) {
         self.total_us = self.total_us.saturating_add(wall.0.min(WALL_US_MAX));
     }

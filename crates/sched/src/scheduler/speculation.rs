@@ -1,8 +1,8 @@
 //! Speculative execution: starts a copy of a slow task on another child, and accepts the first
 //! result.
 //!
-//! A speculative run is a lease of its own, under the key of its task with [`SECOND`] added.
-//! Callers use the key of the task alone.
+//! A speculative copy is a separate lease, under the key of its task with [`SECOND`] added. Callers
+//! use the key of the task alone.
 
 use muster_proto::{TaskId, TaskKey};
 
@@ -33,7 +33,7 @@ impl Scheduler {
         Some(Placement { key, child })
     }
 
-    /// Starts the speculative run that the master has permitted, if the task still runs only once.
+    /// Starts the speculative copy that the master has permitted, if the task still runs only once.
     pub fn speculate(&mut self, key: TaskKey) -> Option<Placement> {
         let task = self
             .tasks
@@ -45,21 +45,21 @@ impl Scheduler {
             .flatten()
     }
 
-    /// Notes that the speculative run of a task has started.
+    /// Notes that the speculative copy of a task has started.
     pub fn mark_second_started(&mut self, now: muster_proto::Time, key: TaskKey) {
         if let Some(second) = self.tasks.find(second_key(key)) {
             self.count_start(now, second);
         }
     }
 
-    /// The child with the speculative run of a task.
+    /// The child with the speculative copy of a task.
     pub fn second_child_of(&self, key: TaskKey) -> Option<ChildId> {
         // Mostly there is none at all.
         let runs_twice = !self.run_twice.is_empty() && self.run_twice.contains(&key);
         runs_twice.then(|| self.child_of(second_key(key))).flatten()
     }
 
-    /// Ends the speculative run of a task. Returns the child that had it.
+    /// Removes the speculative copy of a task. Returns the child that had it.
     pub fn end_speculative_run(&mut self, key: TaskKey) -> Option<ChildId> {
         let child = self.second_child_of(key)?;
         self.run_twice.remove(&key);
@@ -67,7 +67,8 @@ impl Scheduler {
         Some(child)
     }
 
-    /// Ends the first run of a task, so that the second is its only one. Returns the child that has that.
+    /// Removes a task's original lease, leaving only the speculative copy. Returns the child that
+    /// has the copy.
     pub fn end_first_run(&mut self, key: TaskKey) -> Option<ChildId> {
         let child = self.second_child_of(key)?;
         self.run_twice.remove(&key);
@@ -78,7 +79,7 @@ impl Scheduler {
         Some(child)
     }
 
-    /// Ends the speculative runs that a child has.
+    /// Removes the speculative copies that a child holds.
     pub fn end_speculative_runs_at(&mut self, child: ChildId) {
         let run_twice: Vec<TaskKey> = self.run_twice.iter().copied().collect();
         for key in run_twice {

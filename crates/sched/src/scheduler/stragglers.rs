@@ -15,20 +15,23 @@ use super::{ChildKind, Placement, Scheduler};
 /// Attempts that take too long.
 #[derive(Debug, Default)]
 pub struct Stragglers {
-    /// Those that the caller ends, with the children that have them.
+    /// The attempts that the caller must abort, each with its child.
     pub aborted: Vec<Placement>,
-    /// Those that go on, each with the child at which the caller starts them once more.
+    /// The attempts that continue, each with the child on which the caller must start a speculative
+    /// copy.
     pub speculative_runs: Vec<Placement>,
-    /// Those for whose speculative run the caller asks the master.
+    /// The tasks for which the caller must ask the master to permit a speculative copy.
     pub requests: Vec<TaskKey>,
 }
 
 impl Scheduler {
     /// Returns the attempts that have run longer than fast abort allows, each once.
     ///
-    /// The limit is the mean run time of the category, times the policy's percentage. It doubles with each abort of the task, and
-    /// when no other child has a free slot for it. A task that was aborted at two children is a long one: it is left alone. The limit
-    /// applies from the tenth run of the category on. At a foreman it is longer, because the site acts first if it has a free slot.
+    /// The limit is the mean run time of the category, times the policy's percentage. It doubles
+    /// with each abort of the task, and when no other child has a free slot for it. A task that was
+    /// aborted at two children is a long one: it is left alone. The limit applies from the tenth
+    /// attempt of the category on. At a foreman it is longer, because the site acts first if it has
+    /// a free slot.
     pub fn take_stragglers(&mut self, now: Time) -> Stragglers {
         let mut stragglers = Stragglers::default();
         for class in self.watched_classes.clone() {
@@ -250,5 +253,6 @@ const DOUBLINGS_MAX: u32 = 40;
 
 /// Runs of a category before its mean is used.
 const SAMPLES_MIN: u64 = 10;
-/// Tasks whose aborts are counted. Beyond that those with the lowest keys are forgotten, and get less time again.
+/// Maximum number of tasks whose aborts are counted. Beyond it, the tasks with the lowest keys are
+/// forgotten and lose their extra time.
 const ABORTED_TASKS_MAX: usize = 65_536;

@@ -138,7 +138,7 @@ impl Scheduler {
 
 /// Times that the first task of a class is passed over, unless there are more children: each may have files of others.
 const PASSED_OVER_MAX: u64 = 64;
-/// The latest files of a child that are compared with those of waiting tasks.
+/// How many of a child's most recent files are compared with the inputs of waiting tasks.
 const FILES_LOOKED_AT: usize = 64;
 /// Classes whose first task is compared with the next task.
 const CLASSES_LOOKED_AT: usize = 64;

@@ -1,7 +1,8 @@
 //! Tasks whose files are too large for the disks of some children (W4).
 //!
-//! The size of a task's files shows only when it runs. So such a task tries other children, each
-//! once. The child is not at fault, and gets other tasks as before.
+//! The size of a task's files is not known until the task runs. If they do not fit, the task tries
+//! each of the other children once. The first child is not at fault, and continues to get other
+//! tasks.
 
 use muster_proto::TaskKey;
 use muster_proto::limits::DISKS_TRIED_MAX;
@@ -21,8 +22,8 @@ impl Scheduler {
         self.too_small.remove(&key);
     }
 
-    /// Whether a child may have room for a task, now or after its quarantine. A task that is
-    /// neither ready nor leased may still find one.
+    /// Whether any child may have enough disk space for a task, now or after its quarantine. True
+    /// for a task that is neither ready nor leased.
     pub fn may_find_room(&self, key: TaskKey) -> bool {
         let Some(task) = self.tasks.find(key) else {
             return true;

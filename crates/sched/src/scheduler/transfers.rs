@@ -1,10 +1,10 @@
 //! Estimates how long the inputs of a task take to reach each child, and finds leases that are
 //! stuck behind a slow link (S4).
 //!
-//! A parent measures this itself: the time from a lease to its result, less the run time, is what
-//! the missing inputs have cost. If a lease is much older than an idle child at another site would
-//! need to get its inputs, the parent recalls it once. The site returns the task if it is still
-//! fetching inputs, and ignores the recall if the task has started.
+//! A parent measures this itself: the time from a lease to its result, minus the run time, is taken
+//! as the transfer time of the missing inputs. If a lease is much older than an idle child at
+//! another site would need to get its inputs, the parent recalls it once. The site returns the task
+//! if it is still fetching inputs, and ignores the recall if the task has started.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -172,7 +172,8 @@ impl Transfers {
         }
     }
 
-    /// Ends a lease without a run. After a recall, its age is a lower bound of the transfer time.
+    /// Ends a lease without a result. After a recall, its age is a lower bound of the transfer
+    /// time.
     pub fn end_lease(&mut self, now: Time, task: u32) {
         let was_asked = !self.stop_asking(task);
         if let Some(lease) = self.leases.remove(&task) {

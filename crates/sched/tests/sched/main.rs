@@ -1,4 +1,4 @@
-//! Tests of the scheduler: by readable scripts, and by random operations.
+//! Scripted and randomized tests of the scheduler.
 
 #![allow(
     clippy::unwrap_used,

@@ -364,7 +364,7 @@ impl World {
     fn nothing_overcommitted(&self) {
         for (child, shapes) in &self.shapes {
             if child.0 % 4 == 3 {
-                // It also gets large tasks, for which it makes room.
+                // A foreman also gets large tasks, for which it reserves workers.
                 continue;
             }
             let held = self.leased.values().filter(|(_, holder)| holder == child);
