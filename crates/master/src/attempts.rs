@@ -1,11 +1,12 @@
-//! The attempts at a task: from its lease to its one outcome.
+//! Manages the attempts of a task, from its first lease to its outcome.
 //!
-//! It has two parts. [`Leases`] knows where each task is, and owns the scheduler and the links to
-//! children. [`Queues`] decides in which queue a task waits, and from when. None of that is
-//! durable: after a restart, `recovery` learns it from the inventories of `children`.
+//! The state has two parts. [`Leases`] knows where each task is, and owns the scheduler and the
+//! links to children. [`Queues`] decides in which queue a task waits, and from when. None of that
+//! is durable: after a restart, `recovery` learns it from the inventories of `children`.
 //!
-//! It records checkpoints, failed attempts and lessees. An outcome is returned to the router,
-//! because users, chains and files must hear of it too. It only reads the state of `chains`.
+//! This module records checkpoints, failed attempts, and the children that hold leases. It returns
+//! outcomes to the router, because `users`, `chains` and `files` must handle them too. It reads the
+//! state of `chains` but does not change it.
 //!
 //! `leases` numbers an attempt and assigns it to the child that the scheduler chose. `recall` and
 //! `stragglers` may move the attempt. `results` receives its report, asks `verdict` whether to

@@ -1,13 +1,15 @@
 //! The durable state, which is rebuilt by replaying the journal, and the formats of the journal's
 //! records.
 //!
-//! It owns all that survives a restart. It reads no live state and no clock, and emits no effect,
-//! so a replay gives the same state. Other folders change it only by `MasterJournal::record`.
+//! This module owns all state that survives a restart. It reads no live state and no clock, and
+//! emits no effect, so a replay gives the same state. Other folders change it only by
+//! `MasterJournal::record`.
 //!
-//! A task enters `state` by the `event` `Submitted`. `progress` adds its checkpoints and the inputs
-//! that other tasks have made. `Accounted` moves it to the `undelivered` outcomes, until
-//! `Delivered`. Afterwards `failed_tasks`, `key_table` and `lineage` keep what a retry, a key or a
-//! recomputation needs. `snapshot` writes the whole state for a compaction.
+//! The `Submitted` event (see `event`) adds a task to `state`. `progress` adds the task's
+//! checkpoints and the inputs that other tasks produced. `Accounted` moves the task to the
+//! `undelivered` outcomes, and `Delivered` removes it. Afterwards, `failed_tasks`, `key_table` and
+//! `lineage` keep the data that a retry, a key or a recomputation needs. `snapshot` writes the
+//! whole state during compaction.
 
 pub(crate) mod event;
 pub(crate) mod failed_tasks;

@@ -1,14 +1,14 @@
 //! The lifetime of files, in the master's store and at sites.
 //!
-//! It owns the uses of files that the journal does not know, and what is known of the disk. It
+//! This module owns the file references that are not in the journal, and the state of the disk. It
 //! reads the reference counts of the durable state, records where site outputs are, and asks the
-//! driver and foremen to fetch or delete. Of `attempts` it gets only [`Sites`], so it changes no
-//! task's stage.
+//! driver and foremen to fetch or delete files. It sees only the [`Sites`] of `attempts`, so it
+//! cannot change a task's stage.
 //!
-//! `file_collector` protects an upload until its submit refers to it. An output comes to the store,
-//! or stays at its site (`site_outputs`). After delivery, `output_cache` and `intermediate_outputs`
-//! keep it for later tasks, and then `deletion` removes it. `full_disk` shortens these times, and
-//! `full_sites` takes outputs home.
+//! `file_collector` protects an upload until its submit refers to it. An output is downloaded to
+//! the store, or stays at its site (`site_outputs`). After delivery, `output_cache` and
+//! `intermediate_outputs` keep it for later tasks, and then `deletion` removes it. `full_disk`
+//! shortens these times, and `full_sites` moves outputs from full sites to the master.
 
 pub(crate) mod deletion;
 pub(crate) mod file_collector;

@@ -1,6 +1,7 @@
-//! The one way to change the durable state: a record is applied, and handed to the driver.
+//! The only way to change the durable state: applies a record, and passes it to the driver for
+//! writing.
 //!
-//! A function that takes `&DurableState` records nothing. One that takes `&mut MasterJournal` may.
+//! A function can write records only if it takes `&mut MasterJournal` instead of `&DurableState`.
 
 use std::collections::VecDeque;
 

@@ -18,9 +18,9 @@
 //! and `views` answers queries. Each module documents the state that it owns, and takes any other
 //! state as arguments. Only `router` sees all modules: it dispatches inputs and orders the steps.
 //!
-//! Inputs only change the state. The effects that they call for are collected, and leave with the
-//! tick at the end of a driver's turn. So a burst of reports costs one frame of acknowledgements
-//! and one frame of new tasks for each child.
+//! Inputs only change the state. The resulting effects are collected, and are emitted by the tick
+//! at the end of a driver's turn. So a burst of reports costs one frame of acknowledgements and one
+//! frame of new tasks for each child.
 //!
 //! `muster-sched` chooses the child for each task. The driver handles sockets, files and clocks.
 //!
@@ -107,7 +107,7 @@ pub struct MasterConfig {
     pub new_id: MasterId,
     /// The record of the journal up to which the event log is complete; `None` if there is none.
     pub logged: Option<Lsn>,
-    /// The last record before those that are replayed: a compaction has replaced all up to it.
+    /// The last record that a compaction replaced. Replay starts after it.
     pub compacted: Lsn,
     /// The wall time at its start.
     pub wall: WallStart,

@@ -65,7 +65,8 @@ pub struct Master {
 impl Master {
     /// Creates a master from the events of its journal; `replay` is empty for a new one.
     ///
-    /// Of the `files` in its store, it deletes those that stay unreferenced for a while.
+    /// `files` lists the files in its store. The master deletes any that stay unreferenced for a
+    /// while.
     pub fn new(
         now: Time,
         config: MasterConfig,
@@ -122,7 +123,7 @@ impl Master {
         self
     }
 
-    /// Sets the name of its project, and the person who has created that.
+    /// Sets the name of the master's project, and the person who created it.
     #[must_use]
     pub fn with_project(mut self, name: String, owner: String) -> Self {
         self.project = Some(ProjectIdentity { name, owner });
@@ -134,21 +135,21 @@ impl Master {
         self.journal.core_times.merge(logged);
     }
 
-    /// Sets the bytes of unsent streams from which they go to the store.
+    /// Sets the total size of unsent stdout and stderr at which they are moved to the file store.
     #[must_use]
     pub fn with_unsent_streams(mut self, bytes_max: usize) -> Self {
         self.users.streams.set_bytes_max(bytes_max);
         self
     }
 
-    /// Makes it count workers by pool, for its status and its event log.
+    /// Makes the master count workers by pool, for its status and its event log.
     #[must_use]
     pub fn with_pool_table(mut self) -> Self {
         self.views.pools.enable_table();
         self
     }
 
-    /// Makes it keep what its children report, for its views and its event log.
+    /// Makes the master keep what its children report, for its views and its event log.
     #[must_use]
     pub fn with_activity(mut self) -> Self {
         self.views.activity = Some(Box::default());

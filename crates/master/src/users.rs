@@ -1,12 +1,13 @@
-//! The requests of users: submit, cancel, retry and take results.
+//! Handles users' requests to submit, cancel and retry tasks, and to receive results.
 //!
-//! It owns the watchers, the pending cancellations and the timers of keys and failed tasks. It
-//! records events, and asks `attempts` to queue or stop tasks, but chooses no child.
+//! This module owns the watchers, the pending cancellations and the timers of keys and failed
+//! tasks. It records events, and asks `attempts` to queue or stop tasks, but chooses no child.
 //!
 //! `ownership` limits a request to the person's own tasks. `accept_submit` checks new tasks, and
 //! records them with their `keys` and their row in the `submit_table`. When a task has its outcome,
-//! `delivery` sends that to a watcher; until one asks, `packed_streams` keeps its text on disk.
-//! `retry` gives a failed task a new number, with the files that `amend` has corrected.
+//! `delivery` sends it to a watcher. Until a watcher asks, `packed_streams` keeps the task's stdout
+//! and stderr on disk. `retry` gives a failed task a new number, with the files that `amend` has
+//! corrected.
 
 pub(crate) mod accept_submit;
 pub(crate) mod amend;

@@ -1,12 +1,13 @@
-//! Answers to questions: status, lists of tasks, explanations and the demand for workers.
+//! Answers queries: status, task lists, explanations and the demand for workers.
 //!
-//! It owns the pending questions, the reports of children and pools, and the samples of the load.
-//! It gets the other parts by shared reference, so it records no event and changes no task's stage.
+//! This module owns the pending queries, the reports of children and pools, and the samples of the
+//! load. It gets the other parts by shared reference, so it records no event and changes no task's
+//! stage.
 //!
-//! Each step of a task adds to its `history`, which `attempts` keeps and `explain` shows. Its
-//! submit and its end go to the `event_log`. `task_list` joins that log with the open tasks.
-//! `task_states` answers from the durable state alone, because exit codes depend on it. `status`
-//! also finds the child that has a task's live output.
+//! Each step of a task adds to its `history`, which `attempts` keeps and `explain` shows. The
+//! task's submission and outcome are written to the `event_log`. `task_list` joins that log with
+//! the open tasks. `task_states` answers from the durable state alone, because exit codes depend on
+//! it. `status` also finds the child that has a task's live output.
 
 pub(crate) mod demand;
 pub(crate) mod event_log;

@@ -41,7 +41,7 @@ struct HeldLease {
 /// The leases ahead of one site.
 #[derive(Debug, Default)]
 struct SiteLeases {
-    /// Those that are not recalled, by priority.
+    /// The leases that have not been recalled, by priority.
     kept: BTreeSet<(i32, TaskId)>,
     bytes: usize,
     /// Tasks that get no lease while others of a higher priority wait for the site.

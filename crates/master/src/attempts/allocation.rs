@@ -112,7 +112,7 @@ fn round_up(amount: u64) -> u64 {
 
 /// Tasks that have to succeed before others get what they have used.
 const TASKS_MIN: u64 = 5;
-/// The shortest run whose use of processors says something.
+/// The shortest run time for which the measured CPU usage is meaningful.
 const MEASURABLE_MS: u64 = 1_000;
 /// What a program for one core may use more than that, in thousandths, by threads that do little.
 const CORES_TOLERANCE: u64 = 250;

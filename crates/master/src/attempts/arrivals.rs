@@ -14,7 +14,7 @@ use crate::files::site_outputs::foreman_peer;
 /// The fetches from children, and the files that arriving results need.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
-    /// Also those of site outputs, for which no result waits.
+    /// Also includes the fetches of site outputs, for which no result waits.
     pub fetches: ResultFetches<TaskId>,
     count: u64,
     /// The number of arriving results that have each file.
@@ -31,7 +31,7 @@ impl Arrivals {
         self.count
     }
 
-    /// Returns the number of those whose tasks hold no slot.
+    /// Returns the number of arriving results whose tasks hold no slot.
     pub fn count_without_slot(&self) -> u64 {
         self.count - self.holding.len() as u64
     }
@@ -79,8 +79,8 @@ impl Arrivals {
         self.fetches.cancel(task, result);
     }
 
-    /// Makes room for one result, if several hold parts of their files and none can complete.
-    /// Returns the stored files of the others, which are fetched again later.
+    /// Frees space for one result if several are partly downloaded and none can complete. Returns
+    /// the stored files of the other results, which are fetched again later.
     pub(super) fn defer_stuck(
         &mut self,
         tasks: &mut LiveTasks,

@@ -180,7 +180,7 @@ fn record_checkpoint(
     };
     let previous = open.body.checkpoint();
     let others = template.weight() + open.body.weight() - previous.map_or(0, Checkpoint::weight);
-    // The checkpoint travels in the body of each later assignment.
+    // The checkpoint is sent in the body of each later assignment.
     if others + next.weight() > TASK_BYTES_MAX - PROGRESS_BYTES {
         return Err(Failure::TooMuchOutput);
     }
@@ -293,5 +293,5 @@ const SAVED_BY: &str = "checkpoint";
 const FIRST_BACK_OFF: Span = Span::millis(160);
 /// The number of these pauses: 4.96 s in all.
 const STALLS_MAX: u8 = 5;
-/// Room in a task's body for the rest of its progress.
+/// Bytes reserved in a task's body for the rest of its progress data.
 pub(crate) const PROGRESS_BYTES: usize = 256;

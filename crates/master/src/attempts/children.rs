@@ -1,5 +1,5 @@
 //! Links to children: reconciles their inventories, and gives up the leases of children that do not
-//! come back.
+//! reconnect.
 
 use muster_proto::wire::HeldAttempt;
 use muster_proto::{AttemptId, LinkId, Peer, Span, TaskKey, Time};

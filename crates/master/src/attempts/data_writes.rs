@@ -9,8 +9,9 @@
 //!    └───────────────────────────────────────────────^  └──> stored, or failed
 //! ```
 //!
-//! A result of the named site begins at `Write`. That site always has the last word: it finds the
-//! object that another site has written for it, or writes its own.
+//! A result from the destination site begins at `Write`. The destination site always performs the
+//! last step: it either finds the object that another site wrote for it, or writes the object
+//! itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,7 +137,7 @@ impl DataWrites {
         }
     }
 
-    /// Returns the last failure that holds up the writes of a task, or of those before it.
+    /// Returns the last failure that holds up the writes of a task, or of the tasks ahead of it.
     pub fn obstacle(&self, task: TaskId, site: &str) -> Option<WriteFailure> {
         let active = &self.sites.get(site)?.active;
         let files = active.get(&task).or_else(|| active.values().next())?;
@@ -288,7 +289,8 @@ fn complete_result(state: &DurableState, task: TaskId, files: &[OutputWrite], ra
         };
         Some(Failure::NotStored(Box::new(file.place.clone()), why))
     });
-    // An output without files is an empty directory or a link, and these travel in an archive.
+    // An output without files is an empty directory or a symbolic link, which is transferred in an
+    // archive.
     let has_archive = ran.outputs.iter().any(ReturnedFile::is_archive);
     let missing = destinations
         .iter()

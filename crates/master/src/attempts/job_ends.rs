@@ -225,7 +225,7 @@ impl Attempts {
                 });
                 return None;
             }
-            // Nobody knows which of them has taken the memory, so fewer share the next job.
+            // It is not known which task used up the memory, so fewer tasks share the next job.
             JobEndCause::Memory if cut.running > 1 => {
                 let share = (end.memory_bytes / u64::from(cut.running / 2)) >> 20 << 20;
                 self.change_variant(state, task, |it| {
@@ -248,8 +248,8 @@ impl Attempts {
         given_up
     }
 
-    /// Lets tasks try the same job again if their pools start no larger one, and returns the
-    /// outcomes of those that have had their last.
+    /// Lets tasks retry in a job of the same size if their pools cannot start a larger job. Returns
+    /// the outcomes of the tasks that have no tries left.
     fn check_outlasting(
         &mut self,
         now: Time,

@@ -15,7 +15,7 @@ pub(crate) struct LiveTasks(SeqMap<TaskId, LiveTask>);
 pub(crate) struct LiveTask {
     /// Attempts leased in this epoch.
     pub attempts: u32,
-    /// Those of them that a child has returned before they had begun.
+    /// How many of these attempts a child returned without starting them.
     pub returned: u32,
     /// The variant of its template by which it runs since an attempt has lacked something.
     pub variant: Option<TemplateId>,
@@ -102,8 +102,8 @@ impl LiveTasks {
         })
     }
 
-    /// Whether the master may have made an attempt with the present inputs of its task. Those of
-    /// this epoch are counted, those of earlier ones are not known.
+    /// Whether the master may have created this attempt with the task's current inputs. The master
+    /// counts the attempts of this epoch, but does not know the attempts of earlier epochs.
     pub fn may_exist(&self, state: &DurableState, attempt: AttemptId) -> bool {
         let AttemptId { key, attempt_no } = attempt;
         let outdated = state.outdated.get(&key.task);

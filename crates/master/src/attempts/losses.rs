@@ -1,4 +1,4 @@
-//! Attempts that end without a result. Their tasks go back to the queue, or are given up.
+//! Handles attempts that end without a result, by requeuing the task or giving up on it.
 
 use std::sync::Arc;
 
@@ -90,7 +90,7 @@ impl Attempts {
         if leases.go_on_with_speculative_run(now, key, loss) {
             return None;
         }
-        // A straggler that was told to vacate its slot comes back as evicted.
+        // A straggler that was told to vacate its slot is reported as evicted.
         let is_aborted = loss == Loss::Evicted && leases.sched.is_aborted(key);
         let loss = if is_aborted { Loss::FastAbort } else { loss };
         let live = leases.tasks.get_mut(task)?;

@@ -11,7 +11,7 @@ use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
 use crate::journal::MasterJournal;
 
-/// Asks for tasks that other children have room for.
+/// Recalls tasks for which other children have free slots.
 pub(crate) fn recall_tasks(
     now: Time,
     journal: &MasterJournal,
@@ -28,7 +28,7 @@ pub(crate) fn recall_tasks(
     }
 }
 
-/// Asks a child for those of its tasks that have not begun.
+/// Asks a child to return the listed tasks if they have not started.
 pub(crate) fn send_recall(
     journal: &MasterJournal,
     leases: &Leases,

@@ -17,7 +17,7 @@ use crate::DurableState;
 pub(crate) struct RecoveryWait {
     /// The inventories that may list attempts at these tasks.
     pub(super) awaited: AwaitedInventories,
-    /// The last task that went back to its queue. Those after it, up to `last`, wait.
+    /// The last task that was requeued. Later tasks, up to `last`, are still waiting.
     cursor: TaskId,
     last: TaskId,
     /// Children at which waiting tasks were lost, to be avoided.

@@ -394,8 +394,8 @@ impl Attempts {
     }
 }
 
-/// The files of a result that are fetched from `child`, with their lengths: all from a worker, from
-/// a foreman all but those that stay at its site.
+/// Returns the result files to fetch from `child`, with their sizes. If the child is a foreman,
+/// outputs that stay at its site are omitted.
 fn files_to_fetch(
     children: &ChildRegistry,
     child: ChildId,

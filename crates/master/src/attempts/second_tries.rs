@@ -160,7 +160,7 @@ fn wanted_amount(
     })
 }
 
-/// Gives a task a variant for processors above `level`, if a worker can run that.
+/// Gives a task a variant that requires a CPU level above `level`, if any worker can run it.
 fn give_later_processor(
     state: &DurableState,
     workers: KnownWorkers<'_>,
@@ -215,7 +215,7 @@ fn extensible(resources: &mut Resources, resource: Resource) -> Option<&mut u64>
     }
 }
 
-/// The signal of a process that has met an instruction which its processor does not have.
+/// The signal that a process gets for an instruction that its CPU does not support.
 const SIGILL: i32 = 4;
 /// The exit code by which a shell reports it.
 const SIGILL_OF_SHELL: i32 = 128 + SIGILL;

@@ -1,4 +1,5 @@
-//! Running tasks that were told to exit, so that they can save before they are cancelled.
+//! Tracks running tasks that were told to exit, which lets them save their state before they are
+//! cancelled.
 
 use std::collections::BTreeMap;
 

@@ -16,7 +16,8 @@ use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect};
 
 impl Leases {
-    /// Permits a foreman those speculative runs that the limits of their submits have room for.
+    /// Grants a foreman's requests for speculative copies, as far as the limits of their submits
+    /// allow.
     pub fn permit_speculation(&mut self, state: &DurableState, link: LinkId, frame: &Speculate) {
         let child = self
             .children

@@ -33,7 +33,7 @@ pub(crate) struct WorkerEnds {
     count: u8,
     /// The number of workers that had ended before the first of these.
     before: u32,
-    /// Those that ended when no other suspect could run.
+    /// How many of the workers died while no other suspect could run.
     alone: u8,
 }
 

@@ -29,5 +29,5 @@ impl TemplateNumbers {
 
 /// The number that no template has: it is the scheduler's group of all unlimited classes.
 const NO_TEMPLATE: TemplateId = TemplateId(0);
-/// The numbers below those that masters of wire version 8 gave to variants.
+/// Template numbers stay below the range that masters of wire version 8 used for variants.
 const NUMBERS: u64 = (1 << 32) - (1 << 24);

@@ -43,7 +43,7 @@ struct Variant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Difference {
     pub resources: Resources,
-    /// The level that its processor needs at least; 0 for any.
+    /// The minimum CPU level, or 0 for any CPU.
     pub processor_level: u8,
     /// The time that a worker must have left.
     pub time_need: Option<TimeNeed>,
@@ -178,8 +178,8 @@ impl Variants {
         self.usage.get(category)
     }
 
-    /// Notes what a task has used, if those of its category get resources by that. Returns the
-    /// category if its allocations are to be chosen anew.
+    /// Records a task's resource usage if its category is allocated automatically. Returns the
+    /// category if its allocations must be recomputed.
     pub(super) fn note_usage(
         &mut self,
         state: &DurableState,
@@ -301,7 +301,7 @@ impl<'a> KnownWorkers<'a> {
     }
 }
 
-/// The level that the processor of a template's tasks needs at least; 0 for any.
+/// Returns the minimum CPU level of a template's tasks, or 0 for any CPU.
 fn needed_level(template: &Template) -> u8 {
     let needed = template.features.iter();
     let levels = needed.filter_map(|feature| feature.strip_prefix(PROCESSOR)?.parse().ok());

@@ -5,19 +5,19 @@
 
 use muster_proto::task::FileRef;
 
-/// What the master knows when a child reports a run.
+/// What the master knows when a child reports the result of an attempt (a "run" in this module).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunFacts {
     pub end: RunEnd,
     /// Whether the task still waits for the outcome of a predecessor.
     pub is_dependent: bool,
-    /// Whether the run has followed those runs of its predecessors that count.
+    /// Whether the attempt used the accepted results of its predecessors.
     pub has_valid_basis: bool,
     /// `None` if the attempt is the task's current lease at the reporting child.
     pub late: Option<LateFacts>,
 }
 
-/// How a run has ended.
+/// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunEnd {
     Success,

@@ -39,7 +39,7 @@ pub(crate) struct Dependents {
     due: BTreeSet<Dependency>,
 }
 
-/// What the ends of tasks mean for those that wait.
+/// The effects of finished tasks on their dependents.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
     /// Tasks that wait for nothing any more.
@@ -226,11 +226,11 @@ impl DurableState {
         awaited.next()
     }
 
-    /// The failed tasks that waited for these, and those that waited for them.
+    /// Returns the failed tasks that depended on these tasks, directly or indirectly.
     pub(crate) fn failed_followers(&self, of: impl Iterator<Item = TaskId>) -> Vec<TaskId> {
         let mut known: BTreeSet<TaskId> = of.collect();
         let mut followers = Vec::new();
-        // Their numbers are greater than those for which they waited.
+        // A dependent always has a higher number than its predecessors.
         for (task, failed) in self.failed.iter() {
             let mut dependencies = failed.body.dependencies.iter();
             let follows = dependencies.any(|it| known.range(it.first..=it.last).next().is_some());

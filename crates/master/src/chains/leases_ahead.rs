@@ -72,7 +72,7 @@ pub(crate) fn lease_ahead(
         }
     }
     for (child, mut tasks) in batches {
-        // A foreman takes a lease only after those of its predecessors.
+        // A foreman accepts a lease only after the leases of its predecessors.
         tasks.sort_unstable_by_key(|it| it.task);
         leases.assign(journal, &queues.variants, child, tasks, out);
     }

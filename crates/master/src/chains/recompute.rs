@@ -1,9 +1,9 @@
 //! Recomputes a lost site output that other tasks need, by automatically rerunning the task that
 //! produced it.
 //!
-//! A disconnected site may come back with its outputs. The master waits for it as long as the
-//! recomputation would take, and at least as long as for a foreman's leases. So whatever the site
-//! does, waiting at most doubles the time.
+//! A disconnected site may reconnect with its outputs. The master waits as long as the
+//! recomputation would take, and at least for the grace period of a foreman's leases. Whatever the
+//! site does, waiting therefore at most doubles the time.
 
 use std::sync::Arc;
 

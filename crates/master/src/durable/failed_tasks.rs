@@ -1,7 +1,7 @@
 //! Keeps failed tasks, and cancelled tasks that have a checkpoint, with their files so that they
 //! can be retried.
 //!
-//! They are a part of the durable state: the same events give the same tasks.
+//! These tasks are part of the durable state, so replaying the journal restores them.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use muster_proto::wire::QueueSize;
 
 use crate::durable::state::OpenTask;
 
-/// Failed tasks that can run again, and the new numbers of those that did.
+/// Failed tasks that can be retried, and the new numbers of retried tasks.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FailedTasks {
     tasks: BTreeMap<TaskId, OpenTask>,
@@ -40,7 +40,7 @@ impl FailedTasks {
         self.tasks.is_empty()
     }
 
-    /// The numbers of those that can run again, in order.
+    /// Iterates over the tasks that can be retried, in order.
     pub fn iter(&self) -> impl Iterator<Item = (TaskId, &OpenTask)> {
         self.tasks.iter().map(|(task, open)| (*task, open))
     }
@@ -55,7 +55,7 @@ impl FailedTasks {
         self.tasks.get(&task)
     }
 
-    /// Those from `first` to `last` that can run again.
+    /// The tasks from `first` to `last` that can be retried.
     pub(crate) fn kept_in(&self, first: TaskId, last: TaskId) -> impl Iterator<Item = TaskId> {
         self.tasks.range(first..=last).map(|(task, _)| *task)
     }
@@ -72,7 +72,7 @@ impl FailedTasks {
         })
     }
 
-    /// Those from `first` to `last` that were submitted again.
+    /// The tasks from `first` to `last` that were retried.
     pub(crate) fn retried_in(&self, first: TaskId, last: TaskId) -> impl Iterator<Item = TaskId> {
         let from = self.run_of(first.0).map_or(first.0, |(from, _)| from);
         let runs = self.retried.range(from..);

@@ -1,5 +1,7 @@
-//! Indexes the dependencies of tasks that wait for many outputs, so that each arrival costs
-//! O(log n). An index is derived from its task, and is dropped when that changes in another way.
+//! Indexes the dependencies of tasks that wait for many outputs, so that each arriving output costs
+//! O(log n).
+//!
+//! An index is derived from its task, and is dropped if the task changes in any other way.
 
 use std::collections::{BTreeMap, BTreeSet};
 

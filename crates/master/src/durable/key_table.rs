@@ -1,7 +1,7 @@
-//! The table of keys: which task a person's key names (U3). A part of the durable state.
+//! Maps each person's keys to tasks (U3). This is part of the durable state.
 //!
 //! A key outlasts the delivery of its task. The table then holds a successful outcome with its
-//! files, so that a program that has crashed gets the result again.
+//! files, so that an application that has crashed gets the result again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
-//! The records of a master's journal that earlier releases wrote in another form. They are only
-//! read.
+//! Reads the journal record formats of earlier releases. These formats are no longer written.
 
 use muster_proto::legacy::frames::convert;
 use muster_proto::legacy::outcome::{Outcome, RESULT_SCHEMA, read_measurements};

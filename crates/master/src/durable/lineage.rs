@@ -1,11 +1,11 @@
 //! The lineage of site outputs: the tasks that made them, so that lost outputs can be computed
 //! again.
 //!
-//! It is a part of the durable state: the same events give the same lineage.
+//! The lineage is part of the durable state, so replaying the journal restores it.
 //!
 //! Several tasks can have identical outputs, because a step may pass its input on unchanged. Each
 //! task has its own entry. If the file is lost, the task that first produced it runs again, because
-//! the other tasks need the file as an input. Those tasks run again if the recomputed file has
+//! the other tasks need the file as an input. The other tasks run again if the recomputed file has
 //! different contents.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -139,8 +139,10 @@ impl Lineage {
         self.recomputing.insert(task, outputs);
     }
 
-    /// Notes the outcome of a task; `is_kept` says which of its outputs a site keeps. If the task
-    /// recomputed outputs, returns those that it did not give again, and what it gave.
+    /// Records a task's outcome. `is_kept` says which of its outputs a site keeps.
+    ///
+    /// For a recomputation, returns the outputs that the task did not reproduce, and what it
+    /// produced instead.
     pub(crate) fn end(
         &mut self,
         outcome: &Outcome,
@@ -175,7 +177,8 @@ impl Lineage {
                 }
             }
         }
-        // Outputs that have gone home stay those of the first run, as do links and empty directories.
+        // Outputs that were sent to the master keep the original task's version, as do symbolic
+        // links and empty directories.
         let has_gone_home = |it: &ReturnedFile| it.is_archive() || it.is_for_user();
         let origin = body.progress.as_ref().and_then(|it| it.recomputes);
         let first_run = origin.filter(|_| ran.outputs.iter().any(has_gone_home));
@@ -218,7 +221,8 @@ impl Lineage {
         Some(changed)
     }
 
-    /// Notes that a task made the outputs that are kept. It has recomputed those of `wanted`.
+    /// Records a task as the producer of its kept outputs. `wanted` lists the outputs that it
+    /// recomputed.
     fn add_maker(&mut self, task: TaskId, mut maker: Maker, wanted: &[Digest]) {
         let inputs: BTreeSet<Digest> = maker.inputs().collect();
         for digest in &maker.outputs {
@@ -254,7 +258,8 @@ impl Lineage {
         }
     }
 
-    /// Forgets how an output was made, and those outputs that were only kept in mind for it.
+    /// Forgets the lineage of an output, and of any outputs that were remembered only to recompute
+    /// it.
     pub(crate) fn forget(&mut self, digest: Digest) {
         self.remove_entries(self.entries_of(digest));
         self.drop_reader(digest);
@@ -282,7 +287,7 @@ impl Lineage {
         tasks.map(|task| (digest, task)).collect()
     }
 
-    /// Forgets the reader of contents that cannot come back with other bytes any more.
+    /// Forgets a file's reader once the file can no longer be recomputed with different contents.
     fn drop_reader(&mut self, digest: Digest) {
         if !self.pending.contains(&digest)
             && !self.made.contains_key(&digest)

@@ -1,4 +1,4 @@
-//! Applies the events that change an open or a failed task. A part of the durable state's fold.
+//! Applies the journal events that change an open or failed task.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -83,7 +83,7 @@ impl DurableState {
         });
     }
 
-    /// Makes the retry of a task wait again for those predecessors that run again too.
+    /// Makes a retried task wait for any predecessors that are also being retried.
     pub(crate) fn wait_for_retries(&mut self, earlier: TaskId, task: TaskId) {
         let Some(progress) = self
             .open

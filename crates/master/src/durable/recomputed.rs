@@ -74,7 +74,7 @@ impl RecomputedOutputs {
         })
     }
 
-    /// Returns those inputs of a task that have lost contents, with the new ones.
+    /// Returns the new versions of a task's inputs that were lost and recomputed.
     pub fn updates(&self, body: &TaskBody) -> Vec<MadeInput> {
         body.made_inputs()
             .iter()

@@ -1,4 +1,4 @@
-//! The durable state of a master: the fold of its journal.
+//! The durable state of a master, built by applying the events of its journal in order.
 //!
 //! [`DurableState::apply`] is the only way to change it. It depends on nothing but the state and
 //! the event, so the state after a crash equals the state before it.
@@ -52,11 +52,11 @@ pub struct DurableState {
     pub open: SeqMap<TaskId, OpenTask>,
     /// Outcomes that have not been delivered to their user.
     pub undelivered: UndeliveredOutcomes,
-    /// Templates of open tasks, and those of connected sessions.
+    /// The templates of open tasks and of connected sessions.
     pub templates: BTreeMap<TemplateId, SharedTemplate>,
     /// The last submit of each recent session, to answer a repeated one.
     pub sessions: BTreeMap<u64, Session>,
-    /// Those of the sessions that have no link, and do not keep their templates.
+    /// The disconnected sessions, which no longer keep their templates.
     pub(crate) ended_sessions: BTreeSet<u64>,
     /// Children that may hold leases.
     pub lessees: BTreeSet<Peer>,
@@ -71,9 +71,10 @@ pub struct DurableState {
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
     /// Each open task with one that was leased ahead of it.
     pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
-    /// The paths of those site outputs that sites have read from their data directories.
+    /// The paths of the site outputs that sites have read from their data directories.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
-    /// The sites of those among them that lie below their holder.
+    /// The site of each file in `data_paths`, if that site is below the foreman that holds the
+    /// file.
     pub(crate) data_sites: BTreeMap<Digest, String>,
     pub(crate) destinations: OpenDestinations,
     pub(crate) output_cache: OutputCache,
@@ -85,7 +86,7 @@ pub struct DurableState {
     /// Which tasks were submitted together.
     pub(crate) submits: Submits,
     pub(crate) keys: KeyTable,
-    /// The files that hold the streams of undelivered outcomes, and of those that keys hold.
+    /// The files that hold the streams of undelivered outcomes, and of outcomes that keys hold.
     pub(crate) packed_streams: BTreeMap<TaskId, Digest>,
     /// Times in which tasks are kept away from hosts.
     pub drains: Vec<DrainWindow>,
@@ -148,7 +149,8 @@ pub struct Session {
     pub last_used: u64,
 }
 
-/// Ranges of tasks of invited people beyond which those that are gone are forgotten.
+/// The number of task ranges of invited people above which the ranges of dropped tasks are
+/// forgotten.
 const SUBMITTERS_MAX: usize = 1_024;
 
 impl DurableState {
@@ -236,7 +238,7 @@ impl DurableState {
         QueueSize::of(self.open.len() as u64, self.open_weight as u64)
     }
 
-    /// Returns the name of a task among those of all masters.
+    /// Returns a task's key, which is unique across all masters.
     pub(crate) fn key(&self, task: TaskId) -> TaskKey {
         TaskKey {
             master: self.master,
@@ -263,7 +265,7 @@ impl DurableState {
         open.map_or(Span::ZERO, |open| open.body.saved_time())
     }
 
-    /// The inputs of an open task: those of its template and its own.
+    /// Returns the inputs of an open task, including its template's inputs.
     pub fn inputs(&self, task: TaskId) -> impl Iterator<Item = &InputFile> {
         let open = self.open.get(&task);
         let shared = open.and_then(|open| self.templates.get(&open.template));

@@ -1,7 +1,7 @@
-//! The outcomes that no user has taken yet.
+//! The outcomes that have not been delivered to a user yet.
 //!
-//! Most are delivered at once, and stay as they arrived. One that waits may be encoded, which takes
-//! a quarter of the memory. It is decoded whenever it is read.
+//! Most outcomes are delivered immediately and are stored unchanged. An outcome that has to wait
+//! may be stored in encoded form, which takes a quarter of the memory, and is decoded on each read.
 
 use std::borrow::Cow;
 use std::mem::take;

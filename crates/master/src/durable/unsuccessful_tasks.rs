@@ -1,4 +1,5 @@
-//! The numbers of tasks that failed or were cancelled, kept after all else about them is gone.
+//! The numbers of failed and cancelled tasks, which are kept after all other data about the tasks
+//! is dropped.
 
 use muster_proto::TaskId;
 use muster_proto::limits::UNSUCCESSFUL_RANGES_MAX;

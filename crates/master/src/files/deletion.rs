@@ -41,7 +41,7 @@ impl Files {
         has_freed
     }
 
-    /// Deletes those files of deferred results at once that nothing else needs.
+    /// Immediately deletes the files of deferred results, unless something else needs them.
     pub fn delete_deferred(
         &self,
         journal: &MasterJournal,

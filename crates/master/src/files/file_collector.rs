@@ -14,9 +14,9 @@ use crate::files::file_timers::FileTimers;
 pub(crate) struct FileCollector {
     /// Files for submits that have not come, by the time until which they are kept.
     announced: FileTimers,
-    /// Those files, each with the open connections that have announced it.
+    /// The announced files, each with the open connections that have announced it.
     senders: BTreeSet<(Digest, u64)>,
-    /// Those files whose last connection has broken.
+    /// The announced files whose last connection has broken.
     orphaned: BTreeSet<Digest>,
     /// The part of their grace period that files do not get, because the disk is short of space.
     grace_cut: Span,
@@ -68,7 +68,8 @@ impl FileCollector {
         }
     }
 
-    /// Sets the grace period of files in the master's store, also of those whose period runs.
+    /// Sets the grace period of files in the master's store, including files whose period has
+    /// already begun.
     pub fn set_grace(&mut self, grace: Span) {
         self.grace_cut = Span(UNNEEDED_GRACE.0 - grace.0);
     }
@@ -161,5 +162,6 @@ impl FileCollector {
     }
 }
 
-/// The time in which a submit follows whose files were sent together with those of the one before.
+/// How long a file stays protected after a submit names it, because the next submit may have
+/// announced the same file.
 const NEXT_SUBMIT_GRACE: Span = Span::secs(5);

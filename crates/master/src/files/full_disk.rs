@@ -1,8 +1,8 @@
-//! The master's own disk (X11).
+//! Frees space on the master's own disk (X11).
 //!
-//! Most files here are the only copies, and stay. When space is short, files that nothing refers
-//! to lose their grace period. When a write fails, the cache of delivered outputs and the uploads
-//! of broken connections go too, and results arrive one at a time.
+//! Most of the master's files are the only copies, and must be kept. When space is low,
+//! unreferenced files lose their grace period. When a write fails, the master also deletes cached
+//! outputs and uploads from broken connections, and downloads results one at a time.
 
 use muster_proto::limits::UNNEEDED_GRACE;
 use muster_proto::space::DiskSpace;

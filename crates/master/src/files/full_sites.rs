@@ -52,8 +52,8 @@ impl FullSites {
         };
         let (data, outputs): (Vec<_>, Vec<_>) =
             outputs_at(state, site).partition(|it| state.data_paths.contains_key(&it.digest));
-        // The site reads its own data again when a task needs them. Those of open tasks go last,
-        // because such a task fails if its input has changed by then.
+        // The site can reread its own data when a task needs it. Inputs of open tasks are freed
+        // last, because a task fails if its input has changed in the meantime.
         let data = data.iter().map(|it| it.digest);
         let unused =
             Vec::from_iter(data.filter(|it| outputs.is_empty() || !state.is_referenced(*it)));

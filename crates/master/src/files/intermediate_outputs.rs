@@ -11,7 +11,7 @@ use muster_proto::{Digest, Peer};
 #[derive(Debug, Default)]
 pub(crate) struct IntermediateOutputs {
     in_use: BTreeSet<Digest>,
-    /// Those without a reader, by the number of their release.
+    /// The outputs without a reader, in the order in which they were released.
     unused: BTreeMap<u64, FileRef>,
     release_numbers: BTreeMap<Digest, u64>,
     releases: u64,
@@ -28,8 +28,8 @@ impl IntermediateOutputs {
         self.in_use.insert(digest);
     }
 
-    /// Notes that nothing refers to a site output any more. Returns the intermediate outputs for
-    /// which `bytes_max` has no room.
+    /// Notes that nothing refers to a site output any more. Returns the intermediate outputs that
+    /// no longer fit in `bytes_max`.
     pub fn release(&mut self, file: FileRef, bytes_max: u64) -> Vec<Digest> {
         if !self.in_use.remove(&file.digest) {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! Keeps delivered outputs for a while, for tasks that are submitted after the user has waited.
+//! Caches delivered outputs for a while, because a user may wait for a task and then submit another
+//! task that reads its outputs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -57,8 +58,8 @@ impl OutputCache {
 }
 
 impl CacheEviction {
-    /// Starts the times of the outputs in a journal anew. Those that the store lacks are due at
-    /// once: a release without this cache has deleted them.
+    /// Restarts the timers of the cached outputs in a journal. Outputs that are missing from the
+    /// store expire immediately, because a release without this cache deleted them.
     pub fn of(now: Time, state: &DurableState, stored: &[FileRef]) -> CacheEviction {
         let stored: BTreeSet<Digest> = stored.iter().map(|file| file.digest).collect();
         let due = state.output_cache.iter().map(|(task, outputs)| {
@@ -114,8 +115,10 @@ impl CacheEviction {
         }
     }
 
-    /// Drops the oldest outputs beyond the limits; all of them, if results have no room on the disk.
-    /// Those stay that a failed task has not received: its retry reads them.
+    /// Evicts the oldest outputs that exceed the limits, or all outputs if the disk has no space
+    /// for results.
+    ///
+    /// An output that a failed task has not received is kept, because a retry will read it.
     pub(super) fn evict(
         &mut self,
         now: Time,
@@ -165,7 +168,7 @@ impl CacheEviction {
 }
 
 impl DurableState {
-    /// Keeps the outputs of a delivered task. Those at a site have a time of their own there.
+    /// Caches the outputs of a delivered task. Site outputs have their own retention time.
     pub(crate) fn cache_outputs(&mut self, task: TaskId, outputs: &[ReturnedFile]) {
         let outputs = outputs.to_vec();
         if !outputs.is_empty() {

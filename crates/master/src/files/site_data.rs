@@ -20,7 +20,7 @@ use crate::{DurableState, Effect, MasterEvent};
 /// The numbers of requests to foremen begin here. A foreman of an earlier release takes them for reads of an output, which have smaller
 /// numbers.
 pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
-/// Those of requests to write outputs begin here.
+/// The numbers of requests to write outputs begin here.
 pub(crate) const FIRST_WRITE_REQUEST: u64 = 1 << 63;
 
 /// The time after which a site that could not be asked for a lost file is asked again.

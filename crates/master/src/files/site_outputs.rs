@@ -67,8 +67,8 @@ impl UnrecordedOutputs {
 }
 
 impl Files {
-    /// Records that `peer` has made these outputs, and returns those that it keeps. One copy is
-    /// enough: of a file that is available elsewhere the new copy is released.
+    /// Records that `peer` produced these outputs, and returns the outputs that it keeps. If a file
+    /// is already available elsewhere, the new copy is released.
     pub fn record_site_outputs(
         &mut self,
         journal: &mut MasterJournal,

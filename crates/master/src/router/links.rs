@@ -106,7 +106,7 @@ impl Master {
             .note_activity(now, |table| table.set_end(link, now + left));
     }
 
-    /// Reconciles the attempts that a child lists with those that it should hold.
+    /// Reconciles the attempts that a child lists with the attempts that it should hold.
     pub(super) fn reconcile_inventory(
         &mut self,
         now: Time,

@@ -1,4 +1,5 @@
-//! The ends of tasks. Each outcome passes [`Master::account`], which tells all parts.
+//! Handles finished tasks. Every outcome goes through [`Master::account`], which notifies all parts
+//! of the master.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,8 @@ impl Master {
         // One frame may report two attempts at a task. The first counts.
         let mut accounted = BTreeSet::new();
         outcomes.retain(|outcome| accounted.insert(outcome.task));
-        // Before the outcomes: their lineage has only those outputs that a site is known to keep.
+        // This must precede the outcomes, because their lineage includes only outputs that a site
+        // is known to keep.
         self.record_site_outputs(out);
         let state = self.journal.state();
         mark_mixed_inputs(state, &mut outcomes);

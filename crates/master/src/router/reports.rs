@@ -1,4 +1,4 @@
-//! Reports of children, and the fetches of their results' files.
+//! Handles reports from children, and the downloads of result files.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss, Outcome};

@@ -1,4 +1,5 @@
-//! Files at sites that are made, wanted, found or lost, and the tasks that wait for them.
+//! Handles site files that are produced, requested, found or lost, and the tasks that wait for
+//! them.
 
 use muster_proto::wire::{DataUnavailable, DataWritten, FoundData, ReadOutputReply, WriteFailure};
 use muster_proto::{Digest, LinkId, TaskId, Time};
@@ -129,8 +130,8 @@ impl Master {
         }
     }
 
-    /// Runs the task that made an output again, unless that is under way. Returns whether the output
-    /// may come back.
+    /// Reruns the task that produced an output, unless it is already being rerun. Returns whether
+    /// the output may be recovered.
     fn recompute(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) -> bool {
         let (state, variants) = (self.journal.state(), &mut self.attempts.queues.variants);
         if state.lineage.is_pending(digest) {

@@ -112,7 +112,8 @@ impl Master {
         accept_tasks(now, journal, attempts, dependents, submitted, out);
     }
 
-    /// Submits those tasks of a group that continue no earlier one. Returns the task of each key.
+    /// Submits the tasks of a group that do not continue an earlier task. Returns the task of each
+    /// key.
     fn submit_keyed(
         &mut self,
         now: Time,

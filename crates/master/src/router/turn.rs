@@ -1,4 +1,4 @@
-//! The end of a turn: hands out the effects that its inputs called for.
+//! Finishes a turn by emitting the effects of its inputs.
 
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::{TaskId, Time};
@@ -14,8 +14,8 @@ use crate::{Effect, Master, MasterEvent};
 impl Master {
     /// Ends a turn.
     ///
-    /// Each step comes after those that give it work, so that a task needs one turn from the end of
-    /// its predecessor to its lease. A step that leaves work asks for another tick.
+    /// Each step comes after the steps that give it work, so that a task needs one turn from the
+    /// end of its predecessor to its lease. A step that leaves work asks for another tick.
     pub(super) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
         let first = out.len();
@@ -107,7 +107,7 @@ impl Master {
         self.attempts.start_successors(now, &self.journal, out);
     }
 
-    /// Queues the tasks that need not wait any more, and fails those that would wait for ever.
+    /// Queues the tasks that need not wait any more, and fails the tasks that would wait for ever.
     fn release_dependents(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
         let (journal, dependents) = (&mut self.journal, &mut self.chains.dependents);

@@ -1,5 +1,4 @@
-//! Gives failed tasks corrected files or options for their retry. All else stays as it was
-//! recorded.
+//! Replaces the files or options of failed tasks before a retry. Everything else stays as recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::durable::snapshot::ITEM_BYTES;
 use crate::journal::MasterJournal;
 use crate::{Amended, DurableState, Effect, MasterEvent};
 
-/// Replaces the inputs of the failed tasks of `person` by those of `files` and `tasks`.
+/// Replaces the inputs of `person`'s failed tasks with the inputs in `files` and `tasks`.
 pub(crate) fn amend_tasks(
     journal: &mut MasterJournal,
     variants: &mut Variants,
@@ -170,7 +169,7 @@ fn is_written(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
     })
 }
 
-/// Returns the names of those `inputs` that are the `outputs` of a failed task. Of packed outputs
+/// Returns the names of the `inputs` that are the `outputs` of a failed task. Of packed outputs
 /// only the declarations are known.
 fn returned_inputs(
     template: &Template,

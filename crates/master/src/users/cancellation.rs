@@ -1,5 +1,5 @@
-//! Cancels users' tasks, a bounded number in each turn. Running ones may be told to exit first, so
-//! that they can save.
+//! Cancels tasks, a bounded number in each turn. Running tasks may first be told to exit, so that
+//! they can save their state.
 
 use std::collections::VecDeque;
 
@@ -36,7 +36,7 @@ struct Cancellation {
     running_tasks: RunningTasks,
     /// Tasks cancelled so far.
     count: u64,
-    /// Those of them that were told to exit.
+    /// The tasks that were told to exit.
     stopping: Vec<TaskId>,
 }
 

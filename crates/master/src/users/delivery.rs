@@ -34,7 +34,8 @@ struct Watcher {
     ranges: Vec<(TaskId, TaskId)>,
     /// Outcomes that were sent and not acknowledged.
     in_flight: BTreeSet<TaskId>,
-    /// Those of them that are not sent yet, in order, each with the pack of streams that it waits for.
+    /// The outcomes of `in_flight` that are still to be sent, in order, each with the pack of
+    /// streams that it waits for.
     queue: VecDeque<(Outcome, Option<Digest>)>,
     /// The number of watched tasks that have no outcome.
     open: u64,
@@ -175,8 +176,8 @@ impl Watchers {
         }
     }
 
-    /// Frees the window of a user who has these outcomes. Returns those that are undelivered: several
-    /// links may watch one task.
+    /// Removes acknowledged outcomes from a user's window. Returns the tasks that were still
+    /// undelivered, because several links may watch the same task.
     pub fn acknowledge(
         &mut self,
         state: &DurableState,
@@ -286,7 +287,7 @@ impl Watcher {
         outcomes
     }
 
-    /// Queues outcomes, and returns those before the first that waits for its streams.
+    /// Queues outcomes, and returns the outcomes ahead of the first that must wait for its streams.
     fn await_streams(&mut self, outcomes: Vec<Outcome>, state: &DurableState) -> Vec<Outcome> {
         for outcome in outcomes {
             let pack = state.packed_streams.get(&outcome.task).copied();
@@ -303,7 +304,7 @@ impl Watcher {
             .collect()
     }
 
-    /// Returns the number of outcomes of watched tasks that wait for room in the window.
+    /// Returns the number of outcomes of watched tasks that wait for space in the window.
     fn unsent_count(&self, undelivered: &UndeliveredOutcomes) -> u64 {
         if !self.is_behind {
             return 0;

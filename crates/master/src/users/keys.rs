@@ -1,7 +1,7 @@
 //! Looks up the keys of submitted tasks, and releases keys (U3).
 //!
-//! A submit with keys is one request: each of its tasks continues the earlier task of its key, or
-//! replaces it. So a repeated request adds nothing either.
+//! A submit with keys is a single request. Each of its tasks either continues or replaces the
+//! earlier task with the same key, so repeating the request adds no tasks.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -56,8 +56,8 @@ impl LiveKeys {
         self.replaced.remove(&task)
     }
 
-    /// Releases the keys of delivered tasks whose person is away after [`KEY_AGE_MAX`]; those of
-    /// all delivered tasks, if results have no room on the disk.
+    /// Releases the keys of delivered tasks after [`KEY_AGE_MAX`] if their submitter is away. If
+    /// the disk has no space for results, releases the keys of all delivered tasks.
     pub fn expire(
         &mut self,
         now: Time,
@@ -109,7 +109,7 @@ pub(crate) fn reclaim_keys(
     }
 }
 
-/// Releases the keys of tasks whose results a program has taken. Returns those of the tasks whose
+/// Releases the keys of tasks whose results an application has consumed. Returns the tasks whose
 /// delivery is not recorded yet.
 pub(crate) fn release_keys(
     journal: &mut MasterJournal,

@@ -1,4 +1,5 @@
-//! The sites that a project has had. One without a link is shown as lost until a user forgets it.
+//! The sites that have connected to the project. A disconnected site is shown as lost until a user
+//! tells the master to forget it.
 
 use muster_proto::limits::SITES_LISTED_MAX;
 use muster_proto::wire::{Activity, SiteActivity};

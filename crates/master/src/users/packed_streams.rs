@@ -1,9 +1,9 @@
-//! Moves the streams of outcomes that no user takes from memory to the store.
+//! Moves the stdout and stderr of undelivered outcomes from memory to the file store.
 //!
-//! An outcome carries up to 8 KiB of what its task has printed. When the unsent ones exceed a
-//! limit, they are saved as one file, a pack. A record then strips the outcomes and names the pack,
-//! so compactions, standbys and backups treat it like any other file. A watcher gets such an
-//! outcome after its pack is loaded.
+//! An outcome carries up to 8 KiB of what its task has printed. When the streams of unsent outcomes
+//! exceed a limit, they are saved in one file, called a pack. A journal record then removes the
+//! streams from the outcomes and names the pack, so compactions, standbys and backups treat it like
+//! any other file. A watcher gets such an outcome after its pack is loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,7 +62,8 @@ impl UnsentStreams {
         }
     }
 
-    /// Stops counting those of an outcome. The window of its watcher limits the sent ones.
+    /// Stops counting an outcome's streams. After an outcome is sent, its watcher's window limits
+    /// the memory instead.
     pub fn remove(&mut self, task: TaskId) {
         self.bytes -= self.bytes_by_task.remove(&task).unwrap_or(0);
     }

@@ -1,4 +1,4 @@
-//! The name and the owner of the master's project, which foremen and users are told.
+//! Announces the name and owner of the master's project to foremen and users.
 
 use muster_proto::LinkId;
 use muster_proto::wire::ProjectInfo;

@@ -1,4 +1,5 @@
-//! Runs failed tasks again, under new numbers, and drops those that have been kept for long.
+//! Retries failed tasks under new task numbers, and drops failed tasks when their retention time
+//! expires.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -24,8 +25,8 @@ pub(crate) struct FailedTaskTimers {
 }
 
 impl FailedTaskTimers {
-    /// Starts anew for the tasks that a journal has. Those whose files are not in the store are dropped at once: a release
-    /// that did not keep them has run.
+    /// Restarts the timers of the failed tasks in a journal. Tasks whose files are missing from the
+    /// store are dropped immediately, because an earlier release did not keep the files.
     pub fn of(now: Time, state: &DurableState, stored: &[FileRef]) -> FailedTaskTimers {
         let stored: BTreeSet<Digest> = stored.iter().map(|file| file.digest).collect();
         let is_kept = |digest| stored.contains(&digest) || state.site_outputs.contains_key(&digest);
@@ -60,8 +61,8 @@ impl FailedTaskTimers {
         })
     }
 
-    /// Drops failed tasks that have been kept for [`FAILED_TASK_AGE_MAX`]; all of them, if results
-    /// have no room on the disk. Returns whether it has dropped any.
+    /// Drops failed tasks that have been kept for [`FAILED_TASK_AGE_MAX`], or all failed tasks if
+    /// the disk has no space for results. Returns whether it has dropped any.
     pub fn drop_due(
         &mut self,
         now: Time,
@@ -91,9 +92,9 @@ impl FailedTaskTimers {
 /// The numbers under which failed tasks run again.
 #[derive(Debug, Default)]
 pub(crate) struct Retries {
-    /// Those of an earlier request. A repeated request gets the same answer.
+    /// The retries from an earlier request. A repeated request gets the same answer.
     pub known: Vec<(TaskId, TaskId)>,
-    /// Those that are to be recorded.
+    /// The retries that must still be recorded.
     pub new: Vec<(TaskId, TaskId)>,
 }
 
@@ -127,8 +128,8 @@ pub(crate) fn number_retries(
     retries
 }
 
-/// Records which tasks run again, and puts those that are new into their queues. The `continued`
-/// ones start from their checkpoints.
+/// Records the retries and queues the new tasks. The tasks in `continued` start from their
+/// checkpoints.
 pub(crate) fn record_retried(
     now: Time,
     journal: &mut MasterJournal,

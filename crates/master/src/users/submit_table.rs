@@ -1,7 +1,7 @@
 //! The submits that a master knows: who has submitted which tasks together, and when.
 //!
-//! A client names its submit by a key in the template. Tasks that are open, undelivered or kept for
-//! a retry always keep their submit. Of the others, the oldest are forgotten.
+//! A client identifies its submit by a key in the template. A submit is kept while any of its tasks
+//! is open, undelivered or kept for a retry. Other submits are forgotten oldest first.
 
 use std::collections::{BTreeMap, BTreeSet};
 

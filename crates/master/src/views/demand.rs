@@ -1,4 +1,5 @@
-//! Tells pools which tasks wait for workers, and users why pools start none.
+//! Tells pools which tasks are waiting for workers, and tells users why pools are not starting
+//! workers.
 
 use muster_proto::reason::{IdlePool, Note, NoteKind, Sentence};
 use muster_proto::{LinkId, TaskKey};

@@ -1,4 +1,4 @@
-//! Follows what the children do, and writes samples of it to the event log.
+//! Tracks the activity of children, and writes load samples to the event log.
 
 use std::collections::BTreeMap;
 

@@ -43,7 +43,7 @@ impl StatusView<'_> {
         }
     }
 
-    /// Returns the status, with the links to those children whose role `is_listed`.
+    /// Returns the status, with the links to the children whose role `is_listed`.
     pub fn status(
         &self,
         now: Time,

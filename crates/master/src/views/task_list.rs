@@ -298,7 +298,7 @@ impl DurableState {
     }
 }
 
-/// Lists tasks, those with the smallest numbers if there are too many.
+/// Lists tasks. If there are too many, lists the tasks with the lowest numbers.
 pub(crate) fn list_tasks(
     view: PhaseView<'_>,
     link: LinkId,

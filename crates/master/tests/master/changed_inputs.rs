@@ -1,4 +1,4 @@
-//! Lost site outputs that are computed again with other bytes (M10).
+//! Lost site outputs that are recomputed with different contents (M10).
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::MixedInput;

@@ -153,7 +153,7 @@ impl Harness {
         }
     }
 
-    /// Ends the turn, and those that follow at once. Then checks that the counts agree.
+    /// Ends the turn and any turns that follow immediately. Then checks that the counts agree.
     pub fn tick(&mut self) {
         for _ in 0..1_000 {
             self.input(Input::Tick);

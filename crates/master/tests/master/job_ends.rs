@@ -1,4 +1,4 @@
-//! Tasks that the ends of batch jobs cut short (S2).
+//! Tasks that are interrupted because their batch job ends (S2).
 
 use muster_proto::outcome::{Failure, Loss, OutcomeKind};
 use muster_proto::task::{InPlace, Template};

@@ -1,4 +1,5 @@
-//! Long runs at sites that are cut off: how long the master waits, and which of two runs goes on.
+//! Long attempts at disconnected sites: how long the master waits, and which of two attempts
+//! continues.
 
 use muster_proto::limits::{FOREMAN_GRACE, FOREMAN_GRACE_MAX};
 use muster_proto::{LinkId, Role, Span};
@@ -92,7 +93,7 @@ fn a_run_that_is_behind_the_checkpoint_is_cancelled() {
     assert_eq!(cancelled(&harness.take_frames(site)), [first(1)]);
 }
 
-/// Lets a site run a task for a time, and cuts it off. Returns a worker that has room.
+/// Lets a site run a task for a time, and disconnects it. Returns a worker with a free slot.
 fn cut_off_after(mut harness: Harness, run_time: Span) -> (Harness, LinkId) {
     harness.submit_tasks(template(0), 1);
     let site = harness.add_foreman("f1");

@@ -1,4 +1,4 @@
-//! Cancellations that let running tasks save.
+//! Cancellations that let running tasks save their state.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, OutcomeKind};

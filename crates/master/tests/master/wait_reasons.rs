@@ -1,4 +1,4 @@
-//! The reasons why tasks wait, as an overview has them for `muster status`.
+//! The wait reasons in the overview that `muster status` shows.
 
 use muster_proto::reason::WaitCause;
 use muster_proto::task::Template;
