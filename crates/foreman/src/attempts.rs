@@ -1,12 +1,13 @@
 //! The leases of the site: from their assignment to their spooled result.
 //!
-//! It owns `SiteLeases`: the stage of each lease, the scheduler and the arriving results. It pins
-//! files in the cache, sends over the links, and records results. Leases are not durable.
+//! This module owns `SiteLeases`: the stage of each lease, the scheduler and the arriving results.
+//! It pins files in the cache, sends over the links, and records results. Leases are not durable.
 //!
-//! A task enters `leases`, waits for its inputs, and gets a child in `placement`. `leases_ahead`
-//! first holds it until its predecessors have succeeded. `recall`, `stragglers` and `long_runs` may
-//! move it. `results` orders the steps for its report: a result waits in `arrivals` until its files
-//! are here, anything else goes to `losses`. `releases` drops what its parent needs no longer.
+//! A task enters `leases` and waits for its inputs, and then `placement` assigns it to a child.
+//! `leases_ahead` holds a task back until its predecessors have succeeded. `recall`, `stragglers`
+//! and `long_runs` may move the task. `results` handles the child's report: a result waits in
+//! `arrivals` until its files are downloaded, and any other report goes to `losses`. `releases`
+//! drops the leases and results that the parent no longer needs.
 
 pub(crate) mod arrivals;
 pub(crate) mod backlog;

@@ -87,7 +87,7 @@ pub struct ForemanConfig {
     pub seed: u64,
     /// Bytes that the site's cache may hold beyond the needed files.
     pub cache_bytes_max: u64,
-    /// The last record before those that are replayed: a compaction has replaced all up to it.
+    /// The last record that a compaction replaced. Replay starts after it.
     pub compacted: Lsn,
     /// The wall time at its start.
     pub wall: WallStart,
@@ -187,21 +187,22 @@ impl Foreman {
         self.leases.sched.set_placement_policy(policy);
     }
 
-    /// Sets the name of its site, by which it tells its own data and workers from those of sites below.
+    /// Sets the site's name, which the foreman uses to distinguish its own data and workers from
+    /// the sites below.
     #[must_use]
     pub fn with_site(mut self, site: String) -> Self {
         self.links.site = Some(site);
         self
     }
 
-    /// Makes it count workers by pool, for its status and its parents.
+    /// Makes the foreman count workers by pool, for its status and its parents.
     #[must_use]
     pub fn with_pool_table(mut self) -> Self {
         self.pools.enable_table();
         self
     }
 
-    /// Makes it report its activity. `own` is its identity.
+    /// Makes the foreman report its activity. `own` is its identity.
     #[must_use]
     pub fn with_activity(mut self, own: Peer) -> Self {
         self.activity = Some(Box::new(SiteReports::new(own)));
@@ -221,7 +222,7 @@ impl Foreman {
             && self.cache.pinned_count() == 0
     }
 
-    /// Returns the tasks of which it holds a lease or a result.
+    /// Returns the tasks for which the foreman holds a lease or a result.
     pub fn held_tasks(&self) -> Vec<TaskKey> {
         let leased = self.leases.by_task.keys().copied();
         let arriving = self.leases.arrivals.iter().map(|(attempt, _)| attempt);

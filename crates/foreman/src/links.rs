@@ -1,11 +1,13 @@
 //! The parents and children of the site, and what the site offers to whom.
 //!
-//! It owns the routes to masters, the offers of children and the rules of the site. It begins and
-//! ends leases through `attempts`. `parents` and `children` order the steps for the inputs of each.
+//! This module owns the routes to masters, the offers of children and the rules of the site. It
+//! begins and ends leases through `attempts`. `parents` and `children` handle the inputs from the
+//! two kinds of peer.
 //!
-//! `offers` sums what the `children` have, within the `site_rules`. A task then comes from one of
-//! the `parents`, if `projects` and `master_copies` let the site serve its master; `masters` has
-//! its template. Its result leaves over the link that `parent_links` has for that master.
+//! `offers` sums the resources of the children, limited by `site_rules`. The site accepts a task
+//! from a parent if `projects` and `master_copies` allow it to serve the task's master. `masters`
+//! stores the task's template. The result is sent over the link that `parent_links` has for that
+//! master.
 
 pub(crate) mod children;
 pub(crate) mod master_copies;

@@ -255,7 +255,8 @@ impl Foreman {
         )
     }
 
-    /// Answers the pools in the foreman's own process, like those of an operator at a link.
+    /// Answers the pools in the foreman's own process, in the same way as an operator's pools on a
+    /// link.
     fn answer_own_pools(&mut self, pools: Pools, room: u32, out: &mut Vec<Effect>) {
         self.pools.add_operator(OWN_POOLS);
         self.accept_pools(OWN_POOLS, pools);

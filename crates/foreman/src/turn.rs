@@ -10,10 +10,10 @@ use crate::views::demand;
 use crate::{Effect, Foreman};
 
 impl Foreman {
-    /// Ends a turn: hands out the effects that its inputs called for.
+    /// Finishes a turn by emitting the effects of its inputs.
     ///
-    /// Each step comes after those that give it work, and frames come after the records that they
-    /// wait for. A step that leaves work for an earlier one asks for another turn.
+    /// Each step comes after the steps that give it work, and frames come after the records that
+    /// they wait for. A step that leaves work for an earlier one asks for another turn.
     pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.leases.needs_turn = false;
 

@@ -1,9 +1,9 @@
 //! Reports about the site: to parents, to pools and to the site's log.
 //!
-//! It may read all state, but records no event and changes no lease.
+//! This module may read all state, but records no event and changes no lease.
 //!
-//! A waiting task counts in the `demand`, and a running one in the `activity` and the `status`,
-//! which also relays its live output. Its end goes to the `task_log`.
+//! `demand` reports waiting tasks. `activity` and `status` report running tasks, and `status` also
+//! relays their live output. `task_log` logs finished tasks.
 
 pub(crate) mod activity;
 pub(crate) mod demand;

@@ -336,8 +336,8 @@ impl SiteLeases {
         }
     }
 
-    /// Keeps the leases with this template number from being sent to a child again. Those that a
-    /// child holds go on as after a restart, and the others are returned.
+    /// Keeps the leases with this template number from being sent to a child again. Leases that a
+    /// child holds continue as after a restart, and the others are returned.
     pub fn forget_tasks_of(
         &mut self,
         now: Time,

@@ -71,7 +71,8 @@ impl Successors {
         }
     }
 
-    /// Notes that a lease has ended: it waits no longer, and those that still wait for it are returned.
+    /// Records that a lease has ended. The lease stops waiting, and leases that still wait for it
+    /// are returned to their parent.
     pub fn end_waits(&mut self, by_task: &LeaseMap, key: TaskKey, lease: &Lease) {
         if self.waiting.is_empty() {
             return;
@@ -231,7 +232,7 @@ fn follow(
     staging::stage(leases, cache, &links.parents, key, out);
 }
 
-/// Returns the leases whose predecessors have gone, and those that wait for them.
+/// Gives back the leases whose predecessors are gone, along with their dependents.
 pub(crate) fn return_orphaned(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     while let Some(attempt) = leases.successors.orphaned.pop() {
         if leases.has_lease(attempt) && !leases.by_task[&attempt.key].dependencies().is_empty() {

@@ -1,4 +1,4 @@
-//! Gives ready leases to children, and passes on which of them have started.
+//! Assigns ready leases to children, and tells parents which attempts have started.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

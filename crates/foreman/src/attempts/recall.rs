@@ -29,7 +29,7 @@ pub(crate) struct PendingRecalls {
 }
 
 impl PendingRecalls {
-    /// Asks for tasks that other children have room for.
+    /// Recalls tasks for which other children have free slots.
     pub fn recall_tasks(
         &mut self,
         now: Time,

@@ -63,7 +63,7 @@ pub(crate) fn cancel_attempts(
     release_results(leases, cache, journal, spooled, out);
 }
 
-/// Ends attempts. Those that a child holds are reported when they have ended.
+/// Stops attempts. An attempt that a child holds is reported after it has stopped.
 pub(crate) fn stop_attempts(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -351,7 +351,8 @@ fn note_run(
     }
 }
 
-/// Ends the lease of an attempt in the scheduler. An interrupted task may come back.
+/// Ends the lease of an attempt in the scheduler. An interrupted task may be assigned to this site
+/// again.
 fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, ran: &RunResult) {
     let task = leases.by_task.get(&key).and_then(Lease::assigned);
     if let Some(task) = task {

@@ -22,7 +22,7 @@ impl SpoolJournal {
         Self { spool, position }
     }
 
-    /// Returns the fold of all records, also of those that are not durable yet.
+    /// Returns the state after all records, including records that are not durable yet.
     pub fn spool(&self) -> &Spool {
         &self.spool
     }

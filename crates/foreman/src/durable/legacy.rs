@@ -1,4 +1,4 @@
-//! The records of a foreman's journal that earlier releases wrote in another form.
+//! Reads the journal record formats of earlier releases.
 
 use muster_proto::AttemptId;
 use muster_proto::legacy::outcome::{RESULT_SCHEMA, RunResult, read_measurements};

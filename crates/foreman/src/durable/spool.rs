@@ -16,7 +16,7 @@ use crate::durable::event::{SpoolEvent, SpooledResult};
 /// The most bytes that a retained file takes in a record.
 const FILE_REF_BYTES: usize = 48;
 
-/// The durable state of a foreman: the fold of its journal.
+/// The durable state of a foreman, built by applying the events of its journal in order.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Spool {
     /// Results that no parent has acknowledged.

@@ -238,5 +238,5 @@ impl OpenWrite {
     }
 }
 
-/// The numbers of requests begin here, above those of reads.
+/// The first request number, above the range that reads use.
 const FIRST_REQUEST: u64 = 1 << 63;

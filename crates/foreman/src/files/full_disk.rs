@@ -3,7 +3,8 @@
 //! The foreman frees space in steps, each more costly than the one before:
 //!
 //! 1. A fetch finds the disk full. Idle files are evicted, and so are the inputs of tasks that have
-//!    ended. Leases ahead are returned, and new leases are parked. Masters take site outputs home.
+//!    ended. Leases ahead are returned, and new leases are parked. Masters move site outputs to
+//!    their own stores.
 //! 2. Results are stuck, and none is leaving. All leases give up their inputs, which their parents
 //!    still have, and one result is fetched at a time.
 //! 3. Nothing was stored for [`STALL_TIME`]. Leases that wait for space go back to their parents,
@@ -272,8 +273,10 @@ fn give_up_too_large(
     }
 }
 
-/// Returns leases in order. Those of a disconnected parent are left out: their inputs could not
-/// be fetched again, and the site is to go on alone (F2).
+/// Returns the leases of connected parents, in order.
+///
+/// Leases of a disconnected parent are omitted, because their inputs could not be fetched again and
+/// the site must keep working on its own (F2).
 fn leases_with_parent(
     by_task: &LeaseMap,
     parents: &ParentLinks,

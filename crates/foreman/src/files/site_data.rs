@@ -208,5 +208,5 @@ impl ForwardedData {
     }
 }
 
-/// The numbers of requests to foremen begin here, above those of reads of outputs.
+/// The first number for requests to foremen, above the range that reads of outputs use.
 const FIRST_REQUEST: u64 = 1 << 62;

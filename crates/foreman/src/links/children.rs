@@ -13,7 +13,7 @@ use crate::links::{masters, projects, site_rules};
 use crate::{Effect, Foreman, SiteState, Spool, SpoolEvent};
 
 impl Foreman {
-    /// Adds a child's link, if the site has room for it.
+    /// Adds a child's link, unless the site has reached its limit.
     pub(crate) fn connect_child(&mut self, link: LinkId, peer: Peer, out: &mut Vec<Effect>) {
         if !self.policy.has_room_for_child(&self.links.children) {
             let code = CloseCode::Full;
@@ -72,7 +72,7 @@ impl Foreman {
             .set_reported(link, frame, &self.links.children, &mut self.leases.sched);
     }
 
-    /// Reconciles the attempts that a child lists with those that it should hold.
+    /// Reconciles the attempts that a child lists with the attempts that it should hold.
     pub(crate) fn reconcile_inventory(
         &mut self,
         now: Time,

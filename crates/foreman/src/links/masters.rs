@@ -69,7 +69,8 @@ pub(crate) fn retire_templates(
     }
 }
 
-/// Keeps the tasks of a master away from hosts of this site and those below. Any parent may be the first to bring its tasks.
+/// Keeps the tasks of a master away from hosts of this site and the sites below. Any parent may be
+/// the first to bring its tasks.
 pub(crate) fn set_drains(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,

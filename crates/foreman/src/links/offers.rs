@@ -14,7 +14,8 @@ use crate::files::full_disk::DiskPressure;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
-/// The offers of the children, and the sum over those that are connected and not in quarantine. A change costs O(shapes of the child).
+/// The offers of the children, and the sum over the children that are connected and not in
+/// quarantine. A change costs O(shapes of the child).
 #[derive(Debug, Default)]
 pub(crate) struct ChildOffers {
     children: BTreeMap<ChildId, ChildOffer>,
@@ -62,7 +63,7 @@ impl ChildOffers {
             .collect()
     }
 
-    /// The highest level of the processors of connected children.
+    /// Returns the highest CPU level among the connected children.
     fn processor_level(&self) -> u8 {
         let connected = self.children.values().filter(|child| child.is_connected);
         let levels = connected.map(|child| child.processor_level);
@@ -77,7 +78,7 @@ impl ChildOffers {
         within_offer(workers).cloned().collect()
     }
 
-    /// The workers with counted resources among those of the sum, within the limits of an offer.
+    /// Returns the offered workers that have counted resources, within the size limits of an offer.
     fn counted(&self) -> Vec<(CountedWorker, u32)> {
         let mut sum: BTreeMap<&CountedWorker, u32> = BTreeMap::new();
         let offering = self

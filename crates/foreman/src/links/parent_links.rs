@@ -13,7 +13,7 @@ use crate::Effect;
 pub(crate) struct ParentLinks {
     /// The latest link of each connected parent.
     connected: BTreeMap<Peer, Parent>,
-    /// All links, also those that a reconnect has replaced and whose loss is not reported yet.
+    /// All links, including links that a reconnect has replaced and whose loss is not reported yet.
     peer_by_link: BTreeMap<LinkId, Peer>,
     /// The link to the parent that brings a master's tasks, while it is connected.
     link_by_master: BTreeMap<MasterId, LinkId>,

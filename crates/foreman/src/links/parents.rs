@@ -1,4 +1,4 @@
-//! Links to parents: the steps for what they assign, and what they are sent after a reconnect.
+//! Links to parents: handles their assignments, and resends the site's state after a reconnect.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};

@@ -87,7 +87,8 @@ fn known_projects(spool: &Spool) -> Vec<ProjectInfo> {
         .collect()
 }
 
-/// Ends the leases of replaced projects: those that wait at once, those that run when their slots are needed.
+/// Drops the leases of replaced projects: waiting leases immediately, and running leases when their
+/// slots are needed.
 pub(crate) fn yield_replaced(
     now: Time,
     leases: &mut SiteLeases,
@@ -114,7 +115,7 @@ pub(crate) fn yield_replaced(
     let mut replaced: Vec<(bool, TaskKey)> = replaced
         .map(|(key, lease)| (!matches!(lease.stage, LeaseStage::Leased { .. }), *key))
         .collect();
-    // Those that wait go first, then those that have started last.
+    // Drop waiting leases first, and then the most recently started.
     replaced.sort_unstable();
     // An inventory that is still awaited may bring more of them.
     leases.may_have_replaced = !replaced.is_empty() || awaited.is_some();

@@ -30,7 +30,7 @@ pub struct SiteRules {
     pub links_max: Option<u32>,
     /// The people whose tasks may run.
     pub people: ServedPeople,
-    /// Those of them who may write to the site's storage.
+    /// The subset of `people` who may write to the site's storage.
     pub writers: ServedPeople,
     /// The projects whose tasks may run, if not all may.
     pub projects: Option<ServedProjects>,
@@ -71,9 +71,9 @@ pub enum SiteState {
     /// They may.
     #[default]
     Open,
-    /// None begins. Those that run go on.
+    /// No new tasks start, but running tasks continue.
     Closed,
-    /// None runs. Those that ran are returned to their masters, and run again elsewhere.
+    /// No tasks run. Running tasks are returned to their masters, and run again elsewhere.
     Stopped,
     /// Like `Closed`, and the masters download the outputs that they have left at the site.
     Leaving,
@@ -145,7 +145,7 @@ impl SitePolicy {
         links_max.is_none_or(|links_max| links < links_max)
     }
 
-    /// Returns the cores that the site allows beyond those of its workers, in thousandths.
+    /// Returns how many more cores the site allows than its workers have, in thousandths.
     pub fn cores_milli_left(&self, offers: &ChildOffers) -> u64 {
         self.rules
             .cores_milli_max

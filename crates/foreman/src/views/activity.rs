@@ -84,7 +84,7 @@ impl SiteReports {
         Box::new(ActivitySummary { phases, sites })
     }
 
-    /// Returns this site and those below. Costs O(children + leases).
+    /// Returns the activity of this site and the sites below. Costs O(children + leases).
     fn site_activities(&self, leases: &SiteLeases, links: &SiteLinks) -> Vec<SiteActivity> {
         let mut sites = self.table.sites(&links.children, &leases.sched);
         if let Some(own) = sites.iter_mut().find(|site| site.site == self.site) {

@@ -35,7 +35,7 @@ pub(crate) fn set_room(
     send_room(pools, parents, out);
 }
 
-/// Returns the tasks that wait here, and those that the parents have last reported.
+/// Returns the tasks that wait here, and the waiting tasks that the parents have last reported.
 pub(crate) fn current_demand(
     pools: &mut PoolTracker,
     sched: &Scheduler,
@@ -58,7 +58,7 @@ pub(crate) fn current_demand(
     pools.demand(link, &waiting, &links.children, sched)
 }
 
-/// Returns why the pools of this site and those below start no workers.
+/// Returns why the pools of this site and the sites below start no workers.
 fn pool_notes(
     pools: &PoolTracker,
     parents: &ParentLinks,
@@ -97,7 +97,7 @@ pub(crate) fn set_demand(
     }
 }
 
-/// Tells parents how many workers the pools of this site and those below can still start.
+/// Tells parents how many workers the pools of this site and the sites below can still start.
 pub(crate) fn send_room(pools: &PoolTracker, parents: &ParentLinks, out: &mut Vec<Effect>) {
     let workers = pools.total_room();
     let connected = parents.connected().map(|(_, link)| link);

@@ -12,7 +12,7 @@ use crate::attempts::leases::{Lease, LeaseMap};
 use crate::links::projects;
 use crate::{DataRequest, Effect, Spool};
 
-/// What only a foreman's driver does.
+/// A request that only a foreman's driver handles.
 #[derive(Debug)]
 pub enum LocalRequest {
     /// Look for data that the site offers.

@@ -140,7 +140,7 @@ impl Harness {
         }
     }
 
-    /// Ends the turn, and those that follow at once or when delayed results are due.
+    /// Ends the turn, and any turns that follow immediately or when delayed results are due.
     pub fn tick(&mut self) {
         for _ in 0..1_000 {
             self.input(Input::Tick);

@@ -1,4 +1,5 @@
-//! Long runs save before they leave, and are not killed for a copy that is behind them.
+//! Long attempts save a checkpoint before they move, and are not killed in favour of a copy that
+//! has made less progress.
 
 use muster_foreman::SiteState;
 use muster_proto::limits::WORKER_GRACE;
