@@ -1,13 +1,14 @@
 //! The life of an attempt at a worker: staging, waiting, running.
 //!
-//! An attempt passes these methods; the crate's documentation draws its stages.
+//! An attempt goes through these methods; the crate's documentation draws its stages.
 //!
 //! 1. `accept` takes it from the parent, and `staging` requests its inputs.
-//! 2. `add_input` counts them down, and `finish_staging` lets it wait for resources.
-//! 3. `start_runs` gives it a free slot, or queues it behind a short run (`slot_queue`).
+//! 2. `add_input` counts the arriving inputs, and `finish_staging` lets the attempt wait for
+//!    resources.
+//! 3. `start_runs` gives it a free slot, or queues it behind a short attempt (`slot_queue`).
 //!    `hand_over` passes it to the task runner.
-//! 4. `finish_run` reports its end. A run that was recalled, or found the disk full (`full_disk`),
-//!    waits again as the same attempt.
+//! 4. `finish_run` reports its end. An attempt that was recalled from a slot's queue, or found the
+//!    disk full (`full_disk`), waits again and keeps its attempt number.
 //!
 //! Its inputs are pinned in the cache from step 1 until `end_attempt`, except while it is parked.
 

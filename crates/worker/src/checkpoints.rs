@@ -1,4 +1,4 @@
-//! Tasks with checkpoints: when their runs are stopped, and what is reported of them then.
+//! Decides when an attempt with checkpoints is stopped, and how it is then reported.
 
 use std::sync::Arc;
 
@@ -47,8 +47,8 @@ impl Worker {
         self.report(id, AttemptEnd::Lost(Loss::Evicted));
     }
 
-    /// Reports the result of a vacated attempt. Without a new checkpoint it is lost: its exit and
-    /// its files may be those of a program that was cut short.
+    /// Reports the result of a vacated attempt. Without a new checkpoint the attempt is lost,
+    /// because its exit status and files may come from an interrupted program.
     pub(crate) fn report_vacated(&mut self, id: AttemptId, mut ran: Arc<RunResult>) {
         if ran.result.is_ok() || ran.result == Err(Failure::TimeLimit) {
             self.report_run(id, ran);

@@ -1,4 +1,4 @@
-//! The GPUs and counted resources of a worker, and the runs that occupy them.
+//! The GPUs and counted resources of a worker, and the attempts that occupy them.
 
 use std::collections::BTreeMap;
 
@@ -34,8 +34,8 @@ impl Devices {
         }
     }
 
-    /// Occupies what a request needs, if that is free. Shares go to the fullest GPU that has room,
-    /// so that whole ones stay free.
+    /// Allocates the devices for a request, if they are free. A fractional request goes to the
+    /// fullest GPU on which it fits, so that whole GPUs stay free.
     pub fn take(&mut self, request: &Request) -> Option<DeviceGrant> {
         if !needs_any(request) {
             return Some(DeviceGrant::default());

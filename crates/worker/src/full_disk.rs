@@ -1,4 +1,4 @@
-//! Runs that find the disk full (W4).
+//! Handles attempts that run out of disk space (W4).
 //!
 //! The worker retries locally with more free space: first after evicting unused cache files, then
 //! with fewer concurrent tasks, and finally alone. Only then does it return the attempt to the
@@ -31,8 +31,8 @@ impl Worker {
         }
     }
 
-    /// Counts the copies of a slot against the cache. Idle copies go if they leave no room for their
-    /// originals.
+    /// Counts the copies of a slot against the cache. Idle copies are deleted if they leave no
+    /// space for their originals.
     pub(crate) fn set_copies(&mut self, slot: u32, bytes: u64, out: &mut Vec<Effect>) {
         let has_grown = self.copies.insert(slot, bytes).unwrap_or(0) < bytes;
         let all = self.copies_bytes();
@@ -58,7 +58,8 @@ impl Worker {
         !idle.is_empty()
     }
 
-    /// Makes room for a task whose run has lacked it. Returns whether it is worth another run.
+    /// Frees disk space for an attempt that ran out of it. Returns whether the attempt is worth
+    /// restarting.
     pub(crate) fn make_room_for(&mut self, now: Time, key: TaskKey, out: &mut Vec<Effect>) -> bool {
         if self.short_of_space.replace(key) != Some(key) {
             self.full_disk_retries = 0;
@@ -90,7 +91,7 @@ impl Worker {
         };
         // This task was the reason to run fewer at once.
         self.concurrent_max = usize::MAX;
-        // A run that could not start has lacked room for a second copy of its inputs.
+        // An attempt that could not start had no space for a second copy of its inputs.
         let inputs = input_bytes(&attempt.template, &attempt.body);
         AttemptEnd::TooLarge(bytes.max(inputs).saturating_add(inputs))
     }

@@ -10,10 +10,10 @@
 //!
 //! The parent is a foreman or a master; the worker does not distinguish them. Attempts that cannot
 //! run yet are staged, so that their inputs arrive while others run. A worker keeps no journal: if
-//! it dies, its attempts are lost and leased again. While it lives, a lost link costs nothing,
-//! because it goes on and reports later.
+//! it dies, its attempts are lost and leased again. A lost link costs no work, because the worker
+//! continues and reports later.
 //!
-//! Processes, sandboxes and files are the business of the driver's task runner. It carries out
+//! The driver's task runner handles processes, sandboxes and files. It carries out
 //! [`RunnerCommand`]s and answers with [`RunnerEvent`]s.
 //!
 //! # Where to change what
@@ -189,28 +189,28 @@ impl Worker {
             && self.cache.pinned_count() == 0
     }
 
-    /// Sets what it tells its parent and its users of the protection of keys.
+    /// Sets the key protection that the worker reports to its parent and to users.
     #[must_use]
     pub fn with_protection(mut self, protection: Option<Protection>) -> Self {
         self.protection = Vec::from_iter(protection.map(|protection| (protection, 1)));
         self
     }
 
-    /// Sets the hash of its user and search paths, which its offer has.
+    /// Sets the hash of the worker's user and search paths, which is sent in its offer.
     #[must_use]
     pub fn with_search_paths(mut self, hash: u64) -> Self {
         self.search_paths = hash;
         self
     }
 
-    /// Sets its counted resources.
+    /// Sets the worker's counted resources.
     #[must_use]
     pub fn with_resources(mut self, counted: Counted) -> Self {
         self.devices.counted = counted;
         self
     }
 
-    /// Whether its parent is connected.
+    /// Whether the worker's parent is connected.
     pub fn has_parent(&self) -> bool {
         self.parent.is_some()
     }
@@ -220,7 +220,7 @@ impl Worker {
         self.has_lost_parent
     }
 
-    /// Returns the level of its processor; 0 if that is not known.
+    /// Returns the worker's CPU level, or 0 if unknown.
     pub fn processor_level(&self) -> u8 {
         processor_level(&self.config.features)
     }

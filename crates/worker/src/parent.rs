@@ -1,5 +1,5 @@
-//! The link to the parent: what it assigns, acknowledges and cancels, and what it is sent after a
-//! reconnect.
+//! The link to the parent: handles assignments, acknowledgements and cancellations, and resends the
+//! worker's state after a reconnect.
 
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
@@ -146,7 +146,7 @@ impl Worker {
         }
     }
 
-    /// Ends attempts: those that run are told to exit, and reported when they have.
+    /// Stops attempts. Running attempts are told to exit, and are reported after they have exited.
     pub(crate) fn stop_attempts(&mut self, stop: &Stop, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &stop.attempts {
             let id = AttemptId::new(stop.master, *task, *attempt_no);

@@ -10,12 +10,13 @@ use crate::{Effect, Worker};
 pub(crate) struct DirectMasters {
     /// The last one that has assigned tasks.
     last: Option<(Peer, MasterId)>,
-    /// Those whose name another one has taken, while they have attempts here.
+    /// The masters that were replaced by another master with the same name, but still have attempts
+    /// here.
     replaced: Vec<MasterId>,
 }
 
 impl Worker {
-    /// Makes room for the tasks that `master` has just assigned.
+    /// Frees resources for the tasks that `master` has just assigned.
     pub(crate) fn yield_replaced(&mut self, master: MasterId, out: &mut Vec<Effect>) {
         let Some(parent) = self
             .parent

@@ -1,5 +1,5 @@
-//! What a worker's state machine and its task runner tell each other. The runner is a part of the
-//! driver: it has the processes, sandboxes and files.
+//! The messages between a worker's state machine and its task runner. The runner is the part of the
+//! driver that manages processes, sandboxes and files.
 
 use muster_proto::outcome::AttemptEnd;
 use std::sync::Arc;
@@ -8,7 +8,10 @@ use muster_proto::task::{Argv, Checkpoint, InPlace, InputFile, MadeInput, Output
 use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptId, Digest, LinkId, Resources, Span};
 
-/// The number of a run, unique in the process.
+/// Identifies one hand-over of an attempt to the task runner. Unique within the process.
+///
+/// In this crate, "run" means an attempt that the task runner holds, not an invocation of
+/// `muster run`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunId(pub u64);
 
@@ -54,7 +57,7 @@ pub enum RunnerEvent {
     OutputRead(Box<OutputRead>, Result<OutputChunk, OutputUnavailable>),
 }
 
-/// A run to start.
+/// An attempt for the task runner to start.
 #[derive(Debug)]
 pub struct StartRun {
     /// The run's number.
@@ -67,7 +70,7 @@ pub struct StartRun {
     pub argv: Argv,
     /// The arguments of a call, if the program is a server that stays; see [`muster_proto::task::Command::Call`].
     pub call: Option<Argv>,
-    /// Its template, which has environment variables beyond those of every task.
+    /// The task's template, which adds to the environment variables that every task gets.
     pub template: Arc<Template>,
     /// Files in the sandbox, all in the store.
     pub inputs: Vec<InputFile>,
@@ -83,7 +86,7 @@ pub struct StartRun {
     pub outputs: Vec<OutputFile>,
     /// The resources that it occupies.
     pub resources: Resources,
-    /// Its GPUs, by their positions among those of the worker.
+    /// The task's GPUs, as indices into the worker's list of GPUs.
     pub gpus: Vec<u32>,
     /// The run time after which it is ended.
     pub wall_max: Option<Span>,
@@ -97,7 +100,7 @@ pub struct StartRun {
     pub excluded_paths: Vec<String>,
 }
 
-/// The part of a run that concerns checkpoints.
+/// The checkpoint settings of an attempt.
 #[derive(Debug)]
 pub struct CheckpointRun {
     /// The snapshot from which it continues; empty for the first attempt.
@@ -106,7 +109,7 @@ pub struct CheckpointRun {
     pub stop_after: Option<Span>,
 }
 
-/// A parent's request for the live output of a run.
+/// A parent's request for the live output of an attempt.
 #[derive(Clone, Debug)]
 pub struct OutputRead {
     /// The run, which has its slot to itself.

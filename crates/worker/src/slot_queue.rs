@@ -1,10 +1,11 @@
-//! The runs that the task runner knows: running in a slot, or queued behind a running one.
+//! The attempts that were handed to the task runner. Each is running in a slot or queued behind a
+//! running attempt.
 //!
-//! A slot is the share of the worker's resources that a run occupies. Between the end of a run and
-//! the start of the next in its slot lies a round trip to the task runner. If runs last about as
-//! long as that, a slot is idle for much of the time. So short runs are *queued*: handed over
-//! early, to start one after the other in the same slot without another command. A queued run that
-//! does not start soon is recalled, so that a long run blocks nothing behind it.
+//! A slot is the share of the worker's resources that an attempt occupies. Starting the next
+//! attempt in a slot takes a round trip to the task runner, so very short attempts would leave the
+//! slot idle much of the time. Short attempts are therefore *queued*: they are handed over early,
+//! and start one after another in the same slot without a further command. A queued attempt that
+//! does not start soon is recalled, so that a long attempt cannot block it.
 //! `docs/decisions/0004-queued-runs.md` has the measurements.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -48,11 +49,12 @@ enum RunState {
     Running { since: Time, queue: VecDeque<RunId> },
     /// It waits in the slot of a running run.
     Queued { behind: RunId, since: Time },
-    /// It was recalled from a queue. It comes back, or starts because the recall was too late.
+    /// The attempt was recalled from a queue. The runner returns it, or starts it if the recall was
+    /// too late.
     Recalled { behind: RunId },
 }
 
-/// A slot whose queue has room. The shortest queue comes first.
+/// A slot whose queue is not full. The shortest queue comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OpenSlot {
     pub queued: usize,
@@ -172,13 +174,15 @@ impl SlotQueues {
         usize::try_from(QUEUE_SPAN_MAX.0 / mean).map_or(QUEUED_MAX, |max| max.min(QUEUED_MAX))
     }
 
-    /// The slots whose queues have room, if recent runs were short; and how many runs each queue may have.
+    /// Returns the slots whose queues are not full, if recent attempts were short, and the maximum
+    /// queue length.
     pub fn open_slots(&self, now: Time) -> (BTreeSet<OpenSlot>, usize) {
         let queued_max = self.queued_max();
         if queued_max == 0 {
             return (BTreeSet::new(), 0);
         }
-        // A run that comes back is no place to start behind: the task runner would know nothing of it and take another slot.
+        // Never queue behind a recalled attempt, because the task runner would no longer know it
+        // and would use another slot.
         let is_recalled = |run: &RunId| {
             let run = self.runs.get(*run);
             run.is_some_and(|run| matches!(run.state, RunState::Recalled { .. }))
@@ -201,8 +205,10 @@ impl SlotQueues {
         (slots.collect(), queued_max)
     }
 
-    /// Marks queued runs as recalled, the latest first: those that have waited too long, and those that fit into the free
-    /// resources while no attempt waits for these. Returns them.
+    /// Marks queued attempts as recalled and returns them, latest first.
+    ///
+    /// An attempt is recalled if it has waited too long, or if it fits into free resources that no
+    /// other attempt is waiting for.
     pub fn recall(&mut self, now: Time, backlog: ResourceWait) -> Vec<RunId> {
         // Recalled runs that are not back yet take their share of the free resources.
         let coming = self.runs.values().filter_map(|run| match run.state {

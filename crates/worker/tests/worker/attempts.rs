@@ -237,7 +237,7 @@ fn a_run_that_finds_the_disk_full_waits_for_others_and_is_lost_only_when_alone()
     harness.succeed(RunId(2));
     assert_eq!(harness.take_started(), [(RunId(3), first(1))]);
     harness.take_frames(link);
-    // Alone it is tried a few times, for what gives way to it is not gone at once.
+    // The task is tried several times alone, because evicted files are not deleted immediately.
     for run in 3..5 {
         harness.end_run(RunId(run), AttemptEnd::Lost(Loss::NoSpace));
         assert_eq!(harness.take_started(), [(RunId(run + 1), first(1))]);

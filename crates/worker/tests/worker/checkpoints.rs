@@ -1,4 +1,4 @@
-//! Runs with checkpoints save their state before they leave a worker.
+//! Attempts with checkpoints save their state before they leave a worker.
 
 use muster_proto::Span;
 use muster_proto::machine::Input;

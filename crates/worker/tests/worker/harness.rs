@@ -106,7 +106,7 @@ impl Harness {
         self.worker.check();
     }
 
-    /// Ends the turn, and those that follow at once or when delayed reports are due.
+    /// Ends the turn, and any turns that follow immediately or when delayed reports are due.
     pub fn tick(&mut self) {
         for _ in 0..1_000 {
             self.input(Input::Tick);
@@ -276,7 +276,8 @@ pub fn template(cores: u32, files: &[u8]) -> Template {
     }
 }
 
-/// The attempts that frames report: those that ran, with their result, and those that were lost.
+/// Returns the attempts that the frames report: finished attempts with their results, and lost
+/// attempts.
 pub fn summarize_reports(frames: &[Frame]) -> (Vec<FinishedAttempt>, Vec<(TaskAttempt, Loss)>) {
     let (mut ran, mut lost) = (Vec::new(), Vec::new());
     for frame in frames {

@@ -1,5 +1,5 @@
-//! Tests of the worker's state machine: scripts of inputs, and the effects and states that they
-//! have to give.
+//! Tests of the worker's state machine. Each test supplies inputs and checks the effects and the
+//! state.
 
 #![allow(
     clippy::wildcard_enum_match_arm,

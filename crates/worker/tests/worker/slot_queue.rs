@@ -1,4 +1,4 @@
-//! Short runs are queued behind running ones.
+//! Short attempts are queued behind running attempts.
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Loss};
