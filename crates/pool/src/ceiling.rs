@@ -17,7 +17,7 @@ pub(crate) struct Ceiling {
 }
 
 impl Pool {
-    /// Returns why it has fewer jobs than it may have, if the batch system refuses more.
+    /// Explains why the pool is below its job limit, if the batch system rejects further jobs.
     pub fn ceiling_note(&self, now: WallMs) -> Option<String> {
         let is_reached = |it: &&Ceiling| it.hold.is_on(now) && self.jobs.len() >= it.jobs;
         let Ceiling { jobs, hold } = self.ceiling.as_ref().filter(is_reached)?;
@@ -34,7 +34,9 @@ impl Pool {
         definition.max_jobs().min(allowed.unwrap_or(usize::MAX))
     }
 
-    /// Returns the number of workers that it can still start, those on their way included.
+    /// Returns how many workers the pool can still start, including workers that are already
+    /// starting.
+    ///
     /// A full pool reports 1, because it can replace a worker that does not fit the waiting tasks.
     pub fn room(&self, now: WallMs, definition: &Definition) -> u32 {
         let jobs = u32::try_from(self.jobs_max(now, definition)).unwrap_or(u32::MAX);

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 pub struct Definition {
     /// The name.
     pub name: String,
-    /// Distinguishes its jobs from those of an earlier pool with the same name.
+    /// Distinguishes this pool's jobs from the jobs of an earlier pool with the same name.
     pub id: String,
     /// Where its workers run.
     pub system: BatchSystem,
-    /// The person whose tasks they run, if not those of all.
+    /// If set, the workers run only this person's tasks.
     #[serde(default)]
     pub person: Option<String>,
     /// The options of `muster worker` that limit the files which tasks can reach.
@@ -58,11 +58,12 @@ pub struct Definition {
     pub asks_for_time: bool,
     /// The time without a task after which a worker leaves.
     pub idle_ms: u64,
-    /// Cores of a worker, in thousandths. By default as many as a waiting task needs, or those of the host.
+    /// Cores of a worker, in thousandths. By default as many as a waiting task needs, or all cores
+    /// of the host.
     pub cores_milli: Option<u32>,
     /// Memory of a worker. By default as much as waiting tasks ask for.
     pub memory_bytes: Option<u64>,
-    /// Graphics processors of a worker. By default as many as a waiting task needs.
+    /// GPUs of a worker. By default as many as a waiting task needs.
     pub gpus: Option<u32>,
     /// Disk of a worker.
     #[serde(default)]
@@ -127,7 +128,7 @@ pub enum BatchSystem {
     },
 }
 
-/// What instances of EC2 are started with, besides the options for `aws ec2 run-instances`.
+/// The launch settings of EC2 instances, other than the options for `aws ec2 run-instances`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ec2Settings {
     /// The URL from which they fetch the program.
@@ -136,11 +137,11 @@ pub struct Ec2Settings {
     pub program_sha256: String,
     /// Whether they are spot instances.
     pub is_spot: bool,
-    /// Tags of the instances and their volumes, besides those of the pool.
+    /// Tags of the instances and their volumes, in addition to the pool's own tags.
     pub tags: BTreeMap<String, String>,
 }
 
-/// What the user wants of a pool.
+/// The state that the user wants a pool to be in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Desired {
@@ -206,7 +207,7 @@ impl Definition {
         self.idle_ms.saturating_mul(3).max(PARENT_TIMEOUT_MIN_MS)
     }
 
-    /// What the names of its jobs begin with.
+    /// Returns the prefix of the pool's job names.
     pub fn job_prefix(&self) -> String {
         format!("muster-{}-{}-", self.name, self.id)
     }
@@ -223,7 +224,7 @@ impl Definition {
 }
 
 impl BatchSystem {
-    /// The hosts of which it starts workers itself, without a queue.
+    /// Returns the hosts on which the pool starts workers directly, without a batch queue.
     pub fn hosts(&self) -> Option<Vec<&str>> {
         if let BatchSystem::Ssh { hosts } = self {
             return Some(hosts.iter().map(String::as_str).collect());

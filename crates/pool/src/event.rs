@@ -16,7 +16,7 @@ pub struct JobEvent {
     pub change: JobChange,
 }
 
-/// What has changed.
+/// The change that a job event reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum JobChange {
@@ -46,7 +46,7 @@ pub enum JobChange {
 }
 
 impl Pool {
-    /// Returns what has happened since the last call, oldest first.
+    /// Returns the job events since the last call, oldest first.
     pub fn take_events(&mut self) -> Vec<JobEvent> {
         std::mem::take(&mut self.events)
     }

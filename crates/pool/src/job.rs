@@ -183,7 +183,7 @@ impl Job {
         }
     }
 
-    /// Returns what it has asked for.
+    /// Returns the resources and time that the job requested.
     pub fn request(&self) -> JobRequest {
         JobRequest {
             shape: self.shape,
@@ -191,12 +191,12 @@ impl Job {
         }
     }
 
-    /// Returns the number of its connected workers. Earlier releases have not stored it.
+    /// Returns the number of the job's connected workers. Earlier releases have not stored it.
     pub fn connected_workers(&self) -> u32 {
         self.connected_ms.map_or(0, |_| self.workers.max(1))
     }
 
-    /// Whether it does not run, as far as is known.
+    /// Whether the job is not known to be running.
     pub fn is_queued(&self) -> bool {
         self.state != JobState::Running
     }
@@ -217,7 +217,7 @@ impl Job {
         }
     }
 
-    /// The time that it has waited in the queue, if it still does.
+    /// Returns how long the job has waited, if it is still queued.
     pub fn waits_ms(&self, now: WallMs) -> Option<u64> {
         self.is_queued()
             .then(|| now.saturating_sub(self.submitted_ms))

@@ -1,5 +1,4 @@
-//! Finds out why the batch system has ended a job, for the masters of the tasks that ran there
-//! (S2).
+//! Determines why the batch system ended a job, so that the masters of its tasks can be told (S2).
 //!
 //! A pool opens an inquiry when a job loses its workers. The reason comes from the job list, or
 //! from the job's output or the system's accounting, both of which the keeper reads. If no reason

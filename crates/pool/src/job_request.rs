@@ -10,7 +10,7 @@ use crate::{BatchSystem, Definition};
 /// The resources and the time that a job asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRequest {
-    /// Those of each worker; what is 0 is left to the batch system.
+    /// The resources of each worker. A value of 0 leaves the choice to the batch system.
     pub shape: Resources,
     /// The time limit, if the pool has none and the default of the batch system is too short.
     pub time_limit_ms: Option<u64>,
@@ -38,7 +38,7 @@ impl JobRequest {
         let sharing = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu())
             .min(tasks.count)
             .max(1);
-        // Without GPUs, the further cores are those that the job gets unasked.
+        // Without GPUs, the job gets extra cores only if the batch system adds them by default.
         let with_cores = if task.gpus > 0 && !definition.multiplies_cores() {
             sharing.max(at_once)
         } else {
@@ -92,7 +92,8 @@ impl JobRequest {
         }
     }
 
-    /// Returns the same with a time limit that leaves room for a start, a task of `task_ms` and an exit.
+    /// Returns this request with a time limit that covers startup, a task of `task_ms`, and
+    /// shutdown.
     pub(crate) fn with_time_for(self, task_ms: u64) -> JobRequest {
         let time_limit_ms = Some((task_ms.div_ceil(60_000) + MARGIN_MINUTES) * 60_000);
         JobRequest {
@@ -101,8 +102,8 @@ impl JobRequest {
         }
     }
 
-    /// Returns the same with time limits for a task that needs more than `needed_ms`, nobody knows
-    /// how much. The longest is first.
+    /// Returns variants of this request for a task that needs an unknown time above `needed_ms`,
+    /// longest time limit first.
     pub(crate) fn with_longer_times(self, needed_ms: u64) -> [JobRequest; 3] {
         [4, 2, 1].map(|factor: u64| {
             let minutes = (needed_ms.saturating_mul(factor) + START_AND_EXIT_MS).div_ceil(60_000);

@@ -154,7 +154,7 @@ impl Pool {
         let mut gone = Vec::new();
         for (number, job) in &mut self.jobs {
             let is_silent = job.host.as_ref().is_some_and(|host| silent.contains(host));
-            // Without a foreman, nobody says that the worker of a removed pool has left.
+            // Without a foreman, nothing reports that the worker of a removed pool has left.
             let is_unknown = job.was_unobserved && definition.desired == Desired::Removed;
             if present.contains(number) || job.connected_ms.is_some() && !is_unknown {
                 continue;

@@ -3,12 +3,12 @@
 //! [`Pool::plan`] starts from the waiting tasks:
 //!
 //! 1. `cover` subtracts what queued jobs and idle workers will take, so that no task gets two jobs.
-//! 2. `retire_jobs` drains the workers that have to make way, and `cancel_jobs` ends the jobs that
-//!    are drained, late, useless or no longer needed.
+//! 2. `retire_jobs` drains the workers that must be replaced, and `cancel_jobs` cancels the jobs
+//!    that are drained, late, useless or no longer needed.
 //! 3. `submit_jobs` adds jobs for the remaining tasks, and then for the pool's minimum.
 //! 4. `is_list_due` decides whether to ask the batch system for its jobs.
 //!
-//! Nothing is performed here. The pool's keeper stores the pool, and then runs the commands.
+//! This module performs no IO. The pool's keeper saves the pool, and then runs the commands.
 
 use muster_proto::counted::Counted;
 use muster_proto::fit::{WHOLE_GPU, WorkerLimits};
@@ -68,8 +68,8 @@ impl Pool {
         plan
     }
 
-    /// Takes out of `waiting` what the workers on their way can run. Returns the jobs that are left
-    /// without tasks and have never had any.
+    /// Removes from `waiting` the tasks that pending workers can run. Returns the jobs that have no
+    /// tasks and never had any.
     pub fn cover(
         &self,
         now: WallMs,
@@ -108,7 +108,7 @@ impl Pool {
         // If others have started, the fault is that of a job and not of the batch system.
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
         let mut late = None;
-        // Newest first: if only some are spare, those that have queued longest stay.
+        // Newest first: if only some are spare, the jobs that have queued longest stay.
         for (number, job) in self.jobs.iter_mut().rev() {
             let is_unneeded = job.is_queued() && job.is_surplus(now);
             let is_late = job.waits_ms(now) > Some(definition.queue_time_ms);

@@ -1,4 +1,4 @@
-//! The state of a pool, and what it learns from answers.
+//! The state of a pool, and how the batch system's replies update it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -105,7 +105,7 @@ impl From<JobNumber> for JobId {
 }
 
 impl Pool {
-    /// Notes that the process that keeps it has started: the next answer may have jobs of which it does not know.
+    /// Records that the pool's keeper has restarted, so the next job list may contain unknown jobs.
     pub fn restart(&mut self) {
         self.asked_ms = 0;
         self.jobs
@@ -217,7 +217,8 @@ impl Pool {
         }
     }
 
-    /// Notes the answer to a submission: the job's number, or what went wrong. After an error the job may be there all the same.
+    /// Records the result of a submission: the job's id or an error. The job may exist even after
+    /// an error.
     pub fn submitted(&mut self, number: u64, answer: Result<JobId, String>) {
         let Some(job) = self.jobs.get_mut(&number) else {
             return;
@@ -302,7 +303,8 @@ impl Pool {
         .is_some()
     }
 
-    /// Whether it is the same as `other` but for what the time of its jobs was used for, which follows from the rest.
+    /// Whether this pool equals `other`, ignoring the accounting of job time, which is derived from
+    /// the rest.
     pub fn is_like(&self, other: &Pool) -> bool {
         let without_time = |pool: &Pool| {
             let mut pool = pool.clone();

@@ -28,7 +28,7 @@ impl Pool {
         self.propose(now, definition, tasks).err()
     }
 
-    /// Returns why it starts no workers at all.
+    /// Returns why the pool starts no workers at all.
     pub fn obstacle(&self, now: WallMs, definition: &Definition) -> Option<String> {
         let (name, reason) = (&definition.name, &self.hold.reason);
         if definition.desired != Desired::Running {

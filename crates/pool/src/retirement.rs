@@ -1,4 +1,4 @@
-//! Ends running jobs without killing their tasks.
+//! Shuts down running jobs without killing their tasks.
 //!
 //! A job is **retired** if a full pool needs its place for another kind of worker, or if its tasks
 //! went elsewhere before it started. The foreman gives the workers of a retired job no more tasks,

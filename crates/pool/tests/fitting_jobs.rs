@@ -1,5 +1,5 @@
-//! The worker of a job takes the task for which the job was submitted. A real scheduler decides
-//! that, for a worker that is made from the job's script.
+//! Checks that a job's worker can run the task for which the job was submitted. The tests derive a
+//! worker from the job's script and offer it to a real scheduler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -248,7 +248,7 @@ fn b1_the_worker_of_a_job_takes_the_task_that_the_job_was_submitted_for() {
             && definition.memory_bytes.is_some()
             && definition.gpus.is_some()
             && definition.time_limit_ms.is_some();
-        // A limit that nobody has stated is learned from the first worker.
+        // A limit that was not configured is learned from the first worker.
         assert!(
             idle_jobs <= u32::from(!is_stated),
             "seed {seed}: {idle_jobs} idle jobs\n{definition:?}\n{class:?}\n{node:?}"

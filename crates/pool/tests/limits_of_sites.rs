@@ -43,7 +43,7 @@ fn s3_a_full_pool_drains_one_worker_for_a_wider_task_and_kills_no_task() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.pass(60);
     assert_eq!(site.pool.retired_jobs().count(), 0);
-    // Without room, masters would not tell it of the task.
+    // If the pool reported no capacity, masters would not tell it about the task.
     assert_eq!(site.pool.room(site.now, &site.definition), 1);
 
     (site.tasks.resources, site.tasks.count) = (Resources::cores(2), 1);
@@ -398,7 +398,7 @@ struct Site {
     now: u64,
     tasks: WaitingTasks,
     is_busy: bool,
-    /// The running jobs, and those that are listed as ended, each with its state.
+    /// The running jobs, and the jobs that are listed as ended, each with its state.
     jobs: BTreeMap<u64, &'static str>,
     ended: BTreeMap<u64, &'static str>,
     jobs_max: usize,

@@ -1,4 +1,5 @@
-//! A pool cancels only its own jobs, and counts each until a list lacks it (B1).
+//! A pool cancels only its own jobs, and counts each job until it disappears from the job list
+//! (B1).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,7 @@
-//! Amazon EC2, through the `aws` program. A job is an instance. It shares no disk with the foreman:
-//! its user data fetch the program, and hold a one-time token for the worker's identity.
+//! Amazon EC2, through the `aws` command. Each job is an instance.
+//!
+//! An instance shares no disk with the foreman. Its user data downloads the `muster` executable,
+//! and contains a one-time token for the worker's identity.
 
 use std::collections::BTreeMap;
 
@@ -229,8 +231,8 @@ fn may_be_spot(settings: &Ec2Settings, definition: &Definition) -> bool {
     settings.is_spot || definition.has_option(&["--instance-market-options", "--launch-template"])
 }
 
-/// Returns the command that prints a URL of the program for one instance, if the pool's program is
-/// an object in S3. It calls no service.
+/// Returns the command that prints a signed URL of the `muster` executable for one instance, if the
+/// executable is in S3. The command calls no service.
 pub fn sign_program_url(definition: &Definition) -> Option<CommandLine> {
     let BatchSystem::Ec2(settings) = &definition.system else {
         return None;

@@ -25,8 +25,8 @@ pub(super) fn find(text: &str, phrases: &[(&str, JobEndCause)]) -> Option<JobEnd
     found.map(|(_, cause)| *cause)
 }
 
-/// Those of Slurm, PBS and LSF. Memory is last: Slurm also reports processes that were killed long
-/// before the end.
+/// The messages of Slurm, PBS and LSF in a job's output. Memory is last, because Slurm also reports
+/// processes that were killed long before the end.
 pub(super) const IN_OUTPUTS: &[(&str, JobEndCause)] = &[
     ("due to time limit", TimeLimit),
     ("due to preemption", Preempted),
@@ -46,7 +46,7 @@ pub(super) const IN_OUTPUTS: &[(&str, JobEndCause)] = &[
     ("oom-kill event", Memory),
     ("oom_kill event", Memory),
 ];
-/// Slurm's "job submit limit" is not among them: it stands in every refusal by a policy.
+/// Slurm's "job submit limit" is omitted, because it appears in every rejection by a policy.
 const JOB_LIMITS: [&str; 12] = [
     "maxsubmit",
     "grpsubmit",

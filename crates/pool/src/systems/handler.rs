@@ -137,7 +137,8 @@ pub trait Handler {
         None
     }
 
-    /// Returns the command that prints the names of all hosts, if a job may only exclude those.
+    /// Returns the command that prints the names of all hosts, if the batch system lets a job
+    /// exclude only hosts that it knows.
     fn nodes(&self, _definition: &Definition) -> Option<CommandLine> {
         None
     }

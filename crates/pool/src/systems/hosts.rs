@@ -1,7 +1,7 @@
 //! Workers that are started without a batch system: on this host, or on others by ssh.
 //!
-//! A worker is a session of its own, which outlives the connection. It is found by its name among
-//! the host's processes.
+//! Each worker runs in its own session, so it outlives the connection. The pool finds it by name in
+//! the host's process list.
 
 use std::collections::BTreeMap;
 
@@ -200,7 +200,7 @@ fn check_machine(submission: &JobSubmission<'_>) -> String {
 const OWN_SCOPE: &str = "r='systemd-run --user --scope --quiet --collect --property=Delegate=yes'\n\
                          test -n \"${INVOCATION_ID-}\" && $r true < /dev/null > /dev/null 2>&1 || r=\n";
 
-/// Writes the files of a job on its host, and removes those of old ones.
+/// Writes the files of a job on its host, and removes the files of old jobs.
 fn files(submission: &JobSubmission<'_>) -> String {
     let name = &submission.files.name;
     let prefix = submission.definition.job_prefix();

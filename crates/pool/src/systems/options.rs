@@ -1,4 +1,4 @@
-//! What the user's options for the submitting command mean for the pool.
+//! Interprets the options that the user passes to the batch system's submit command.
 
 use super::FixedLimits;
 use crate::{BatchSystem, Definition};

@@ -1,4 +1,4 @@
-//! OpenPBS and PBS Professional, after qsub(1B), qstat(1B), qselect(1B) and pbsdsh(1B).
+//! OpenPBS and PBS Professional, as documented in qsub(1B), qstat(1B), qselect(1B) and pbsdsh(1B).
 
 use std::collections::BTreeMap;
 

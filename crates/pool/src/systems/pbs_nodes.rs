@@ -1,5 +1,5 @@
-//! The nodes and cores of the jobs of PBS: those that the user's statements ask for, those that a
-//! node has, and those that a job has got.
+//! Counts nodes and cores for PBS: how many the user's statements request, how many cores a node
+//! has, and how many a job was allocated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +46,8 @@ impl Definition {
             .then(|| CommandLine::new(["pbsnodes", "-a"]))
     }
 
-    /// Reads what that command has printed. Returns the cores and the memory that every node has.
+    /// Parses the output of `node_size_command`. Returns the cores and the memory that every node
+    /// has.
     pub fn smallest_node(printed: &str) -> Option<Resources> {
         let sizes = Vec::from_iter(printed.split("\n\n").filter_map(node_size));
         Some(Resources {
