@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_proto::limits::MIRROR_BACKLOG_BYTES_MAX;
 use muster_proto::{Digest, Lsn, Time};
 
-/// The changes of a primary's state since the start of a mirror, without those that are confirmed.
+/// The changes to a primary's state since mirroring began that the standby has not confirmed.
 #[derive(Debug)]
 pub struct Backlog {
     entries: VecDeque<Entry>,
@@ -58,8 +58,8 @@ pub struct Cursor {
 }
 
 impl Entry {
-    /// Whether a standby with the records up to `durable` must not get it. An earlier deletion
-    /// could remove contents that one of those records names again.
+    /// Whether this entry must be withheld from a standby that has the records up to `durable`. An
+    /// earlier deletion could remove a file that one of these records refers to again.
     fn is_covered_by(&self, durable: Lsn) -> bool {
         match self.change {
             Change::Record { .. } => self.lsn <= durable,
@@ -87,7 +87,7 @@ impl Backlog {
         }
     }
 
-    /// Adds the next record, with the contents that it names.
+    /// Adds the next record, with the files that it refers to.
     pub fn push_record(&mut self, now: Time, bytes: Vec<u8>, files: Vec<Digest>) {
         self.last.0 += 1;
         self.push(Change::Record {
@@ -97,7 +97,7 @@ impl Backlog {
         });
     }
 
-    /// Adds the deletion of contents.
+    /// Adds the deletion of a stored file.
     pub fn push_forget(&mut self, digest: Digest) {
         self.push(Change::Forget(digest));
     }
@@ -115,7 +115,7 @@ impl Backlog {
         }
     }
 
-    /// Whether it exceeds its limit, so that the mirror has to end.
+    /// Whether the backlog exceeds its limit, in which case mirroring must stop.
     pub fn is_full(&self) -> bool {
         self.bytes > MIRROR_BACKLOG_BYTES_MAX
     }
@@ -139,7 +139,7 @@ impl Backlog {
 }
 
 impl Cursor {
-    /// Creates the cursor for a standby that has the records up to `start`, and these contents.
+    /// Creates the cursor for a standby that has the records up to `start`, and these files.
     pub fn new(start: Lsn, files: BTreeSet<Digest>) -> Cursor {
         Cursor {
             start,
@@ -148,7 +148,8 @@ impl Cursor {
         }
     }
 
-    /// Returns the next steps, and none if all are sent. Contents come before the record that names them.
+    /// Returns the next steps, or none if everything was sent. A file precedes the record that
+    /// refers to it.
     pub fn next_steps(&mut self, backlog: &Backlog) -> Vec<Step> {
         self.passed = self.passed.max(backlog.released);
         let mut steps = Vec::new();
@@ -171,7 +172,8 @@ impl Cursor {
         steps
     }
 
-    /// Notes that contents were not sent: they are at a site, or were deleted after a later record.
+    /// Records that a file was not sent, because it is at a site or was deleted after a later
+    /// record.
     pub fn mark_absent(&mut self, digest: Digest) {
         self.files.remove(&digest);
     }

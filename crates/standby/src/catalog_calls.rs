@@ -1,4 +1,5 @@
-//! The calls by which both roles read and replace the record of a primary, one at a time.
+//! The catalog calls with which a primary or standby reads and replaces the primary's record. Only
+//! one call is in flight at a time.
 
 use muster_proto::Time;
 use muster_proto::catalog::PrimaryRecord;

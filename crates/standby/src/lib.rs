@@ -1,7 +1,7 @@
 //! The state machines that decide which copy of a master's state may acknowledge (M15).
 //!
-//! The catalog has one record for each master: its primary, and the mirror that is in sync, if one
-//! is. Every change is a compare-and-set. Three rules make it safe:
+//! The catalog has one record for each master: its primary, and the mirror that is in sync, if any.
+//! Every change is a compare-and-set. Three rules make it safe:
 //!
 //! 1. Before the [`Primary`] records a mirror, the standby has everything that was acknowledged, and
 //!    each further acknowledgement waits for the standby.

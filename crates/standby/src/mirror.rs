@@ -32,7 +32,8 @@ enum Stage {
         since: Time,
         round: u32,
     },
-    /// Acknowledgements wait for the standby. Those up to `from` may have left without it.
+    /// Acknowledgements wait for the standby. Acknowledgements up to `from` may have been sent
+    /// without waiting.
     Synchronous {
         from: Lsn,
     },

@@ -21,7 +21,7 @@ pub struct PrimaryConfig {
 }
 
 impl PrimaryConfig {
-    /// Whether this process may go on when the catalog has `found`.
+    /// Whether this process may continue as the primary when the catalog has `found`.
     pub fn may_replace(&self, found: &PrimaryRecord) -> bool {
         let own = &self.own;
         // A crash between the catalog's record and the journal's leaves the epoch unused.

@@ -58,7 +58,7 @@ pub struct Standby {
 }
 
 impl Standby {
-    /// Creates the standby of a project. `process` is a number that this process has drawn.
+    /// Creates the standby of a project. `process` is a random number that identifies this process.
     pub fn new(now: Time, project: String, process: u64, copy: Option<LocalCopy>) -> Standby {
         Standby {
             project,

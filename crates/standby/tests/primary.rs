@@ -1,4 +1,4 @@
-//! Scripts of a primary, for the cases that the simulator's profile `standby` does not draw.
+//! Scripted tests of a primary, for cases that the simulator's `standby` profile does not generate.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;

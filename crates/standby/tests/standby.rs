@@ -1,4 +1,4 @@
-//! Scripts of a standby.
+//! Scripted tests of a standby.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Machine;
