@@ -231,7 +231,8 @@ pub(crate) fn data_entry(data: Vec<u8>) -> RaftEntry {
     }
 }
 
-/// A membership change travels in the library's `context`, because the library would parse its `data`.
+/// A membership change is stored in the Raft library's `context`, because the library would parse
+/// its `data`.
 pub(crate) fn entry_to_raft(entry: Entry) -> RaftEntry {
     let mut e = RaftEntry::default();
     (e.index, e.term) = (entry.index, entry.term);

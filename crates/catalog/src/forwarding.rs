@@ -21,7 +21,7 @@ use muster_proto::{Peer, Span, Time};
 use crate::requests::RequestStage;
 use crate::{CatalogReplica, IncomingRequest, ReplicaOutput, RequestId};
 
-/// The requests that this replica has passed on, and those that it has got from others.
+/// The requests that this replica has forwarded, or that other replicas have forwarded to it.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
     /// The linked replicas that take forwarded requests.
@@ -106,8 +106,8 @@ impl CatalogReplica {
         self.requests.respond(request, response, out);
     }
 
-    /// Answers the forwarded requests whose leader is replaced or no longer linked, and forgets those
-    /// that have ended.
+    /// Answers the forwarded requests whose leader is replaced or no longer linked, and forgets
+    /// finished requests.
     pub(crate) fn give_up_forwarded(&mut self, out: &mut Vec<ReplicaOutput>) {
         let (forwarding, leader) = (&mut self.forwarding, NodeId(self.raft_node.raft.leader_id));
         if forwarding.leader != Some(leader) || !forwarding.takers.contains(&leader) {
@@ -163,7 +163,7 @@ impl CatalogReplica {
     }
 }
 
-/// The numbers of received requests are above those of a driver.
+/// The first number for received requests, above the range that a driver uses.
 const RECEIVED_FIRST: u64 = 1 << 63;
 /// The longest round trip that time-outs follow.
 const ROUND_TRIP_MAX: Span = Span::millis(1_500);

@@ -1,5 +1,5 @@
-//! Lease timers: the leader measures leases from the last renewal that it applied, and proposes
-//! their end.
+//! Lease timers. The leader times each lease from the last renewal that it applied, and proposes
+//! the lease's expiry.
 //!
 //! A clock alone never ends a lease (C6). The expiry command names the renewals that the leader has
 //! seen, and has no effect if the log contains another renewal before it. A new leader restarts all

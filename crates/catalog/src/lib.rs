@@ -357,7 +357,7 @@ impl CatalogReplica {
         Ok(catalog)
     }
 
-    /// Returns the number of its storage.
+    /// Returns the number of this replica's storage.
     pub fn id(&self) -> NodeId {
         self.id
     }
@@ -372,7 +372,7 @@ impl CatalogReplica {
         &self.membership
     }
 
-    /// Returns whether it believes to be the leader.
+    /// Returns whether this replica believes that it is the leader.
     pub fn is_leader(&self) -> bool {
         self.raft_node.raft.state == StateRole::Leader
     }

@@ -74,7 +74,7 @@ impl Log {
         self.bytes = 0;
     }
 
-    /// Appends entries, replacing those from the first one's index on.
+    /// Appends entries, replacing any existing entries at or after the first new index.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = RaftEntry>) {
         for entry in entries {
             let place = (entry.index - self.base.0 - 1) as usize;

@@ -1,8 +1,8 @@
 //! Membership changes: one at a time, new members first as learners, votes by joint consensus.
 //!
-//! The library silently turns an invalid change into an empty entry. So a change is answered only
-//! when the entry with its id is applied and committed, and a joint change when it is complete. Any
-//! leader completes a joint change, also one that another leader started.
+//! The Raft library silently turns an invalid change into an empty entry. So a change is answered
+//! only when the entry with its id is applied and committed, and a joint change when it is
+//! complete. Any leader completes a joint change, also one that another leader started.
 
 use std::collections::BTreeSet;
 
@@ -128,8 +128,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Returns whether a peer may request this change: users any, a replica only those that add itself, also in place
-    /// of the storage that it has lost.
+    /// Returns whether a peer may request this change. Users may request any change. A replica may
+    /// only add itself, which includes replacing its own lost storage.
     pub(crate) fn may_change_membership(&self, by: &Peer, change: &MembershipChange) -> bool {
         let is_own = |node: &NodeId| self.member(*node).is_some_and(|member| member.peer == *by);
         match (by.role, change) {
@@ -336,5 +336,6 @@ fn decode_entry(context: &[u8]) -> Option<MembershipEntry> {
 }
 
 const ENTRY_SCHEMA: u8 = 1;
-/// The most entries that a learner may lack and still get a vote: those in flight during a round trip at full load.
+/// The most entries that a learner may lag and still become a voter. This many are in flight during
+/// a round trip at full load.
 const LAG_ENTRIES_MAX: u64 = 1_000;

@@ -1,7 +1,7 @@
 //! Linearizable reads: all reads of a tick wait for one confirmation by a majority, and then until
 //! the confirmed entry is applied.
 //!
-//! The library drops a read silently at some moments. So each round is repeated after a while, with
+//! The Raft library sometimes drops a read silently. So each round is repeated after a while, with
 //! a new id, as long as a client waits.
 
 use std::collections::VecDeque;

@@ -1,5 +1,5 @@
-//! Processes the library's `Ready` states: records first, then the messages that depend on them,
-//! then committed entries.
+//! Processes the Raft library's `Ready` states: records first, then the messages that depend on
+//! them, then committed entries.
 //!
 //! One sync of the journal may cover several `Ready` states; the library is told of each once it is
 //! durable.
@@ -352,7 +352,8 @@ fn split_append(message: Message) -> Vec<Message> {
     messages
 }
 
-/// Hashes kept until the leader's arrives: at least those of all entries that can be in flight.
+/// How many hashes are kept until the leader's hash arrives. Must cover all entries that can be in
+/// flight.
 const CHECKS_KEPT: usize = 64;
 /// Bytes of entries after which a snapshot replaces them, however few they are.
 const COMPACT_BYTES: usize = DIRECTORY_BYTES_MAX as usize;

@@ -179,7 +179,7 @@ impl CatalogReplica {
             let response = Response::Error(RequestError::Busy);
             return out.push(ReplicaOutput::Respond { request, response });
         }
-        // The response needs time to travel as well.
+        // Allow time for the response to reach the client.
         let timeout = timeout.0.min(ASK_WAIT_MAX.0);
         let until = now + Span(timeout - timeout / 8);
         match operation {

@@ -1,5 +1,5 @@
-//! Sends snapshots in chunks that fit frames, and verifies received ones before the library sees
-//! them.
+//! Sends snapshots in chunks that fit frames, and verifies received snapshots before the Raft
+//! library sees them.
 
 use muster_proto::catalog::NodeId;
 use muster_proto::catalog::raft::{Message, MessageBody, Snapshot, SnapshotChunk};

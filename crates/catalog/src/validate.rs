@@ -1,5 +1,5 @@
-//! Validates messages of peers before the library sees them, because it panics on messages that no
-//! correct peer sends.
+//! Validates messages of peers before the Raft library sees them, because it panics on messages
+//! that no correct peer sends.
 //!
 //! Each rule is next to the defect that it prevents. Validation changes no state. Invalid messages
 //! are dropped, as links lose messages too.
@@ -35,9 +35,9 @@ pub(crate) fn is_valid_message(
     replica: &ValidationContext,
 ) -> bool {
     let is_read = matches!(message.body, MessageBody::ReadIndex { .. });
-    // The sender is the certificate's node, not what the message says. The receiver must be this storage, not a wiped
-    // one.
-    // Term 0 would count as a local message; the highest terms leave no room for elections.
+    // The sender is the certificate's node, not what the message says. The receiver must be this
+    // storage, not a wiped one. Term 0 would count as a local message; the highest terms would
+    // overflow in later elections.
     message.from == from
         && message.to == replica.id
         && from != replica.id

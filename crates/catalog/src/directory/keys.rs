@@ -34,7 +34,7 @@ impl Directory {
         CommandReply::Done { revision, version }
     }
 
-    /// Sets the members to those in `nodes`, and adds a new one.
+    /// Sets the members to `nodes`, and adds a new member.
     pub(crate) fn set_members(
         &mut self,
         by: &Peer,

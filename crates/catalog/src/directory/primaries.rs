@@ -1,4 +1,4 @@
-//! Keeps the record of each master's primary, beyond the lease of its name.
+//! Keeps the record of each master's primary, even after the lease on the master's name expires.
 //!
 //! The catalog only compares versions. `muster-standby` decides who may write which record.
 

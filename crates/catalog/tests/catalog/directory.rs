@@ -336,7 +336,8 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
         refused(&fixture.apply(&thief, op(3), put("a", b"3", Precondition::Any))),
         Refusal::UnknownSession
     );
-    // One client that opens many forgets its own; only many make room among the others'.
+    // A client that opens many sessions evicts only its own. It takes many clients to evict the
+    // sessions of others.
     let greedy = identity(Role::User, "eve");
     for _ in 0..CATALOG_SESSIONS_MAX {
         fixture.open(&greedy);
@@ -723,7 +724,7 @@ fn any_commands_in_any_order_leave_two_directories_equal_and_whole() {
             assert_eq!(other.apply(&by, op, command), reply);
             if step % 50 == 0 {
                 one.directory.check();
-                // One of them has come back from a snapshot.
+                // One directory is restored from a snapshot.
                 other.directory =
                     Directory::from_snapshot(&one.directory.to_snapshot()).expect("it is whole");
             }
