@@ -1,4 +1,4 @@
-/* The program's own messages, on standard error or in a file. */
+/* Debug logging for applications, to standard error or a file. */
 #ifndef DEBUG_H
 #define DEBUG_H
 
@@ -35,18 +35,18 @@
 
 /* Writes a message if one of its flags is set. */
 DTTOOLS_CALL void debug(int64_t flags, const char *format, ...);
-/* These write a message in any case. fatal ends the program with 1. */
+/* These functions write a message regardless of the flags. fatal then exits with status 1. */
 DTTOOLS_CALL void notice(int64_t flags, const char *format, ...);
 DTTOOLS_CALL void warn(int64_t flags, const char *format, ...);
 DTTOOLS_CALL void fatal(const char *format, ...) __attribute__((noreturn));
 
-/* Names the program in messages. */
+/* Sets the application name shown in messages. */
 DTTOOLS_CALL void debug_config(const char *program);
 /* Appends messages to a file; with NULL, writes them to standard error. */
 DTTOOLS_CALL void debug_config_file(const char *path);
-/* Renames the file to PATH.old when it has this size; 0: never. */
+/* Renames the file to PATH.old when it reaches this size. 0 disables rotation. */
 DTTOOLS_CALL void debug_config_file_size(off_t bytes);
-/* Sets a flag by its name, such as "debug" or "all". Returns 0 if there is none of this name. */
+/* Sets a flag by its name, such as "debug" or "all". Returns 0 if the name is unknown. */
 DTTOOLS_CALL int debug_flags_set(const char *name);
 /* Clears all flags, and returns them. */
 DTTOOLS_CALL int64_t debug_flags_clear(void);

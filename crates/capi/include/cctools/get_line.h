@@ -1,4 +1,4 @@
-/* Lines of any length. */
+/* Reads lines of any length. */
 #ifndef GET_LINE_H
 #define GET_LINE_H
 
@@ -6,7 +6,7 @@
 
 #include "int_sizes.h"
 
-/* Returns the next line with its end, which the caller frees; NULL at the end of the file. */
+/* Returns the next line including its newline, or NULL at end of file. The caller frees it. */
 DTTOOLS_CALL char *get_line(FILE *file);
 
 #endif

@@ -1,4 +1,4 @@
-/* A table of pointers by strings, which it copies. */
+/* A hash table that maps strings to pointers. Keys are copied. */
 #ifndef HASH_TABLE_H
 #define HASH_TABLE_H
 
@@ -7,10 +7,10 @@
 struct hash_table;
 
 DTTOOLS_CALL struct hash_table *hash_table_create(int unused_size, unsigned (*unused_hash)(const char *));
-/* Frees the table, and not its values. */
+/* Frees the table, but not its values. */
 DTTOOLS_CALL void hash_table_delete(struct hash_table *table);
 DTTOOLS_CALL int hash_table_size(struct hash_table *table);
-/* Returns 0, and changes nothing, if the key is there. */
+/* Returns 0, and changes nothing, if the key already exists. */
 DTTOOLS_CALL int hash_table_insert(struct hash_table *table, const char *key, const void *value);
 DTTOOLS_CALL void *hash_table_lookup(struct hash_table *table, const char *key);
 DTTOOLS_CALL void *hash_table_remove(struct hash_table *table, const char *key);

@@ -1,4 +1,4 @@
-/* What all headers of libdttools share. */
+/* Definitions shared by all libdttools headers. */
 #ifndef INT_SIZES_H
 #define INT_SIZES_H
 

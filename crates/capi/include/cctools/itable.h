@@ -1,4 +1,4 @@
-/* A table of pointers by numbers. */
+/* A hash table that maps integers to pointers. */
 #ifndef ITABLE_H
 #define ITABLE_H
 
@@ -7,10 +7,10 @@
 struct itable;
 
 DTTOOLS_CALL struct itable *itable_create(int unused_size);
-/* Frees the table, and not its values. */
+/* Frees the table, but not its values. */
 DTTOOLS_CALL void itable_delete(struct itable *table);
 DTTOOLS_CALL int itable_size(struct itable *table);
-/* Replaces the value of a key that is there. Returns 1. */
+/* Inserts a value, replacing any existing value for the key. Returns 1. */
 DTTOOLS_CALL int itable_insert(struct itable *table, uint64_t key, const void *value);
 DTTOOLS_CALL void *itable_lookup(struct itable *table, uint64_t key);
 DTTOOLS_CALL void *itable_remove(struct itable *table, uint64_t key);

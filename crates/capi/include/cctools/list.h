@@ -1,4 +1,4 @@
-/* A list of pointers. NULL reads as an empty list. */
+/* A list of pointers. NULL is treated as an empty list. */
 #ifndef LIST_H
 #define LIST_H
 
@@ -22,9 +22,9 @@ struct list;
 #define list_length cctools_list_size
 
 DTTOOLS_CALL struct list *list_create(void);
-/* Frees the list, and not its items. */
+/* Frees the list, but not its items. */
 DTTOOLS_CALL void list_delete(struct list *list);
-/* Removes and frees the items, and not the list. */
+/* Removes and frees the items, but not the list. */
 DTTOOLS_CALL void list_free(struct list *list);
 DTTOOLS_CALL int list_size(struct list *list);
 DTTOOLS_CALL int list_push_head(struct list *list, void *item);
@@ -37,7 +37,7 @@ DTTOOLS_CALL void *list_peek_head(struct list *list);
 DTTOOLS_CALL void *list_peek_tail(struct list *list);
 DTTOOLS_CALL void *list_remove(struct list *list, const void *item);
 
-/* Walks from head to tail. Items may be removed meanwhile. */
+/* Iterates from head to tail. Items may be removed during the iteration. */
 DTTOOLS_CALL void list_first_item(struct list *list);
 DTTOOLS_CALL void *list_next_item(struct list *list);
 #define LIST_ITERATE(list, item) for (list_first_item(list); ((item) = list_next_item(list));)

@@ -1,4 +1,4 @@
-/* Small arithmetic. */
+/* Arithmetic macros. */
 #ifndef MACROS_H
 #define MACROS_H
 

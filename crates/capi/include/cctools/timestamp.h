@@ -9,7 +9,7 @@
 typedef uint64_t timestamp_t;
 #define TIMESTAMP_FORMAT UINT64_FORMAT
 
-/* The time since 1970. */
+/* Returns the current time in microseconds since 1970. */
 DTTOOLS_CALL timestamp_t timestamp_get(void);
 DTTOOLS_CALL void timestamp_sleep(timestamp_t time);
 

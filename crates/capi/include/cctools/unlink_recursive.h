@@ -4,7 +4,8 @@
 
 #include "int_sizes.h"
 
-/* Removes a file, or a directory with its contents. Follows no link. Returns 0 if it is gone. */
+/* Removes a file, or a directory with its contents. Does not follow symbolic links.
+ * Returns 0 if the path no longer exists. */
 DTTOOLS_CALL int unlink_recursive(const char *path);
 
 #endif

@@ -1,4 +1,4 @@
-/* Makeflow includes this. The calls that it makes are in work_queue.h. */
+/* Makeflow includes this header. The functions that it calls are declared in work_queue.h. */
 #ifndef WORK_QUEUE_INTERNAL_H
 #define WORK_QUEUE_INTERNAL_H
 

@@ -1,4 +1,4 @@
-/* Allocations that end the program if there is no memory. */
+/* Allocation functions that terminate the process when memory runs out. */
 #ifndef XXMALLOC_H
 #define XXMALLOC_H
 
