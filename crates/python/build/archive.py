@@ -1,4 +1,7 @@
-"""Packs the program and the C libraries for hosts without Rust and Python: ``cargo xtask release``."""
+"""Builds the release archive with the binary and C libraries, for hosts without Rust or Python.
+
+Used by ``cargo xtask release``.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ COMPLETIONS = {
 
 
 def pack(program: Path, processor: str, packages: Path, compiler: list[str]) -> Path:
-    """Writes an archive with the program, its manual pages and completions, and the libraries beside it; returns where it is."""
+    """Writes an archive with the binary, man pages, completions and libraries. Returns its path."""
     package = subprocess.run(["cargo", "pkgid", "--package", "muster"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
     version = re.split("[#@]", package.strip())[-1]
     name = f"muster-{version}-{processor}-linux"
@@ -45,8 +48,8 @@ def pack(program: Path, processor: str, packages: Path, compiler: list[str]) -> 
 
 
 def describe(program: Path, processor: str, place: Path) -> None:
-    """Writes the manual pages and the completions below ``place``, by the program itself."""
-    # One for another processor cannot run here.
+    """Runs the binary to generate its man pages and shell completions under ``place``."""
+    # A binary for another architecture cannot run here.
     runs_here = processor == platform.machine()
     words = [str(program)] if runs_here else ["cargo", "run", "--quiet", "--package", "muster", "--"]
     pages = place / "share" / "man" / "man1"
@@ -59,7 +62,7 @@ def describe(program: Path, processor: str, place: Path) -> None:
 
 
 def of_root(entry: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Who unpacks the archive owns its files."""
+    """Resets an entry's owner to root, so that the user who unpacks the archive owns the files."""
     entry.uid = entry.gid = 0
     entry.uname = entry.gname = "root"
     return entry

@@ -1,8 +1,9 @@
-"""Builds the wheel: the extension and the binary ``muster``, in one run of cargo, packed with the Python packages.
+"""The build backend: compiles the extension and the ``muster`` binary in one cargo invocation, and
+packs them into a wheel with the Python packages.
 
-An embedded federation needs the binary for its foremen and workers, so the wheel carries it. ``MUSTER_BIN`` and
-``MUSTER_EXTENSION`` name a binary and an extension that are built already, and nothing is compiled then; ``cargo xtask test``
-sets them. maturin writes the metadata, and links an editable installation.
+The wheel includes the binary because an embedded federation needs it for foremen and workers. To
+skip compilation, set ``MUSTER_BIN`` and ``MUSTER_EXTENSION`` to prebuilt files, as ``cargo xtask
+test`` does. maturin writes the metadata and links editable installations.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ BINARY = SOURCES / "muster" / "bin" / "muster"
 CARGO = os.environ.get("CARGO", "cargo")
 #: What is compiled: the binary, and the extension.
 SELECTION = ["--package", "muster", "--package", "muster-python"]
-#: What a host must have for it.
+#: The build prerequisites, for error messages.
 NEEDS = "it needs Rust (https://rustup.rs) and a C compiler"
-#: Seconds between two lines that say how far the compiler is.
+#: Seconds between progress messages.
 INTERVAL = 10.0
 
 
@@ -90,7 +91,7 @@ def count_packages() -> int:
     """Returns the number of packages that are compiled."""
     words = [CARGO, "tree", *SELECTION, "--edges", "normal,build", "--prefix", "none", "--no-dedupe", "--format", "{p}"]
     told = subprocess.run(words, cwd=HERE, capture_output=True, text=True, check=False).stdout
-    # Their names and versions; what else a line says differs from place to place.
+    # Compare only names and versions, because the rest of a package's line varies.
     return len({" ".join(line.split()[:2]) for line in told.splitlines() if line})
 
 
@@ -118,11 +119,11 @@ def place_binary(binary: str) -> None:
 
 
 def _copy_stripped(source: str, target: Path) -> None:
-    """Copies a program without what only debuggers read, which is most of it."""
+    """Copies a binary without its debug information, which is most of its size."""
     shutil.copyfile(source, target)
     strip = shutil.which("strip")
     if strip is not None:
-        # One for another processor stays as it is.
+        # A binary for another architecture stays unstripped.
         subprocess.run([strip, str(target)], check=False, stderr=subprocess.DEVNULL)
 
 

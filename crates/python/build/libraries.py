@@ -1,4 +1,4 @@
-"""Lays out the C libraries, their headers, and the packages for Perl and Lua below a prefix, which may be moved afterwards."""
+"""Installs the C libraries, headers, and Perl and Lua packages under a relocatable prefix."""
 
 from __future__ import annotations
 
@@ -9,18 +9,20 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 SOURCES = ROOT / "crates" / "capi"
-#: What the static library needs of a glibc before 2.34.
+#: System libraries that the static library needs with glibc before 2.34.
 SYSTEM_LIBRARIES = "-lpthread -ldl -lrt -lutil -lm"
 
 
 def lay_out(built: Path, prefix: Path, version: str, compiler: list[str]) -> None:
-    """Fills ``prefix``. ``built`` has the libraries that cargo has built, and ``compiler`` makes code for the same processor."""
+    """Populates ``prefix`` from cargo's output in ``built``. ``compiler`` must target the same
+    architecture.
+    """
     shutil.copytree(SOURCES / "include", prefix / "include")
     lib = prefix / "lib"
     (lib / "pkgconfig").mkdir(parents=True)
     for name in ["libmuster.so", "libmuster.a"]:
         shutil.copy(built / name, lib)
-    # A script for the linker. Programs of Work Queue link statically, so they run without a search path.
+    # A linker script. Work Queue applications link statically, so they need no library search path.
     (lib / "libwork_queue.a").write_text(f"GROUP ( -l:libmuster.a -ldttools {SYSTEM_LIBRARIES} )\n")
     (lib / "pkgconfig" / "muster.pc").write_text(
         "prefix=${pcfiledir}/../..\n"
@@ -39,7 +41,7 @@ def lay_out(built: Path, prefix: Path, version: str, compiler: list[str]) -> Non
 
 
 def build_dttools(archive: Path, version: str, compiler: list[str]) -> None:
-    """Compiles the helpers that programs of Work Queue call."""
+    """Compiles the helper functions that Work Queue applications call."""
     options = ["-O2", "-g0", "-fPIC", "-Wall", "-Werror", f'-DMUSTER_VERSION="{version}"', f"-I{SOURCES / 'include' / 'cctools'}"]
     with tempfile.TemporaryDirectory() as objects:
         for source in (SOURCES / "dttools").glob("*.c"):
@@ -48,7 +50,9 @@ def build_dttools(archive: Path, version: str, compiler: list[str]) -> None:
 
 
 def add_languages(place: Path, version: str) -> None:
-    """Writes the sources of the packages, with what SWIG makes of the headers. Each host compiles them for its own interpreter."""
+    """Writes the package sources, including the SWIG bindings. Users compile them for their own
+    interpreter.
+    """
     shutil.copytree(SOURCES / "swig", place / "swig")
     shutil.copy(SOURCES / "install-language", place)
     for package, interface, module in [("Muster", "muster", "muster_core"), ("Work_Queue", "work_queue", "work_queue")]:

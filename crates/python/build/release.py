@@ -1,8 +1,11 @@
-"""Builds and tests archives, wheels and their checksums in ``target/dist``: ``cargo xtask release [PROCESSOR...]``.
+"""Builds and tests the release archives and wheels in ``target/dist``, and writes their checksums.
 
-They run on every Linux with glibc 2.28 or newer (manylinux 2.28). Zig links them against that glibc, whatever this host has; it is
-installed from PyPI into an environment below the target directory, as are maturin and SWIG. rustup adds the standard library of another
-processor.
+Usage: ``cargo xtask release [PROCESSOR...]``
+
+The binaries run on any Linux with glibc 2.28 or newer (manylinux 2.28), because Zig links them
+against that version regardless of this host's glibc. Zig, maturin and SWIG are installed from PyPI
+into a virtual environment in the target directory. For cross-compilation, rustup adds the target's
+standard library.
 """
 
 from __future__ import annotations

@@ -23,7 +23,9 @@ int main(void) {
 
 
 def check(archive: Path, wheel: Path) -> None:
-    """Runs the examples of the README with both, and a C program with the archive. Exits at the first fault."""
+    """Runs the README's examples with the archive and the wheel, and a C example with the archive.
+    Exits at the first failure.
+    """
     command = between("cd examples/first-steps\n", "```")
     printed = between(f"{command}```\n\n```text\n", "```")
     with tempfile.TemporaryDirectory() as temporary:

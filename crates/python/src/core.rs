@@ -58,8 +58,8 @@ impl Core {
         Ok(Core(Arc::new(queue.map_err(to_python)?)))
     }
 
-    /// Creates a queue at a master that runs elsewhere, given by its project or address. `patience`
-    /// is the time in seconds that it may be unreachable, if not the default.
+    /// Connects to a running master by project name or address. `patience` overrides how many
+    /// seconds the master may be unreachable.
     #[staticmethod]
     fn connect(
         py: Python<'_>,
@@ -185,17 +185,18 @@ impl Core {
         self.0.state().accept_outcomes(tasks.map(TaskId));
     }
 
-    /// Notes that the program has the result of a task, by the master's id.
+    /// Records that the script has collected a task's result. `task` is the master's id.
     fn mark_taken(&self, task: u64) {
         self.0.state().mark_taken(TaskId(task));
     }
 
-    /// Lets all keys outlast the queue, because the program has failed.
+    /// Keeps all task keys after the queue closes, because the script has failed.
     fn keep_keys(&self) {
         self.0.state().keep_keys();
     }
 
-    /// Awaits the tasks with keys of earlier processes, unless this one has submitted a key.
+    /// Waits for keyed tasks from earlier processes, unless this process has submitted a keyed
+    /// task.
     fn await_dormant(&self) {
         self.0.state().await_dormant_tasks();
     }
@@ -216,8 +217,8 @@ impl Core {
         Ok(status_json::status(None, &status).to_string())
     }
 
-    /// Returns the lines of the event log behind a position, and the position of the next ones if
-    /// there are more.
+    /// Returns the event log's lines after a position, and the next position if there are more
+    /// lines.
     fn events(&self, py: Python<'_>, after: Position) -> PyResult<(String, Option<Position>)> {
         let (offset, line_bytes, line_hash) = after;
         let position = LogPosition {
@@ -251,7 +252,7 @@ impl Core {
         Ok(lines.iter().any(|line| line.is_refused_call()))
     }
 
-    /// Returns those of these tasks that a worker or foreman has.
+    /// Returns the given tasks that are assigned to a worker or foreman.
     fn find_running(&self, py: Python<'_>, numbers: Vec<u64>) -> PyResult<Vec<u64>> {
         self.request(py, |reply| QueueRequest::FindRunning(numbers, reply))
     }
@@ -295,19 +296,19 @@ impl Core {
     }
 }
 
-/// Returns the program `muster`: that of `MUSTER_BIN`, or else the one in `bundled` or in `PATH`.
+/// Finds the `muster` binary, trying `MUSTER_BIN`, `bundled` and `PATH` in that order.
 #[pyfunction]
 pub fn find_program(bundled: PathBuf) -> PyResult<PathBuf> {
     Ok(program::find_program(&[bundled])?)
 }
 
-/// Converts seconds; negative ones are 0.
+/// Converts seconds to a duration, treating negative values as 0.
 pub fn parse_seconds(seconds: f64) -> PyResult<Duration> {
     Duration::try_from_secs_f64(seconds.max(0.0))
         .map_err(|_| value_error("the number of seconds is too large"))
 }
 
-/// The kind of program, as status pages show it.
+/// The kind of client, as shown on status pages.
 const PROGRAM: &str = "python";
 /// Interval at which a waiting call checks for Ctrl-C; short enough to seem immediate.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(20);

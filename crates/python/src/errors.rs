@@ -31,7 +31,7 @@ pub fn to_python(error: impl Into<CallError>) -> PyErr {
     }
 }
 
-/// Returns the message of an error with the code of its page.
+/// Returns an error's message with its error code.
 fn with_code(error: &impl Diagnostic) -> String {
     format!("{error} ({})", error.code())
 }

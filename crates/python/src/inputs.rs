@@ -1,4 +1,4 @@
-//! Inputs of tasks, as Python gives them.
+//! Converts task inputs and dependencies from Python values.
 
 use std::path::PathBuf;
 
@@ -10,8 +10,9 @@ use pyo3::prelude::*;
 
 use crate::errors::{to_python, value_error};
 
-/// Returns whether something of this host goes along with a task that names it. `None`: there is nothing, or it is the current
-/// directory or one above. `False`: it is a directory above the limit.
+/// Returns whether a local path is uploaded when a task names it. The result is `None` if the path
+/// does not exist or is the current directory or an ancestor, and `False` for a directory that
+/// exceeds the limit.
 #[pyfunction]
 pub fn goes_along(text: PathBuf) -> Option<bool> {
     let text = os_text::encode(text.as_os_str().as_encoded_bytes()).into_owned();
@@ -40,7 +41,7 @@ pub type Input = (Source, String, String);
 /// Converts an input.
 ///
 /// # Errors
-/// Its kind is unknown.
+/// Fails if the input's kind is unknown.
 pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
     let (source, kind) = match source {
         Source::Bytes(bytes) => (
@@ -56,14 +57,15 @@ pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
     Ok(NewInput { source, name, kind })
 }
 
-/// A task that another waits for: its number, whether that is the master's id instead of the
-/// queue's number, the option that names it, and for `input_from` the names of its output there and here.
+/// A dependency: the predecessor's number, whether that is the master's id rather than the queue's
+/// number, the option that declared it, and for `input_from` the file's names as an output and as
+/// an input.
 pub type Awaited = (u64, bool, String, (String, String));
 
 /// Converts a dependency.
 ///
 /// # Errors
-/// The option is unknown, or the name is invalid.
+/// Fails if the option is unknown or the name is invalid.
 pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyResult<Dependency> {
     let kind = match option.as_str() {
         "after" => DependencyKind::Succeeded,

@@ -1,8 +1,8 @@
 //! The extension module `muster._core`: Muster's client and an embedded master for Python.
 //!
-//! Two packages use it: `muster` for new programs, and `work_queue`, which replaces the package of that name.
-//! `muster_frontend::queue` does the work on its own threads, which never hold Python's global lock. This crate converts
-//! between Python objects and its types.
+//! Two packages use it: `muster`, for new scripts, and `work_queue`, a drop-in replacement for the
+//! Work Queue module. `muster_frontend::queue` does the work on its own threads, which never hold
+//! Python's GIL. This crate converts between Python objects and the frontend's types.
 
 use pyo3::prelude::*;
 

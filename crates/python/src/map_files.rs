@@ -23,13 +23,13 @@ pub struct MapFiles {
     pattern: Py<Pattern>,
     files: CommandFiles,
     outputs: DeclaredOutputs,
-    /// The directory from which files are sent; none for tasks in place.
+    /// The directory from which files are uploaded, or `None` for in-place tasks.
     directory: Option<String>,
     /// The files that the command names for all tasks, once the first task is known.
     shared: Vec<NamedFile>,
     /// The paths and names of each task's other inputs.
     sent: Vec<SentFiles>,
-    /// The paths and words of the first tasks, beside which related files are looked for.
+    /// The paths and arguments of the first tasks, used to search for related files.
     sample: Vec<Vec<String>>,
     notes: RunNotes,
 }
@@ -39,7 +39,8 @@ type Input = (PathBuf, String);
 
 #[pymethods]
 impl MapFiles {
-    /// Begins the tasks of a command. `outputs` are the filled outputs of all of them.
+    /// Starts collecting files for a command. `outputs` lists the outputs of all its tasks, with
+    /// placeholders expanded.
     #[new]
     fn new(pattern: Py<Pattern>, outputs: Vec<PathBuf>, in_place: bool) -> PyResult<MapFiles> {
         let mut declared = DeclaredOutputs::default();
@@ -61,8 +62,8 @@ impl MapFiles {
         })
     }
 
-    /// Adds the next task, with its values as given and as its command has them, and with its
-    /// inputs. Returns the other files that its command names.
+    /// Adds the next task with its original values, its values as they appear in the command, and
+    /// its inputs. Returns the other files named in the command.
     fn add_task(
         &mut self,
         given: Vec<String>,
@@ -99,7 +100,7 @@ impl MapFiles {
             paths.extend(relative_words(command.own_words(&row)));
             self.sample.push(paths);
         }
-        // An input that is given wins over a file of its name.
+        // An explicit input takes precedence over a detected file with the same name.
         let named = self
             .shared
             .iter()
@@ -110,8 +111,8 @@ impl MapFiles {
             .collect()
     }
 
-    /// Ends the list of tasks, whose option `inputs` names `shared_inputs` for all. Returns the
-    /// warnings about files that stay behind.
+    /// Finishes the task list, and returns warnings about files that are not uploaded.
+    /// `shared_inputs` are the files that the `inputs` option gives to every task.
     fn finish_tasks(&mut self, shared_inputs: Vec<PathBuf>) -> Vec<String> {
         let words = relative_words(self.pattern.get().command.shared_words());
         let given = shared_inputs
@@ -129,7 +130,8 @@ impl MapFiles {
         self.files.take_warnings()
     }
 
-    /// Says what the sandboxes get of the current directory. `results` are the directories of outputs.
+    /// Describes which files from the current directory the sandboxes get. `results` are the output
+    /// directories.
     fn sandbox_notice(
         &self,
         shared_inputs: Vec<PathBuf>,
@@ -217,5 +219,5 @@ fn text_of(path: &std::path::Path) -> String {
     os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
 }
 
-/// The first tasks, beside whose files related ones are looked for.
+/// The number of tasks that are sampled in the search for related files.
 const SAMPLED_TASKS: usize = 8;

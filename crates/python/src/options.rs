@@ -22,7 +22,7 @@ type Setting<'py> = (String, Bound<'py, PyAny>);
 
 #[pymethods]
 impl Options {
-    /// Checks the options of tasks that run `program`, perhaps in a line for the default shell.
+    /// Validates the options of tasks that run `program`, directly or through the default shell.
     #[staticmethod]
     fn for_program(
         program: &str,
@@ -57,20 +57,20 @@ impl Options {
     }
 }
 
-/// Returns the bytes of a value of the option `memory`.
+/// Parses a value of the `memory` option into bytes.
 #[pyfunction]
 pub fn parse_memory(value: Bound<'_, PyAny>) -> PyResult<u64> {
     Ok(collect(&[("memory".to_owned(), value)])?.memory_bytes)
 }
 
-/// Returns the seconds of a value of the option `time_limit`.
+/// Parses a value of the `time_limit` option into seconds.
 #[pyfunction]
 pub fn parse_time_limit(value: Bound<'_, PyAny>) -> PyResult<Option<f64>> {
     let options = collect(&[("time_limit".to_owned(), value)])?;
     Ok(options.time_limit.map(|limit| limit.as_secs_f64()))
 }
 
-/// Returns the words that precede a line, for a value of the option `shell`.
+/// Returns the arguments that precede a shell command, for a value of the `shell` option.
 #[pyfunction]
 pub fn shell_words(value: Bound<'_, PyAny>) -> PyResult<Vec<String>> {
     Ok(collect(&[("shell".to_owned(), value)])?.shell.words())
@@ -118,7 +118,7 @@ fn convert_text(value: &Bound<'_, PyAny>) -> Option<String> {
     if let Ok(text) = value.extract::<String>() {
         return Some(os_text::encode(text.as_bytes()).into_owned());
     }
-    // A path, or a text with bytes that are no UTF-8.
+    // A path, or a string that is not valid UTF-8.
     let path: PathBuf = value.extract().ok()?;
     Some(os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned())
 }

@@ -97,7 +97,7 @@ impl Outcome {
         self.0.error.as_ref().map_or(0, TaskError::code)
     }
 
-    /// Why it has not succeeded, in words that follow "the task".
+    /// Why the task did not succeed, as a phrase that follows "the task".
     #[getter]
     fn error(&self) -> Option<String> {
         self.0.error.as_ref().map(ToString::to_string)
@@ -134,7 +134,7 @@ impl Outcome {
         self.0.usage.wall.as_secs_f64()
     }
 
-    /// Seconds of processor time.
+    /// CPU time in seconds.
     #[getter]
     fn cpu_seconds(&self) -> f64 {
         self.0.usage.cpu.as_secs_f64()
@@ -188,13 +188,13 @@ impl Outcome {
         self.0.downloaded.missing.clone()
     }
 
-    /// What a user must know although it may have succeeded.
+    /// Warnings for the user, which even a successful task may have.
     #[getter]
     fn warning(&self) -> Option<String> {
         self.0.warning.clone()
     }
 
-    /// Whether its line ran in bash instead of `sh`.
+    /// Whether the shell command ran in bash instead of `sh`.
     #[getter]
     fn ran_in_bash(&self) -> bool {
         self.0.ran.as_ref().is_some_and(|ran| ran.ran_in_bash)
@@ -206,7 +206,7 @@ impl Outcome {
         self.0.downloaded.unmatched.clone()
     }
 
-    /// The note that was submitted with it, if an earlier process did that.
+    /// The task's note, if an earlier process submitted the task.
     #[getter]
     fn note(&self) -> Option<&str> {
         self.0.record.note.as_deref()

@@ -1,4 +1,4 @@
-//! Outputs of tasks, as Python gives them.
+//! Converts task outputs from Python values.
 
 use std::path::PathBuf;
 
@@ -8,14 +8,15 @@ use pyo3::prelude::*;
 
 use crate::errors::value_error;
 
-/// An output: its name in the sandbox, its path here (`None`: it is not downloaded), whether it must exist, and when it
-/// is returned (`always`, `success`, `failure`), that it may be there already (`present`), or that it stays at its `site`.
+/// An output: its name in the sandbox, its local path (`None` if it is not downloaded), whether it
+/// must exist, and a mode. The modes `always`, `success` and `failure` say when it is returned,
+/// `present` accepts a file that already existed, and `site` keeps it at its site.
 pub type Output = (String, Option<PathBuf>, bool, String);
 
 /// Converts an output.
 ///
 /// # Errors
-/// Its last word is unknown.
+/// Fails if the mode is unknown.
 pub fn parse_output((name, path, is_required, when): Output) -> PyResult<NewOutput> {
     let need = match (is_required, when == "present") {
         (true, true) => OutputNeed::Present,

@@ -18,7 +18,7 @@ pub struct Pattern {
     is_line: bool,
 }
 
-/// A line for a shell, or words.
+/// A shell command or a list of arguments.
 #[derive(FromPyObject, IntoPyObject)]
 pub enum CommandText {
     Line(String),
@@ -27,8 +27,8 @@ pub enum CommandText {
 
 #[pymethods]
 impl Pattern {
-    /// Parses a command. `names` are those of the parameters. `formats` are texts such as `t:.2f`,
-    /// whose values follow those of the parameters. `shell` is the option of that name.
+    /// Parses a command. `names` are the parameter names. `formats` are formatted placeholders such
+    /// as `t:.2f`, whose values follow the parameter values. `shell` is the `shell` option.
     #[new]
     #[pyo3(signature = (command, names, formats = Vec::new(), shell = None))]
     fn new(
@@ -60,7 +60,7 @@ impl Pattern {
         })
     }
 
-    /// Checks the braces of the command and of the texts of options. Returns the warnings.
+    /// Checks the placeholders in the command and in option strings. Returns the warnings.
     fn check(&self, texts: Vec<String>) -> PyResult<Vec<String>> {
         let texts = texts
             .iter()
@@ -68,18 +68,19 @@ impl Pattern {
         check_notation(&self.command, &Vec::from_iter(texts), &self.sources).map_err(to_exception)
     }
 
-    /// Returns the command with these values, of which each stays one word. Files among the
-    /// `given` values may have other names in `values`.
+    /// Expands the command, keeping each value as one argument. `given` has the original values,
+    /// and `values` may rename the files among them.
     fn fill(&self, number: u64, given: Vec<String>, values: Vec<String>) -> CommandText {
         let mut words = self.command.fill(&Row::new(number, given).renamed(values));
-        // The line of a shell in another dialect comes with the variables for its arguments.
+        // For other shell dialects, `env` passes the values as variables, so keep the whole
+        // argument list.
         if self.is_line && words[0] != "env" {
             return CommandText::Line(words.pop().unwrap_or_default());
         }
         CommandText::Words(words)
     }
 
-    /// Returns another text with these values.
+    /// Expands the placeholders in a string other than the command.
     fn fill_text(&self, text: &str, number: u64, values: Vec<String>) -> String {
         PlaceholderText::new(text, &self.sources).fill(&Row::new(number, values))
     }
@@ -90,7 +91,7 @@ impl Pattern {
     }
 }
 
-/// Describes an error with the terms of Python, whose columns are parameters.
+/// Converts an error to an exception that speaks of parameters instead of columns.
 fn to_exception(error: InvalidArguments) -> PyErr {
     if let InvalidArguments::Misspelt { text, column } = &error {
         return value_error(format!(

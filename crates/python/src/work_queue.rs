@@ -18,7 +18,7 @@ use crate::inputs::{Input, parse_input};
 use crate::outcome::Outcome;
 use crate::outputs::{Output, parse_output};
 
-/// A queue of Work Queue.
+/// The manager behind Python's `WorkQueue` class.
 #[pyclass(frozen, module = "muster._core")]
 pub struct Manager(SharedManager);
 
@@ -220,7 +220,7 @@ impl Manager {
 }
 
 impl Manager {
-    /// Uses the manager without Python's lock.
+    /// Uses the manager with the GIL released.
     fn with<T: Send>(
         &self,
         py: Python<'_>,
@@ -230,7 +230,7 @@ impl Manager {
             .map_err(to_python)
     }
 
-    /// The same for a call that may fail.
+    /// Like `with`, for a call that may fail.
     fn call<T: Send>(
         &self,
         py: Python<'_>,
@@ -240,7 +240,7 @@ impl Manager {
     }
 }
 
-/// Returns statistics of nothing, as JSON.
+/// Returns empty statistics as JSON.
 #[pyfunction]
 pub fn empty_stats() -> String {
     Stats::default().to_json().to_string()
@@ -261,7 +261,7 @@ pub fn result_name(result: i32) -> String {
     rules::result_name(result).to_string_lossy().into_owned()
 }
 
-/// A call: the command of its server, its words, inputs and outputs.
+/// A call: its server's command, and its arguments, inputs and outputs.
 type CallFields = (Vec<String>, Vec<String>, Vec<Input>, Vec<Output>);
 
 /// A file of a task: its kind, its name in the sandbox, and a value that depends on the kind.

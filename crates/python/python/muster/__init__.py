@@ -1,4 +1,4 @@
-"""Muster: ensembles of external programs and Python functions, over many workers at many sites.
+"""Muster runs ensembles of external programs and Python functions on workers at many sites.
 
 >>> import muster
 >>> with muster.Federation.local(workers=2) as federation:
@@ -55,7 +55,7 @@ __all__ = [
 ]
 __version__ = "0.5.0"
 
-#: What is imported when it is first used: it takes as long as all the rest.
+#: Names that are imported lazily, because importing them would double the package's import time.
 _LATER = {
     "Executor": "_executor", "Future": "_calls", "Graph": "_workflows", "RemoteError": "_calls", "WorkerCrashed": "_calls",
     "WrongPython": "_calls", "Handle": "_handles",

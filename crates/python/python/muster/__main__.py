@@ -1,4 +1,4 @@
-"""``python -m muster`` is the command ``muster``, also where the environment is not in ``PATH``."""
+"""``python -m muster`` runs the ``muster`` command, even if that command is not in ``PATH``."""
 
 from ._binary import main
 

@@ -109,7 +109,9 @@ def deferred_parts(value: Any) -> list[types.FunctionType]:
 
 
 def names_in_texts(owner: Any) -> Iterator[str]:
-    """Yields the identifiers in the annotations of a function or class, for those that are texts. ``get_type_hints`` evaluates them."""
+    """Yields the identifiers in the string annotations of a function or class, which
+    ``get_type_hints`` evaluates.
+    """
     try:
         if ARE_DEFERRED:
             annotations = _annotationlib.get_annotations(owner, format=_annotationlib.Format.STRING)
@@ -117,7 +119,7 @@ def names_in_texts(owner: Any) -> Iterator[str]:
             annotations = vars(owner).get("__annotations__", {}) if isinstance(owner, type) else owner.__annotations__
         texts = [str(annotation) for annotation in annotations.values()]
     except Exception:
-        # The call meets the same error if it asks for them.
+        # The call gets the same error if it reads the annotations.
         return
     for text in texts:
         yield from _identifiers(text)
@@ -134,7 +136,7 @@ def _text(evaluate: Any) -> str:
 
 
 def _are_edited(function: Any) -> bool:
-    """Whether the program has evaluated a function's annotations and changed the result in place."""
+    """Whether the script has evaluated a function's annotations and modified them in place."""
     others = (function.__globals__, function.__builtins__, function.__kwdefaults__, vars(function))
     # Reading `__annotations__` would evaluate them.
     cached = [part for part in gc.get_referents(function) if type(part) is dict and not any(part is other for other in others)]
@@ -145,12 +147,14 @@ def _are_edited(function: Any) -> bool:
 
 
 def _by_value(annotate: Any) -> Any:
-    """Returns a copy of an ``__annotate__`` function. The original may have a name, which leads through its owner."""
+    """Copies an ``__annotate__`` function, because the original might be pickled by a name that
+    refers to its owner.
+    """
     return _copy(annotate) if isinstance(annotate, types.FunctionType) else annotate
 
 
 def _copy(function: types.FunctionType) -> types.FunctionType:
-    """Returns a function without annotations, and with only the names that it uses of a class body."""
+    """Copies a function without its annotations, keeping only the class-body names that it uses."""
     code = function.__code__
     cells = dict(zip(code.co_freevars, function.__closure__ or ()))
     if CLASS_NAMESPACE in cells:

@@ -10,7 +10,7 @@ from ._calls import WorkerCrashed, error_of
 from ._core import MusterError, Outcome
 from ._interpreter import REFUSAL, wrong_version
 
-#: What a function has printed, and its pickled result or the path of that.
+#: A function's printed output, and its pickled result or the path of the result file.
 Parts = tuple[bytes, "bytes | str"]
 
 
@@ -20,13 +20,13 @@ def answer(
     parts: Parts | None = None,
     explain: Callable[[ModuleNotFoundError, str], None] | None = None,
 ) -> Any:
-    """Returns the result of a function. A file with it is removed.
+    """Returns the result of a function, and removes the result file if there is one.
 
     :param parts: The result of :func:`split`, if it is known.
-    :param explain: Receives the error of a missing module, and the path of the worker's interpreter.
-    :raises WorkerCrashed: if its process did not answer.
-    :raises WrongPython: if that was of another version.
-    :raises BaseException: what the function has raised.
+    :param explain: Called with the error for a missing module and the worker's interpreter path.
+    :raises WorkerCrashed: if the process returned no result.
+    :raises WrongPython: if the worker has a different Python version.
+    :raises BaseException: any exception that the function raised.
     """
     if isinstance(outcome, MusterError):
         raise WorkerCrashed(str(outcome))

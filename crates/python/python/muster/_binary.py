@@ -1,4 +1,4 @@
-"""Finds the binary ``muster``, and is the command of that name in a Python environment."""
+"""Finds the ``muster`` binary, and provides the ``muster`` entry point of the Python package."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ __all__ = ["find"]
 
 
 def find() -> str:
-    """Where the binary is: ``MUSTER_BIN``, else the one that came with this package, else the one in ``PATH``."""
+    """Returns the binary's path, trying ``MUSTER_BIN``, this package and ``PATH`` in that order."""
     return os.fspath(find_program(Path(__file__).with_name("bin")))
 
 
 def main() -> None:
-    """Becomes the binary."""
+    """Replaces this process with the binary."""
     path = find()
     os.execv(path, ["muster", *sys.argv[1:]])

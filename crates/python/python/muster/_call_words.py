@@ -1,4 +1,4 @@
-"""Converts calls to the arguments and inputs of tasks; :mod:`muster._runner` has the format."""
+"""Converts calls to task arguments and inputs. :mod:`muster._runner` documents the format."""
 
 from __future__ import annotations
 
@@ -21,9 +21,10 @@ from ._pickler import Dumper
 from ._program import Definition, Definitions, Needs
 from ._references import Key, References, key_of
 
-#: The greatest length of a pickle that is sent as an argument; longer ones are files, which a site gets once.
+#: Maximum size of a pickle that is sent as an argument. Larger pickles are sent as files, which are
+#: transferred once per site.
 _WORD_BYTES_MAX = 16 << 10
-#: The greatest length of a function's name in listings.
+#: Maximum length of a function's name in task listings.
 _NAME_CHARS_MAX = 200
 
 
@@ -37,20 +38,20 @@ class Prepared(NamedTuple):
 
 
 class Words(NamedTuple):
-    """The task of a call."""
+    """The arguments and input files of the task that runs a call."""
 
     arguments: list[str]
     #: Contents or path, name, and kind.
     files: list[Any]
-    #: Their files must stay until the master has the task.
+    #: Handles whose files must be kept until the master has the task.
     handles: list[Handle]
 
 
 class Packer:
-    """Converts functions and arguments to the arguments of a task.
+    """Converts functions and their arguments to task arguments.
 
-    :param directory: Where long values are kept as files, so that each is read and sent once.
-    :param modules: Collects the program's own modules, if calls get them.
+    :param directory: Stores large values as files, so that each value is read and sent once.
+    :param modules: Collects the script's own modules, if they are uploaded with the calls.
     """
 
     def __init__(self, directory: str, modules: OwnModules | None = None) -> None:
@@ -59,7 +60,7 @@ class Packer:
         self.dumper = Dumper(is_fork=False)
         self._definitions = Definitions(self.dumper)
         self._lock = threading.RLock()
-        #: The last argument with definitions, what it was made of, and its files.
+        #: Caches the latest task argument that carried definitions, with its sources and files.
         self._defined: tuple[Needs | None, Definition | None, str, list[Any]] = None, None, "", []
         #: The last function that was pickled by its name. That pickle does not change.
         self._named: tuple[Any, Key | None, Prepared | None] = None, None, None
@@ -117,7 +118,9 @@ class Packer:
         return Words(words, files, handles)
 
     def _entry(self, definition: Definition, files: list[Any]) -> tuple[Any, ...]:
-        """Converts a definition for :meth:`muster._runner.Server.learn`: a long one, and that of modules, becomes a file."""
+        """Converts a definition for :meth:`muster._runner.Server.learn`. Large definitions and
+        uploaded modules become files.
+        """
         told = definition.goes_along, definition.module, definition.name, definition.digest
         if len(definition.pickled) <= _WORD_BYTES_MAX and definition.module != _runner.MODULES:
             return *told, definition.pickled
@@ -125,7 +128,9 @@ class Packer:
         return *told, None
 
     def _lasting_word(self, pickled: bytes, files: list[Any]) -> str:
-        """Returns a word that differs whenever the pickle does, since a process skips definitions that it has seen."""
+        """Returns an argument that changes whenever the pickle changes, because a process skips
+        definitions that it has already seen.
+        """
         if len(pickled) <= _WORD_BYTES_MAX:
             return _base64(pickled)
         return "<" + self._store(Definition(False, "", "", pickled), files)
@@ -157,10 +162,11 @@ def _name_of(function: Any) -> str:
 
 
 class CallContext:
-    """Converts the directory and the environment of a call to an argument of its task.
+    """Encodes a call's working directory and environment as a task argument.
 
-    :param is_here: The calls run on this host, in the program's directory and environment; else in those of their worker.
-    :param in_place: They run in the program's directory on other hosts too.
+    :param is_here: Calls run on this host, in the script's directory and environment. Otherwise
+        they use the worker's directory and environment.
+    :param in_place: Calls run in the script's directory even on other hosts.
     """
 
     def __init__(self, is_here: bool, in_place: bool = False) -> None:
@@ -170,9 +176,9 @@ class CallContext:
         self._word = ""
 
     def word(self, files: CallFiles | None = None) -> str:
-        """Returns the argument for the present directory and environment.
+        """Returns the task argument for the current directory and environment.
 
-        :param files: What the call has of its own, if it runs in a directory of its own.
+        :param files: The call's files and variables, if it runs in a sandbox.
         """
         own = {} if files is None else files.env
         if not self._is_here and self._in_place and files is None:

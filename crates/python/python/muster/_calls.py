@@ -17,7 +17,7 @@ class WorkerCrashed(BrokenProcessPool):
     """The process running a function exited before the function returned, or the call was lost."""
 
     def _again(self) -> WorkerCrashed:
-        """Returns the same error for another call: each raise would add its traceback to a shared one."""
+        """Copies an error for another call, because a shared exception would accumulate tracebacks."""
         error = WorkerCrashed(*self.args)
         error.__cause__ = self.__cause__
         return error
@@ -39,10 +39,10 @@ class RemoteError(Exception):
 
 
 class Backend(Protocol):
-    """Where calls run."""
+    """The interface through which futures control the process pool or queue that runs them."""
 
     def kill(self, call: Call) -> bool:
-        """Ends a call that runs; returns whether it did."""
+        """Kills a running call. Returns whether the call was killed."""
 
     def cancel(self, calls: list[Call]) -> None:
         """Receives the calls that were cancelled before they ran."""
@@ -85,7 +85,7 @@ class Future(concurrent.futures.Future[Value]):
         return True
 
     def _cancel_alone(self) -> bool:
-        """Cancels the call without the backend, which is told of many at once."""
+        """Cancels the call without notifying the backend, so that notifications can be batched."""
         return super().cancel()
 
     def cancelled(self) -> bool:
@@ -102,7 +102,7 @@ class Future(concurrent.futures.Future[Value]):
             raise error
         return error
 
-    # Reports of the backend. A call may have been killed meanwhile.
+    # The backend calls these methods. The call may already have been killed.
 
     def _succeed(self, value: Any) -> None:
         if not self.done():
@@ -138,24 +138,25 @@ class Call:
         #: Pickles of the function and of its arguments.
         self.function = b""
         self.args = b""
-        #: Whether the one argument is a list of tuples of arguments.
+        #: Whether the call is a batch, whose only argument is a list of argument tuples.
         self.is_many = False
         #: The number of definitions that the process needs.
         self.defined = 0
         #: The number of retries that are left.
         self.retries = 0
-        #: Whether its future has been told that it runs.
+        #: Whether the future has been marked as running.
         self.is_begun = False
         self.is_killed = False
-        #: The time at which its time limit ends, by the monotonic clock.
+        #: The deadline of the time limit, on the monotonic clock.
         self.until = float("inf")
-        #: The reason for its end, as a text that follows "the call".
+        #: Why the call ended, as a phrase that follows "the call".
         self.problem: str | None = None
         #: The number of its task, if it has one, and the task's arguments, files and outputs.
         self.number: int | None = None
         self.task: tuple[list[str], list[Any]] = [], []
         self.outputs: list[Any] = []
-        #: The handles that it takes, which are held until it is done, and the defined names that it needs.
+        #: The handles in the arguments, which are kept until the call is done, and the defined
+        #: names that the call needs.
         self.handles: list[Any] = []
         self.names: list[tuple[str, str]] = []
 
@@ -171,7 +172,7 @@ def error_of(made: tuple[bytes | None, Any, Any, Any, str]) -> BaseException:
         if pickled is not None:
             error = _runner.loads(pickled)
         else:
-            # Its class takes other arguments than it keeps.
+            # The constructor's parameters differ from the exception's `args`.
             error = kind.__new__(kind, *args)
             error.args = args
             error.__dict__.update(state)
@@ -184,7 +185,7 @@ def error_of(made: tuple[bytes | None, Any, Any, Any, str]) -> BaseException:
 
 
 def _with_lines(text: str) -> str:
-    """Adds the source lines of the program's files to a traceback: the worker may not have them."""
+    """Adds source lines to a traceback, because the worker may not have the script's files."""
     lines = text.splitlines()
     told = []
     for line, following in zip(lines, [*lines[1:], ""]):

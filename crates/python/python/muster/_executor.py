@@ -1,4 +1,4 @@
-"""Python functions at workers, behind the interface of ``concurrent.futures``."""
+"""A ``concurrent.futures`` executor that runs Python functions on workers."""
 
 from __future__ import annotations
 
@@ -175,12 +175,12 @@ class Executor(concurrent.futures.Executor):
                 in_place=in_place,
                 **scheduling,
             )
-        # Submitted calls are completed although the executor is no longer referenced.
+        # Submitted calls still complete if the executor is garbage-collected.
         self._end = weakref.finalize(self, self._calls.close, False)
         self._end.atexit = False
         _executors[self] = None
 
-    # -- what executors have
+    # -- the executor interface
 
     def submit(self, fn: Callable[..., Value], /, *args: Any, **kwargs: Any) -> Future[Value]:
         """Schedules ``fn(*args, **kwargs)`` on a worker and returns its future.
@@ -212,7 +212,7 @@ class Executor(concurrent.futures.Executor):
         try:
             submit(future._call)
         except Exception as error:
-            # As in the standard library: what cannot be pickled is an error of the call.
+            # As in the standard library, pickling errors are reported through the future.
             future.set_running_or_notify_cancel()
             future.set_exception(error)
         return future
@@ -256,7 +256,7 @@ class Executor(concurrent.futures.Executor):
         """
         same = Executor.__new__(Executor)
         same.__dict__.update(self.__dict__)
-        # It lives as long as this.
+        # The view keeps the original executor alive.
         same._of = self
         variables = {str(name): str(value) for name, value in (env or {}).items()}
         same._files = CallFiles(
@@ -293,7 +293,7 @@ class Executor(concurrent.futures.Executor):
         return self._values(self._submit_all(fn, items, False), until, buffersize)
 
     def _submit_all(self, fn: Callable[..., Any], items: Iterator[tuple[Any, ...]], is_many: bool) -> Iterator[Future[Any]]:
-        """Submits calls as their futures are asked for. The function is pickled once, if it can be."""
+        """Submits calls lazily and yields their futures. Pickles the function once, if possible."""
         prepared: Any = None
         for count, item in enumerate(items):
             self._check(fn)
@@ -307,7 +307,7 @@ class Executor(concurrent.futures.Executor):
                 yield self._begin(is_many, functools.partial(self._calls.submit_prepared, prepared=prepared, args=item))
 
     def _values(self, futures: Iterator[Future[Any]], until: float | None, most: int | None) -> Iterator[Any]:
-        """The values in order; calls whose value was not requested are cancelled when the iterator is closed."""
+        """Yields the results in order. Closing the iterator cancels the remaining calls."""
         ahead = deque(itertools.islice(futures, most))
 
         def values() -> Iterator[Any]:
@@ -341,7 +341,7 @@ class Executor(concurrent.futures.Executor):
         self._calls.close(True, kill=True)
 
     def terminate_workers(self) -> None:
-        """:meth:`kill_workers`, by the other name that it has in ``ProcessPoolExecutor``."""
+        """An alias of :meth:`kill_workers`, for compatibility with ``ProcessPoolExecutor``."""
         self.kill_workers()
 
     def __exit__(self, kind: Any, error: Any, trace: Any) -> None:
@@ -370,7 +370,7 @@ def _value(futures: deque[Future[Any]], timeout: float | None) -> Any:
     try:
         return future.result(timeout)
     finally:
-        # Nothing if it is done; otherwise its result is no longer needed.
+        # The result is no longer needed. Cancelling a finished future has no effect.
         future.cancel()
 
 
@@ -381,7 +381,7 @@ def _chunks(items: Iterable[tuple[Any, ...]], size: int) -> Iterator[list[tuple[
 
 
 def newest_executor() -> Executor | None:
-    """Returns the executor that was made last of those that take calls."""
+    """Returns the newest executor that still accepts calls."""
     return next((executor for executor in reversed(list(_executors)) if not executor._calls.is_closing), None)
 
 
@@ -389,10 +389,10 @@ _is_over = False
 
 
 def _finish() -> None:
-    """Waits for submitted calls at the end of the program, as executors of the standard library do."""
+    """Waits for submitted calls when the script exits, like the standard library's executors."""
     global _is_over
     _is_over = True
-    # Ctrl-C ends the program at once.
+    # After Ctrl-C, exit without waiting.
     is_interrupted = getattr(sys, "last_type", None) is KeyboardInterrupt
     for executor in list(_executors):
         try:
@@ -405,5 +405,6 @@ def _finish() -> None:
             executor.kill_workers()
 
 
-# As in the standard library: after this, functions of ``atexit`` run, when no call is left.
+# As in the standard library, this hook runs first, so that all calls finish before ``atexit``
+# handlers run.
 getattr(threading, "_register_atexit", atexit.register)(_finish)

@@ -1,4 +1,4 @@
-"""A whole federation for as long as a program runs."""
+"""A local federation that starts and stops with the script."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Inputs and outputs of tasks, in the forms that programs may write."""
+"""Normalizes the different ways in which a script can specify task inputs and outputs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 PathLike = Union[str, "os.PathLike[str]"]
 
 class Maker:
-    """What makes files for other tasks: a :class:`muster.Task`."""
+    """The interface of a :class:`muster.Task` whose outputs other tasks use."""
 
     id: int | None
     result: Result | None
@@ -21,17 +21,20 @@ class Maker:
 
 
 class TaskOutput(NamedTuple):
-    """An output of a task, as an input of another: see :meth:`muster.Task.output`."""
+    """A reference to a task's output, used as another task's input. See :meth:`muster.Task.output`."""
 
     task: Maker
     name: str
 
 
 class NamedPath(str):
-    """The path of a file that a command names. It is no pattern or URL, and its name in the sandbox may begin with ``..``."""
+    """The path of a file named in a command. It is never treated as a pattern or URL, and its name
+    in the sandbox may begin with ``..``.
+    """
 
 
-#: Inputs: a path or URL; several, with or without names in the sandbox; or names with paths, URLs or bytes.
+#: A path or URL, a list of them with optional sandbox names, or a mapping of names to paths, URLs
+#: or bytes.
 Inputs = Union[
     PathLike,
     TaskOutput,
@@ -39,22 +42,25 @@ Inputs = Union[
     Sequence[Union[PathLike, Tuple[PathLike, str], TaskOutput, Maker]],
     Mapping[str, Union[PathLike, bytes, TaskOutput]],
 ]
-#: What an input is made of.
+#: The source of an input's contents.
 Source = Union[str, bytes, TaskOutput]
 #: Outputs: names, directories or patterns in the sandbox, with or without destinations.
 Outputs = Union[str, Sequence[str], Mapping[str, Optional[PathLike]]]
 
-#: A task that another waits for: its number, whether that is the master's, the option, and an output's names there and here.
+#: A dependency: the predecessor's number, whether that number is the master's id, the option that
+#: declared the dependency, and the file's names as an output and as an input.
 Awaited = Tuple[int, bool, str, Tuple[str, str]]
-#: An output of another task for ``input_from``: that task, the output, and perhaps another name for it.
+#: A value of ``input_from``: a task, the name of its output, and optionally a new name.
 MadeInput = Union[TaskOutput, Tuple[Maker, str], Tuple[Maker, str, str]]
 
-#: A destination of outputs: the file stays at the site of its task, for later tasks.
+#: An output destination that keeps the file at the site that produced it, for later tasks.
 AT_SITE = "site:"
 
 
 def name_of(path: str) -> str:
-    """Returns the name of an input in the sandbox: a relative path as it is; else, and for a URL, the base name."""
+    """Returns an input's name in the sandbox. A relative path without ``..`` is kept, and any other
+    path or URL is reduced to its base name.
+    """
     if "://" in path:
         path = urllib.parse.urlsplit(path).path or "/"
     parts = path.split("/")
@@ -96,7 +102,7 @@ def inputs(given: Inputs | None) -> list[tuple[Source, str]]:
 
 
 def other_input_names(unpack: Iterable[Any], url: Iterable[Any], piece: Iterable[Any]) -> list[str]:
-    """Returns the names in the sandbox that the values of these options give."""
+    """Returns the sandbox names of the ``unpack``, ``url`` and ``piece`` inputs."""
     names = [os.fspath(item[1]) for item in (*unpack, *url, *piece) if isinstance(item, tuple)]
     texts = [[os.fspath(item) for item in items if not isinstance(item, tuple)] for items in (unpack, url, piece)]
     names += [re.sub(r"\.(tar\.gz|tgz|tar)$", "", name_of(text.rpartition("=")[2])) for text in texts[0]]
@@ -105,7 +111,7 @@ def other_input_names(unpack: Iterable[Any], url: Iterable[Any], piece: Iterable
 
 
 def present(given: Inputs | None) -> list[tuple[str | bytes, str]]:
-    """As :func:`inputs`, for those who cannot wait for tasks."""
+    """Like :func:`inputs`, but rejects task outputs, because function calls cannot wait for tasks."""
     pairs: list[tuple[str | bytes, str]] = []
     for source, name in inputs(given):
         if isinstance(source, TaskOutput):
@@ -121,14 +127,16 @@ def made_inputs(given: MadeInput | Sequence[MadeInput]) -> list[tuple[Source, st
 
 
 def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[tuple[str | bytes, str, str]]:
-    """Returns inputs in the form of the core. Outputs of tasks that are not here yet are added to ``awaited`` instead."""
+    """Converts inputs for the Rust core. Task outputs that are not available yet are added to
+    ``awaited`` instead.
+    """
     files: list[tuple[str | bytes, str, str]] = []
     for source, name in pairs:
         if not isinstance(source, TaskOutput):
             files.append((source, name, "named" if isinstance(source, NamedPath) else "auto"))
             continue
         output = source.name
-        # The master fails a task that needs a file of a failed one.
+        # If the predecessor failed, keep the dependency so that the master fails this task too.
         result = source.task.result if source.task.result is not None and source.task.result.ok else None
         if result is not None and output in result._replaced:
             raise ValueError(f"another task has replaced the output {output!r} of {source.task!r}: give each task its own output_dir")
@@ -142,7 +150,7 @@ def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[
 
 
 def from_predecessors(pairs: list[tuple[Source, str]], after: Iterable[Task]) -> list[tuple[Source, str]]:
-    """Returns inputs, with the output of a predecessor in place of each file that it has yet to deliver."""
+    """Replaces each input that a predecessor has yet to produce with a reference to that output."""
     paths = {source: os.path.abspath(source) for source, _ in pairs if isinstance(source, str)}
     coming = {
         os.path.abspath(os.path.join(directory, name if path is None else path)): TaskOutput(task, name)
@@ -156,7 +164,7 @@ def from_predecessors(pairs: list[tuple[Source, str]], after: Iterable[Task]) ->
 
 
 def await_in_place(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> None:
-    """Makes a task in place wait for the tasks whose outputs it reads.
+    """Makes an in-place task wait for the tasks whose outputs it reads.
 
     :raises ValueError: if such an output will not be in this directory under its name.
     """
@@ -171,7 +179,7 @@ def await_in_place(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) 
 
 
 def dependency(task: Maker, option: str, name: tuple[str, str] = ("", "")) -> Awaited:
-    """Returns a task that ``option`` names in the form of the core."""
+    """Converts a dependency, declared with ``option``, for the Rust core."""
     if task.id is None:
         raise ValueError(f"{task!r} has not been submitted, so no other task can wait for it")
     if task.result is None or task.result.task_number == 0:
@@ -180,7 +188,7 @@ def dependency(task: Maker, option: str, name: tuple[str, str] = ("", "")) -> Aw
 
 
 def software(path: PathLike) -> tuple[str, str, str]:
-    """Returns a packed environment or an image in the form of the core."""
+    """Converts a packed environment or container image for the Rust core."""
     return os.fspath(path), ".software", "software"
 
 
@@ -196,7 +204,9 @@ def outputs(given: Outputs | None) -> dict[str, str | None]:
 
 
 def landings(given: Mapping[str, str | None], base: str) -> list[tuple[str, str | None, bool, str]]:
-    """Returns outputs in the form of the core: name, destination, whether it is required, and when it is returned."""
+    """Converts outputs for the Rust core: name, destination, whether the output is required, and
+    when it is downloaded.
+    """
     places: list[tuple[str, str | None, bool, str]] = []
     for name, path in given.items():
         if path == AT_SITE:

@@ -7,15 +7,16 @@ import os
 import re
 from typing import Any, Iterable, Mapping, Sequence
 
-#: A name with a conversion or a format. Behind ``$``, the braces belong to the shell.
+#: Matches a name with a conversion or format. Braces after ``$`` belong to the shell.
 _FIELD = re.compile(r"(?<!\$)\{(([^{}!:]+)(?:!([rsa]))?(?::([^{}]+))?)\}")
-#: The formats of numbers and texts. Others, such as those in ``{a: 1}`` or ``{a:.b}``, are code of another language.
+#: Matches the standard format specifications for numbers and strings. Anything else, for example
+#: ``{a: 1}`` or ``{a:.b}``, is treated as code in another language.
 _STANDARD = re.compile(r"(?:[^{}]?[<>=^])?[-+]?z?#?0?\d*[,_]?(?:\.\d+)?[bcdeEfFgGnosxX%]?")
 _CONVERSIONS = {"r": repr, "s": str, "a": ascii}
 
 
 def find_formats(texts: Iterable[str], rows: Sequence[Mapping[Any, Any]]) -> list[str]:
-    """Returns what stands between the braces of each placeholder that formats a parameter."""
+    """Returns the text between the braces of each placeholder that formats a parameter."""
     values = {str(name): value for name, value in rows[0].items()} if rows else {}
     found: dict[str, None] = {}
     for text in texts:

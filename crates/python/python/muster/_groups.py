@@ -1,4 +1,4 @@
-"""Finds the globals whose values have mutable parts in common. Pickled apart, each would get its own copy of them."""
+"""Finds globals that share mutable objects. Pickling them separately would break the sharing."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _DEFAULTS = ("__defaults__", "__kwdefaults__")
 
 
 def groups_of(snapshots: Mapping[Key, Snapshot]) -> list[list[Key]]:
-    """Returns the sets of two or more names that share parts, directly or through others, each in order."""
+    """Returns ordered groups of two or more names that share objects, directly or transitively."""
     groups: dict[Key, list[Key]] = {}
     owners: dict[int, Key] = {}
     for key, snapshot in snapshots.items():
@@ -29,7 +29,9 @@ def groups_of(snapshots: Mapping[Key, Snapshot]) -> list[list[Key]]:
 
 
 def assignments(key: Key, value: Any) -> Iterator[tuple[str, Any]]:
-    """Yields the names to set for a member of a group, with their values. A plain function or class stays, and gets its defaults."""
+    """Yields the names and values to assign for a group member. A plain function or class is not
+    replaced; only its defaults are assigned.
+    """
     if isinstance(value, type):
         for name, method in vars(value).items():
             if type(method) is types.FunctionType and set(method.__code__.co_freevars) <= {"__class__"}:

@@ -1,4 +1,4 @@
-"""Objects that many calls take, stored once."""
+"""Handles to objects that are stored once and used by many calls."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from . import _runner
 if TYPE_CHECKING:
     from ._pickler import Dumper
 
-#: Processes are told of so many handles that were deleted last.
+#: Maximum number of recently deleted handles that are reported to processes.
 _RELEASES_TOLD_MAX = 64
-#: More than the age from which the queue trusts the time of a file.
+#: How far files are backdated. Exceeds the age at which the queue trusts a modification time.
 _SETTLED_SECONDS = 60
 
 _numbers = itertools.count()
@@ -30,7 +30,8 @@ _released: deque[int] = deque(maxlen=_RELEASES_TOLD_MAX)
 
 
 class Handle:
-    """An object that :meth:`Executor.put` has stored. A call that takes the handle gets the object.
+    """A reference to an object stored by :meth:`Executor.put`. When you pass the handle as an
+    argument, the function receives the object.
 
     The stored copy is removed when the handle is deleted and its calls are done.
     """
@@ -64,13 +65,17 @@ class Handle:
 
 
 def mark_as_final(path: str) -> None:
-    """Dates back a file that never changes. The queue hashes a recent file again for each task."""
+    """Backdates an immutable file, because the queue rehashes recently modified files for each
+    task.
+    """
     settled = time.time() - _SETTLED_SECONDS
     os.utime(path, (settled, settled))
 
 
 def releases() -> tuple[int, list[int]] | None:
-    """Returns the least number of a handle that exists, and the numbers of those that were deleted last, if any were."""
+    """Returns the lowest live handle number and the numbers of recently deleted handles, or
+    ``None`` if no handle has been deleted.
+    """
     return (min(_live.copy(), default=0), list(_released.copy())) if _released else None
 
 

@@ -1,9 +1,11 @@
-"""Imports the program's own modules at a worker, from the sources that :mod:`muster._own_modules` has collected.
+"""Imports the script's own modules on a worker, from sources that :mod:`muster._own_modules`
+collected.
 
-The text of this module is sent with them, so it needs the standard library alone.
+This module's source is uploaded with them, so it may import only the standard library.
 
-The code is always the one that was sent. A module has its original ``__file__`` if the worker sees that file. Otherwise it has a path
-below ``TMPDIR``, where only its data files exist.
+A worker always runs the uploaded code. A module keeps its original ``__file__`` if the worker can
+access that file. Otherwise ``__file__`` points into ``TMPDIR``, where only the module's data files
+exist.
 """
 
 from __future__ import annotations
@@ -64,12 +66,12 @@ class Importer:
             with open(path, "wb") as file:
                 file.write(contents)
             os.chmod(path, 0o500)
-        # What a call wrote there would be lost without an error.
+        # Files that a call wrote to these directories would be silently lost.
         for directory, _, _ in os.walk(self._directory):
             os.chmod(directory, 0o500)
 
     def redirect_path(self, module: str, name: str) -> None:
-        """Points a global that the program has set to the copy of a data file or directory, if its value is the path of the original."""
+        """If a global holds the path of a data file or directory, points it to the worker's copy."""
         if not self._data or module not in self._sources:
             return
         value = getattr(sys.modules.get(module), name, None)
@@ -81,7 +83,7 @@ class Importer:
                 setattr(sys.modules[module], name, copy if isinstance(value, str) else PosixPath(copy))
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: Any = None) -> ModuleSpec | None:
-        """Returns the specification of a module of the program."""
+        """Returns the import spec of one of the script's modules."""
         if name in self._sources:
             _, source, is_package = self._sources[name]
             file = self._path_of(name)

@@ -1,4 +1,4 @@
-"""The command that starts the Python of a worker, and what happens if that is the wrong one."""
+"""Builds the commands that start Python on a worker, and handles missing or wrong versions."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ import cloudpickle
 from ._calls import WrongPython
 
 VERSION = "%d.%d" % sys.version_info[:2]
-#: The module :mod:`muster._runner`, which has no file at a worker.
+#: The source file of :mod:`muster._runner`, which is not installed on workers.
 _RUNNER = Path(__file__).with_name("_runner.py")
 
-#: What a refusing server writes to standard error before its version. Workers of earlier releases fail the call with it.
+#: The prefix of the version message that a server writes to standard error when it refuses calls.
+#: Workers of earlier releases fail the call with this message.
 REFUSAL = "muster: the worker's Python is "
 #: Starts an interpreter, or gives the answer by which a server refuses all calls (docs/internals/servers.md).
 _FIND = rf"""command -v "$python" >/dev/null && exec "$python" "$@"
@@ -30,7 +31,7 @@ shift
 #: Starts an interpreter, or fails the call.
 _START = f"""command -v "$python" >/dev/null && exec "$python" "$@"
 echo "{REFUSAL}missing" >&2; exit 127"""
-#: Gives the refusing answer if the version is wrong. Any version of Python can parse it.
+#: Refuses all calls if the version is wrong. Every Python version can parse this code.
 _CHECK = rf"""import os, sys
 own = "%d.%d" % sys.version_info[:2]
 if own != "{VERSION}":
@@ -40,7 +41,7 @@ if own != "{VERSION}":
         pass
     sys.exit(1)
 """
-#: Ends an interpreter that is too old to answer a call with its version.
+#: Exits if the interpreter is too old to report its version in a call's result.
 _CHECK_AGE = f"""import sys
 if sys.version_info < (3, 8):
     sys.exit("{REFUSAL}%d.%d" % sys.version_info[:2])
@@ -48,21 +49,26 @@ if sys.version_info < (3, 8):
 
 
 def runner(interpreter: str, preferred: str | None = None) -> tuple[str, ...]:
-    """Returns the command that starts a process for functions. With another version of Python, each call fails.
+    """Returns the command that starts a function server. If its Python version differs from ours,
+    every call fails.
 
-    :param preferred: Takes the place of ``interpreter`` at workers where it has this version of Python.
+    :param preferred: Used instead of ``interpreter`` on workers where its version matches ours.
     """
     start = _shell(_START, interpreter, preferred) if preferred else (interpreter,)
     return (*start, "-u", "-c", _after(_CHECK_AGE), _pickler())
 
 
 def refusing_runner(interpreter: str, preferred: str | None = None) -> tuple[str, ...]:
-    """Returns the same for calls that another worker gets if this one lacks the interpreter, or has another version."""
+    """Like :func:`runner`, but if the interpreter is missing or has the wrong version, the server
+    refuses the calls so that another worker gets them.
+    """
     return (*_shell(_FIND, interpreter, preferred), "-u", "-c", _after(_CHECK), _pickler())
 
 
 def if_visible(marker: str, server: tuple[str, ...], probe: tuple[str, ...]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Returns the two commands for calls in place. At a worker that does not own ``marker``, the first refuses and the second fails."""
+    """Returns the two server commands for in-place calls. On a worker that does not own ``marker``,
+    the first command refuses calls and the second fails them.
+    """
     check = '[ -O "$0" ] && exec "$@"; echo "in_place=True needs a worker of yours that sees the directory ${0%/*}" >&2; '
     refuse = r"printf '\0\0\0\0\0\0\0\0\2' >&0; while read -r _; do :; done"
     return ("/bin/sh", "-c", check + refuse, marker, *server), ("/bin/sh", "-c", check + "exit 1", marker, *probe)
@@ -76,7 +82,8 @@ def _shell(script: str, interpreter: str, preferred: str | None) -> tuple[str, .
 
 
 def _after(check: str) -> str:
-    # As a text, the module is parsed only after the check. It has no such quotes.
+    # Quoting the module delays parsing until after the check. Its source has no triple single
+    # quotes.
     return f"{check}exec(r'''{_RUNNER.read_text()}''')"
 
 
@@ -85,7 +92,7 @@ def _pickler() -> str:
     """Returns the source of cloudpickle, for processes that may have another version or none."""
     sent = getattr(cloudpickle.cloudpickle, "__muster_text__", None)
     if sent is not None:
-        # This process has it from an executor itself.
+        # This process itself received cloudpickle from an executor.
         return str(sent)
     return base64.b64encode(zlib.compress(inspect.getsource(cloudpickle.cloudpickle).encode(), 9)).decode()
 

@@ -1,4 +1,4 @@
-"""The back end ``muster`` of joblib; ``docs/python/libraries.md`` describes it."""
+"""The ``muster`` backend for joblib. See ``docs/python/libraries.md``."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ _ARRAY_BYTES_MAX = 1 << 20
 
 
 class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
-    """Runs the batches of ``joblib.Parallel`` as calls of an executor.
+    """Runs the batches of ``joblib.Parallel`` as executor calls.
 
-    :param executor: The executor.
-    :param queue: Instead, the queue of a new executor, or the name of its project.
-    :param options: Options of that new executor.
+    :param executor: An existing executor to use.
+    :param queue: A queue or project name for a new executor, as an alternative to ``executor``.
+    :param options: Options for the new executor.
     """
 
     supports_retrieve_callback = True
@@ -81,7 +81,7 @@ class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
             for function, args, kwargs in func.items
         ]
         call = functools.partial(batch)
-        # Listings show it.
+        # This name appears in task listings.
         call.__qualname__ = getattr(func.items[0][0], "__qualname__", "joblib")  # type: ignore[attr-defined]
         before = reduce_memmap.set(self._reduce_memmap)
         try:
@@ -110,7 +110,7 @@ class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
             future.kill()
 
     def _reduce_memmap(self, array: Any) -> Any:
-        """Calls on this host map the same file, so that what they write arrives. Others get a copy."""
+        """Local calls map the same file, so that their writes are visible. Remote calls get a copy."""
         whole = array
         while hasattr(whole, "base") and not isinstance(whole.base, mmap.mmap):
             whole = whole.base

@@ -1,4 +1,4 @@
-"""Registers the back end ``muster`` with joblib, without importing joblib for programs that do not use it."""
+"""Registers the ``muster`` backend with joblib lazily, so that Muster never imports joblib first."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _register(joblib: ModuleType) -> None:
 
 
 class _Finder:
-    """Lets the other finders find joblib, and acts when it has been loaded."""
+    """An import hook that registers the backend after joblib has been loaded."""
 
     def __init__(self) -> None:
         self._is_searching = False

@@ -1,7 +1,7 @@
-"""Receives the outcomes of a queue and passes them to waiting threads.
+"""Receives a queue's outcomes and passes them to waiting threads.
 
-A thread of its own takes them. Signals reach the main thread only, between two steps, so an interrupted wait loses no
-result.
+A background thread receives the outcomes. Python runs signal handlers only on the main thread,
+between bytecode instructions, so an interrupted wait never loses a result.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ Told = Callable[[Union["Outcome", MusterError]], None]
 #: A callback that receives what a call writes while it runs. It must not block.
 Reader = Callable[["Written"], None]
 
-#: The number of outcomes that are received at once.
+#: Maximum number of outcomes received in one batch.
 _MANY = 256
-#: Seconds that the thread waits at once. It also wakes when the queue is closed.
+#: Timeout of each wait in the background thread, in seconds. Closing the queue also wakes it.
 _PATIENCE = 10.0
 
 
 class Mailbox:
     """The outcomes of one queue, and the threads that wait for them.
 
-    :param keeps: Outcomes are acknowledged to the master when the program has taken them, not when they arrive: a program that is
-        killed meanwhile receives them again.
+    :param keeps: Acknowledge an outcome to the master only when the script collects it, so that a
+        script that is killed first receives the outcome again after a restart.
     """
 
     def __init__(self, core: Core, keeps: bool) -> None:
@@ -48,7 +48,7 @@ class Mailbox:
         #: Calls without an outcome; their results go to callbacks.
         self._calls: dict[int, Told] = {}
         self._readers: dict[int, Reader] = {}
-        #: Results that were not taken, oldest first.
+        #: Uncollected results, oldest first.
         self._done: dict[int, Result] = {}
         #: Callbacks that are called when a result has arrived.
         self._bells: list[Callable[[], object]] = []
@@ -67,7 +67,7 @@ class Mailbox:
     ) -> int:
         """Submits a task or call with its arguments, inputs, outputs and dependencies. Returns its number."""
         number = self._core.reserve()
-        # Before its outcome can arrive.
+        # Set up the task before its outcome can arrive.
         if isinstance(owner, Task):
             note = json.dumps({"tag": owner.tag, "command": owner.command}, default=str) if self._keeps else None
             before = owner.id, owner.result
@@ -95,9 +95,10 @@ class Mailbox:
     # -- receiving
 
     def wait(self, wanted: Collection[int] | None, timeout: float | None) -> Result | None:
-        """The oldest result, of those that are ``wanted``; ``None`` if the time is over or there is none to wait for.
+        """Returns the oldest ``wanted`` result, or ``None`` on timeout or if there is nothing to
+        wait for.
 
-        :raises MusterError: if none can come any more.
+        :raises MusterError: if no more results can arrive.
         """
         if os.getpid() != self._pid:
             raise RuntimeError("this queue was created before a fork; create a new queue in the child process")
@@ -106,7 +107,8 @@ class Mailbox:
             number = self._seek(wanted, until)
             if number is None:
                 return None
-            # No signal can come between this and the return; other threads look again.
+            # No signal handler runs between the claim and the return. If another thread claims the
+            # result first, look again.
             result = self.claim(number)
             if result is not None:
                 return result
@@ -145,7 +147,7 @@ class Mailbox:
         """Takes a result; ``None`` if another thread has taken it."""
         taken: list[Result] = []
         try:
-            # One step, before and after which a signal may come.
+            # A single bytecode instruction moves the result, so a signal handler cannot lose it.
             taken.extend(map(self._done.pop, (number,)))
             self._core.mark_taken(taken[0].task_number)
             if self._keeps:
@@ -168,7 +170,7 @@ class Mailbox:
             self._bells.remove(bell)
 
     def __len__(self) -> int:
-        """The number of tasks, without calls, whose result was not taken."""
+        """The number of tasks whose results have not been collected, excluding function calls."""
         with self._lock:
             return len(self.tasks) + self._core.untaken() + len(self._done)
 
@@ -208,7 +210,7 @@ class Mailbox:
     def _file(self, outcome: Outcome) -> None:
         task = self.tasks.pop(outcome.number, None)
         if task is None and outcome.note is not None:
-            # Submitted by an earlier process of this program.
+            # An earlier process of this script submitted the task.
             known = json.loads(outcome.note)
             task = Task(known["command"], tag=known["tag"])
             task.id = outcome.number

@@ -1,4 +1,4 @@
-"""One command for every value of its parameters."""
+"""Implements ``map``, which runs a command for every combination of parameter values."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ _RESERVED = frozenset(
     "inputs outputs env cores memory disk gpus category priority tag retries time_limit prefer algorithm fast_abort in_place "
     "allow_unchanged grace software checkpoint after cases link output_dir".split()
 )
-#: Keywords that are options unless they are used as parameters. Released programs may have parameters of these names.
+#: Keywords that are options unless they are used as parameters. Scripts written for earlier
+#: releases may have parameters with these names.
 _SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each"}) - {"self", "command"} - _RESERVED
-#: Those of them that take one value. With a list they are parameters.
+#: The shared keywords that take a single value. A list makes them parameters.
 _SINGLE = _SHARED & {"key", "shell", *_options.NAMES} - set(_options.REPEATED)
 
 #: The options whose texts are checked for placeholders that nothing fills.
@@ -38,7 +39,7 @@ _FILLED = (
     "checkpoint", "unpack", "piece", "env",
 )  # fmt: skip
 
-#: The notices about sandboxes that were printed. A loop of equal calls gets only one.
+#: Sandbox notices already printed, so that a loop of identical calls prints each notice once.
 _notices: set[str] = set()
 
 
@@ -171,7 +172,7 @@ class Ensemble:
         return to_pandas(self.results())
 
     def _warn_of_results(self) -> None:
-        """Gives the warnings about the results, once."""
+        """Issues the warnings about the results, at most once."""
         files, self._files = self._files, None
         if files is not None:
             for at, task in enumerate(self.tasks):
@@ -265,7 +266,7 @@ def _known(task: Task) -> Result:
 
 
 def _warn(messages: Iterable[str]) -> None:
-    """Gives warnings that point at the first caller outside this package."""
+    """Issues warnings attributed to the first caller outside this package."""
     frame, level = inspect.currentframe(), 1
     while frame is not None and frame.f_globals.get("__package__") == __package__:
         frame, level = frame.f_back, level + 1
@@ -274,7 +275,9 @@ def _warn(messages: Iterable[str]) -> None:
 
 
 def _project_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> list[str]:
-    """Returns those of the keywords ``on`` and ``project`` that have one value, and that no placeholder names."""
+    """Returns the keywords that select a project: ``on`` and ``project``, if they have a single
+    value and no placeholder uses them.
+    """
     texts = list(_texts([command, [value for name, value in fields.items() if name in _RESERVED | _SHARED and name != "cases"]]))
     single = [name for name in ("on", "project") if name in fields and (fields[name] is None or isinstance(fields[name], str))]
     return [name for name in single if not _is_named(name, texts)]
@@ -287,13 +290,14 @@ def _is_named(name: str, texts: Iterable[str]) -> bool:
 
 
 def _split_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Returns the parameters and the options among the keywords of ``map``."""
+    """Splits the keywords of ``map`` into parameters and options."""
     names = [name for name in fields if name not in _RESERVED]
     undecided = [name for name in names if name in _SHARED]
     options = {name: value for name, value in fields.items() if name in _RESERVED}
     if undecided and fields.get("cases") is None:
         undecided = [name for name in undecided if name not in _SINGLE or not _is_list(fields[name])]
-        # The texts of these keywords count only if they turn out to be options, so they come second.
+        # Placeholders in ambiguous keywords matter only if the keywords turn out to be options, so
+        # they are examined in a second pass.
         for with_undecided in (False, True):
             values = [value for name, value in options.items() if name != "cases"]
             texts = list(_texts([values, [fields[name] for name in undecided if with_undecided]]))
@@ -366,7 +370,7 @@ def _is_list(value: Any) -> bool:
 
 
 def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -> None:
-    """Raises an error for a parameter without a placeholder whose name resembles a field of tasks."""
+    """Rejects an unused parameter whose name looks like a misspelled task option."""
     texts = [*_texts(command), *_texts(others)]
     for name in names:
         indexed = re.search(rf"(?<!\$)\{{{re.escape(name)}\[[^][{{}}]*\]\}}", "\n".join(texts))
@@ -392,7 +396,7 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
 
 
 def _warn_of_unused(command: str | Sequence[str], parameters: Mapping[str, Any], texts: list[str]) -> None:
-    """Warns of each keyword with one value that is no option, and that no placeholder uses."""
+    """Warns about single-valued keywords that are neither options nor used by a placeholder."""
     names = list(parameters)
     single = [name for name in names if not _is_list(parameters[name]) and not _is_file(parameters[name]) and name not in ("on", "project")]
     unused = [name for name in single if not _is_used(name, names, command, texts) and meant(name, _SHARED) is None]
@@ -400,7 +404,7 @@ def _warn_of_unused(command: str | Sequence[str], parameters: Mapping[str, Any],
 
 
 def _texts(value: Any) -> Iterator[str]:
-    """Yields the texts in lists and mappings."""
+    """Yields the strings in nested lists and mappings."""
     if isinstance(value, (str, os.PathLike)):
         yield str(value)
     elif isinstance(value, Mapping):
@@ -425,9 +429,9 @@ class _Row:
         self.number = number
         self.values = {str(name): value for name, value in values.items()}
         formatted = format_values(formats, self.values)
-        #: The texts of the values as they were given, followed by the formatted ones.
+        #: The original values as strings, followed by the formatted values.
         self.given = [os.fspath(value) if isinstance(value, os.PathLike) else str(value) for value in self.values.values()] + formatted
-        #: The same, with files by their names in the sandbox.
+        #: Like ``given``, but with file paths replaced by their sandbox names.
         self.inside = [_inside(value) for value in self.values.values()] + formatted
 
     def fill(self, value: Any) -> Any:
@@ -466,7 +470,7 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
     base = row.fill(output_dir).replace("{#}", str(row.number))
     fields.setdefault("tag", row.values)
     command = pattern.fill(row.number, row.given, row.given if fields.get("in_place") else row.inside)
-    # A path that is given for an output does not begin at output_dir.
+    # An explicit output path is relative to the working directory, not to output_dir.
     outputs = {name: os.path.join(os.getcwd(), path) if path and path != _files.AT_SITE else path or None for name, path in outputs.items()}
     task = Task(command, output=outputs, output_dir=base if places else None, **fields)
     task.inputs += inputs
@@ -476,7 +480,9 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
 
 
 def _add_named_files(pattern: Pattern, tasks: Sequence[Task], rows: Sequence[_Row], common: Mapping[str, Any]) -> MapFiles:
-    """Adds the files that the command names to the inputs of the tasks. Returns what collects the notes about their results."""
+    """Adds the files named in the command to the tasks' inputs. Returns the object that collects
+    warnings about the results.
+    """
     outputs = [(*task.outputs, *task.output_on_success, *task.output_on_failure, *task.output_at_site, *task.checkpoint) for task in tasks]
     files = MapFiles(pattern, [os.fspath(name) for names in outputs for name in names], bool(common.get("in_place")))
     for task, row in zip(tasks, rows):

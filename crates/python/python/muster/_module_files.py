@@ -1,4 +1,4 @@
-"""Finds the files of the program's own modules, without importing them."""
+"""Finds the files of the script's own modules without importing them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from typing import Iterable, Iterator, NamedTuple
 
 from ._references import goes_along, is_own_path
 
-#: The limits of the data files of one package or module. A worker without the originals writes them before each call.
+#: Limits on the data files per package or module. A worker that cannot access the original files
+#: writes copies before each call.
 DATA_BYTES_MAX, DATA_FILES_MAX = 5_000_000, 200
 
 
@@ -20,12 +21,12 @@ class Location(NamedTuple):
     name: str
     #: ``None`` for a namespace package.
     file: str | None
-    #: Those of a package.
+    #: The package's directories, if the module is a package.
     directories: list[str]
 
 
 def locate(name: str, parent: Location | None) -> Location | None:
-    """Returns where a module is, if it is the program's own and workers are to import it."""
+    """Returns a module's location if it belongs to the script and workers should import it."""
     if goes_along(name):
         return None
     if parent is not None and name not in sys.modules:
@@ -66,7 +67,7 @@ def package_tree(top: Location) -> list[Location]:
     """Returns a module, or a regular package with all modules and regular packages in it."""
     tree, seen = [top], set()
     for package in tree:
-        # A link may lead back to a package above.
+        # A symbolic link may point back to a parent package.
         real = tuple(map(os.path.realpath, package.directories))
         if real not in seen:
             seen.add(real)
@@ -81,7 +82,9 @@ def has_compiled_code(module: Location) -> bool:
 
 
 def read_data(directory: str, paths: Iterable[str]) -> dict[str, bytes]:
-    """Reads the files that are no modules, at and below paths in a directory. Returns none if they exceed the limits."""
+    """Recursively reads the non-module files at the given paths in a directory. Returns no files if
+    they exceed the limits.
+    """
     files: list[str] = []
     waiting, size = list(paths), 0
     for path in waiting:

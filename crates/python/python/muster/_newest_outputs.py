@@ -17,7 +17,7 @@ CALLS_DIR = "muster-results"
 #: Has hard links to the files of the newest call.
 NEWEST_DIR = "muster-run"
 
-#: The start of the call whose files each directory shows.
+#: For each directory, the start time of the ``map`` call whose files it shows.
 _shown: dict[str, int] = {}
 
 
@@ -27,7 +27,7 @@ def new_call_dir() -> str:
 
 
 class NewestDir(NamedTuple):
-    """The place of one task in ``muster-run``."""
+    """One task's directory in ``muster-run``."""
 
     #: The task's own directory.
     source: str
@@ -46,7 +46,9 @@ class NewestDir(NamedTuple):
 
 
 def link_aside(owner: object, path: str) -> Path | None:
-    """Gives a file that a later call may replace a second name, which lasts as long as ``owner``."""
+    """Preserves a file under a second name while ``owner`` lives, because a later ``map`` call may
+    replace the original.
+    """
     kept = Path(".muster-earlier", uuid.uuid4().hex, os.path.basename(path)).absolute()
     weakref.finalize(owner, _remove, kept, os.getpid())
     try:

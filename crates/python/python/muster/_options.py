@@ -1,4 +1,4 @@
-"""Passes the options of tasks to the core, which checks them and gives them their meaning."""
+"""Passes task options to the Rust core, which validates and interprets them."""
 
 from __future__ import annotations
 
@@ -11,10 +11,11 @@ from ._files import PathLike
 
 #: One name or path, or several.
 Names = Union[PathLike, Sequence[PathLike]]
-#: Sources of inputs: texts of the command line, pairs ``(source, name)``, or names with their sources.
+#: Input sources: strings in command-line syntax, ``(source, name)`` pairs, or a mapping of names to
+#: sources.
 Sources = Union[PathLike, Sequence[Union[PathLike, Tuple[PathLike, PathLike]]], Mapping[str, PathLike]]
 
-#: Counted resources: names with their amounts, or texts ``NAME=N``.
+#: Counted resources: a mapping of names to amounts, or ``NAME=N`` strings.
 Amounts = Union[str, Sequence[str], Mapping[str, int]]
 
 #: Options that take several values.
@@ -43,14 +44,16 @@ def repeated(given: Any) -> tuple[Any, ...]:
 
 
 def amounts(given: Amounts | None) -> tuple[str, ...]:
-    """Returns counted resources as texts ``NAME=N``."""
+    """Returns counted resources as ``NAME=N`` strings."""
     if isinstance(given, Mapping):
         return tuple(f"{name}={amount}" for name, amount in given.items())
     return repeated(given)
 
 
 def variables(given: Mapping[str, str] | str | Sequence[str] | None) -> dict[str, str | None]:
-    """Returns variables with their values; ``None`` for a name or pattern of those of this process."""
+    """Returns environment variables with their values. ``None`` marks a name or pattern to copy
+    from this process.
+    """
     if not given:
         return {}
     if isinstance(given, Mapping):
@@ -60,16 +63,17 @@ def variables(given: Mapping[str, str] | str | Sequence[str] | None) -> dict[str
 
 
 def for_program(program: str, env: Mapping[str, str | None], values: Sequence[Any], reads_process: bool, prefers_bash: bool) -> Options:
-    """Checks the options of a task. ``values`` are in the order of :data:`NAMES`.
+    """Validates a task's options. ``values`` are in the order of :data:`NAMES`.
 
-    :param reads_process: The options take the directory or the variables that this process has now, so they are not cached.
-    :param prefers_bash: The command is a line for the default shell.
+    :param reads_process: The options depend on the current directory or environment of this
+        process, so they are not cached.
+    :param prefers_bash: The command is a shell command for the default shell.
     """
     if not reads_process and None not in env.values():
         try:
             return _cached(program, prefers_bash, tuple(env.items()), *values)
         except TypeError:
-            # A value cannot be hashed, or the next call names its wrong type.
+            # A value is unhashable or has the wrong type. The call below reports a wrong type.
             pass
     return _cached.__wrapped__(program, prefers_bash, tuple(env.items()), *values)
 

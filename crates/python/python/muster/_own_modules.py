@@ -1,8 +1,9 @@
-"""Collects the program's own modules for workers elsewhere; :mod:`muster._importer` imports them there.
+"""Collects the script's own modules for remote workers, where :mod:`muster._importer` imports them.
 
-A module is the program's own if it is outside the standard library and ``site-packages``. Those that the program has loaded are sent, and
-those that sent code imports. A regular package is sent whole. Each file is read once, and again when the program reloads its module, so
-all processes of an executor run the same code.
+A module belongs to the script if it is outside the standard library and ``site-packages``. It is
+uploaded if the script has loaded it or if uploaded code imports it. A regular package is uploaded
+whole. Each file is read once, and again only when the script reloads its module, so all of an
+executor's processes run the same code.
 """
 
 from __future__ import annotations
@@ -22,9 +23,10 @@ from ._program import Definition
 from ._references import codes_in, imported_by, is_own_path
 from ._runner import MODULES
 
-#: The limit of all files of an executor. Each process at a worker holds them in memory.
+#: Maximum total size of an executor's modules. Each process on a worker holds them in memory.
 MODULES_BYTES_MAX = 50_000_000
-#: Modules that code may import by a computed name are added up to this total, which leaves room for those that are certain.
+#: Modules that might be imported dynamically are added only up to this total size, to leave space
+#: for the modules that are certainly needed.
 _GUESSED_BYTES_MAX = 10_000_000
 _TOO_LARGE_TO_GUESS = f"no import statement names it, and the limit for such modules is {_GUESSED_BYTES_MAX / 1e6:.0f} MB"
 #: Code with one of these names imports modules by computed names.
@@ -33,7 +35,7 @@ _IMPORTER = Path(__file__).with_name("_importer.py")
 
 
 class OwnModules:
-    """The modules that the calls of one executor get."""
+    """The modules that are uploaded with one executor's calls."""
 
     def __init__(self) -> None:
         #: The arguments of :meth:`muster._importer.Importer.update`.
@@ -45,7 +47,7 @@ class OwnModules:
         self._reasons: dict[str, str] = {}
         self._bytes = 0
         self._locations: dict[str, Location] = {}
-        #: The names that code imports, and those of them that are yet to be looked for.
+        #: The module names that code imports, and the names that have not been looked up yet.
         self._wanted: set[str] = set()
         self._waiting: list[str] = []
         #: The names that pickled functions import, and that were not found.
@@ -103,7 +105,7 @@ class OwnModules:
         self._waiting += new
 
     def _add_waiting(self) -> None:
-        """Adds the modules that are waiting and those that they import, then those that a computed name may mean."""
+        """Adds the pending modules and their imports, then the candidates for dynamic imports."""
         while self._waiting:
             self._add(self._waiting.pop(), MODULES_BYTES_MAX)
         self._missing.difference_update(self._locations)
@@ -121,7 +123,7 @@ class OwnModules:
         parent = self._add(above, bytes_max) if above else None
         if above and parent is None or name in self._unsent and self._reasons[name] != _TOO_LARGE_TO_GUESS:
             return None
-        # Its package may have brought it.
+        # The module may already have been added with its package.
         module = self._locations.get(name) or locate(name, parent)
         if module is None or name in self._locations:
             return module
@@ -187,7 +189,7 @@ class OwnModules:
             return
         self._want(self._imports_of(code, name if module.directories else name.rpartition(".")[0]))
         if "." not in name and not module.directories and b"__file__" in source:
-            # It may read the files beside it that it names.
+            # The module may read neighbouring files whose names appear in its code.
             self._add_data(module, [text for text in _texts_in(code) if _is_plain_path(text)])
 
     def _add_data(self, module: Location, paths: list[str]) -> None:
@@ -198,7 +200,7 @@ class OwnModules:
             self._bytes += size
 
     def _imports_of(self, code: types.CodeType, package: str | None) -> list[str]:
-        """Returns the absolute names of what a code may import."""
+        """Returns the absolute names of the modules that a code object may import."""
         codes = list(codes_in(code))
         names = [name for inner in codes for name in imported_by(inner)]
         if any(not _IMPORTING_NAMES.isdisjoint(inner.co_names) for inner in codes):
@@ -212,7 +214,7 @@ class OwnModules:
 
 
 def _loaded_modules() -> list[str]:
-    """Returns the names of the program's own modules that it has loaded."""
+    """Returns the names of the script's own modules that are loaded."""
     specs = ((name, _spec_of(name)) for name in list(sys.modules))
     return [name for name, spec in specs if getattr(spec, "has_location", False) and is_own_path(name, spec.origin)]
 
@@ -240,7 +242,7 @@ def _texts_in(code: types.CodeType) -> list[str]:
 
 
 def _is_plain_path(text: str) -> bool:
-    """Whether a text may be a path that stays below a directory, and is not hidden."""
+    """Whether a string could be a non-hidden relative path that stays inside its directory."""
     return text.isprintable() and all(part and not part.startswith(".") for part in text.split("/"))
 
 

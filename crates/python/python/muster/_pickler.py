@@ -1,4 +1,4 @@
-"""Pickles values with cloudpickle, and notes the names of the program that they need."""
+"""Pickles values with cloudpickle, and records which of the script's globals they need."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from ._references import ATOMS, CODE_TYPES, HINT_READERS, Key, References, globa
 from ._sentinels import reduce_sentinel
 from ._unsendable import unsendable
 
-#: The process-wide random generators: the name of each one's class, with its module and its name there.
+#: The process-wide random generators: maps each class name to the instance's module and name.
 _GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
 _NO_REFERENCES = References()
 #: The attributes of a module that describe its import.
 _OF_IMPORT = ("__builtins__", "__cached__", "__loader__", "__spec__")
 
-#: Reduces a ``numpy.memmap`` in the place of its own method, which copies it.
+#: Overrides the default pickling of ``numpy.memmap``, which copies the data.
 reduce_memmap: contextvars.ContextVar[Callable[[Any], Any] | None] = contextvars.ContextVar("reduce_memmap", default=None)
 
 
@@ -46,7 +46,8 @@ class Dumper:
 
     def __init__(self, is_fork: bool) -> None:
         self.is_fork = is_fork
-        #: Classes that were sent by value. They are held, so that instances that come back find them.
+        #: Classes that were sent by value. They are kept alive so that returned instances can be
+        #: unpickled as the same classes.
         self.classes: set[type] = set()
         #: The code of the functions that were sent by value, oldest first.
         self.codes: dict[types.CodeType, None] = {}
@@ -60,7 +61,7 @@ class Dumper:
         try:
             return self.dump_plainly(value, (), buffers)
         except (pickle.PicklingError, TypeError, AttributeError, NotImplementedError, RecursionError) as error:
-            # Other errors are the program's own.
+            # Any other error comes from the script's own code.
             raise unsendable(value, error, self.dump_plainly) from error
 
     def dump_arguments(self, args: Any, kwargs: Any) -> Pickled:
@@ -83,7 +84,7 @@ class Dumper:
 
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    """Pickles by name what has one in the program, and everything else by value."""
+    """Pickles objects by name if they have a name in the script, and otherwise by value."""
 
     def __init__(self, file: io.BytesIO, dumper: Dumper, by_value: Container[Key], buffers: Any) -> None:
         super().__init__(file, pickle.HIGHEST_PROTOCOL, buffers)
@@ -108,7 +109,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is types.CodeType:
             if not self._dumper.is_fork:
                 self._dumper.codes[value] = None
-            # With the name of its file, which tracebacks show and cloudpickle leaves out.
+            # marshal keeps the file name, which tracebacks show and cloudpickle omits.
             return marshal.loads, (marshal.dumps(value),)
         if value is dataclasses.MISSING:
             return _runner.attribute_of, ("dataclasses", "MISSING")
@@ -164,7 +165,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         reduced = super().reducer_override(value)
         has_slots = isinstance(value, type) and "__slots__" in vars(value) and not issubclass(value, tuple)
         if has_slots and reduced is not NotImplemented:
-            # Without them, its instances would have a dictionary there, and none here. Named tuples bring their own.
+            # Without the slots, instances would have a `__dict__` only in the other process. Named
+            # tuples define their own slots.
             _, (_, _, _, namespace, *_), *_ = reduced
             namespace["__slots__"] = vars(value)["__slots__"]
         if reduced is NotImplemented or not isinstance(value, type) or len(reduced) <= 2:
@@ -193,7 +195,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return make, (code, names, *rest), (state, slots), *more
 
     def _reduce_globals(self, names: dict[str, Any]) -> _Reduced | None:
-        """Returns what stands for the globals of a module, if the other process is sure to have that."""
+        """Returns a placeholder for a module's globals, if the other process is sure to have the
+        module.
+        """
         module = module_of_globals(names)
         if module is not None and (self._dumper.is_fork or goes_along(module) or module in _annotations.ANNOTATING_MODULES):
             return _Reduced(_runner.globals_of, module)
@@ -201,7 +205,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 def _with_whole_members(kind: type[enum.Enum], reduced: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Adds to the reduction of an enumeration its aliases and the attributes of its members, which cloudpickle leaves out."""
+    """Adds an enum's aliases and member attributes to its reduction, because cloudpickle omits
+    them.
+    """
     make, (bases, name, qualname, _, *rest), (state, slots), *_, set_state = reduced
     members = kind.__members__
     values = {label: member.value for label, member in members.items()}
@@ -211,7 +217,7 @@ def _with_whole_members(kind: type[enum.Enum], reduced: tuple[Any, ...]) -> tupl
 
 
 class _Reduced:
-    """Stands in a pickle for the result of a call in the other process."""
+    """A placeholder that unpickles as the result of a function call in the other process."""
 
     def __init__(self, function: Callable[..., Any], *args: Any) -> None:
         self._reduced = function, args

@@ -1,4 +1,4 @@
-"""Directories of a user, the same as those of the command ``muster``."""
+"""Locates the per-user directories that this package shares with the ``muster`` command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Processes on this host that run the functions of one program."""
+"""The local process pool that runs an executor's calls when there is no queue."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _Prepared = tuple[Pickled, Needs]
 
 
 class _Process:
-    """A process of the pool, as the program sees it."""
+    """The pool's record of one child process."""
 
     __slots__ = ("number", "link", "call", "calls", "defined", "is_killed", "failure")
 
@@ -38,7 +38,7 @@ class _Process:
         self.link = link
         #: The call that it runs.
         self.call: Call | None = None
-        #: How many it has run.
+        #: The number of calls that the process has run.
         self.calls = 0
         #: How many definitions it knows.
         self.defined = 0
@@ -48,13 +48,14 @@ class _Process:
 
 
 class ProcessPool:
-    """Runs calls in processes that are forks of this one as it was at the first call, one call at a time in each.
+    """Runs calls in forks of this process, as it was at the first call. Each fork runs one call at
+    a time.
 
-    A thread hands the calls out and takes their answers; it ends with the pool.
+    A background thread dispatches calls and receives results until the pool is closed.
 
-    :param limit: Processes at most; each is started when there is a call for it.
-    :param context: Starts the processes in another way, if given: of ``multiprocessing.get_context``.
-    :param calls_max: Calls after which a process is replaced.
+    :param limit: Maximum number of processes. They are started on demand.
+    :param context: A context from ``multiprocessing.get_context``, to use another start method.
+    :param calls_max: Number of calls after which a process is replaced.
     """
 
     def __init__(
@@ -88,9 +89,9 @@ class ProcessPool:
         self._wake.setblocking(False)
         self._is_asleep = False
         self.is_closing = False
-        #: Whether calls end that are on their way to a process.
+        #: Whether to kill calls that are still being dispatched.
         self._is_killing = False
-        #: Why no process can run anything.
+        #: The error that made the pool unusable, if any.
         self.broken: WorkerCrashed | None = None
         self._dumper = Dumper(is_fork=True)
         self._definitions: Definitions | None = None
@@ -101,7 +102,7 @@ class ProcessPool:
     # -- for any thread
 
     def submit(self, call: Call, function: Callable[..., Any], args: Any, kwargs: Any, files: CallFiles | None) -> None:
-        """Runs a call when there is a process for it, with the program as it is now.
+        """Queues a call, capturing the script's current state.
 
         :raises Unsendable: if something cannot be pickled.
         """
@@ -117,7 +118,7 @@ class ProcessPool:
         return Handle(value, self._dumper)
 
     def slots(self) -> int:
-        """The number of calls that run side by side."""
+        """The number of calls that can run at once."""
         return self.limit
 
     def prepare(self, function: Callable[..., Any]) -> _Prepared:
@@ -165,7 +166,7 @@ class ProcessPool:
         self._ring()
 
     def kill(self, call: Call) -> bool:
-        """Ends a call that runs, with its process."""
+        """Kills a running call and its process."""
         with self._lock:
             call.is_killed = True
             process = next((process for process in self._processes.values() if process.call is call), None)
@@ -181,7 +182,7 @@ class ProcessPool:
         return False
 
     def cancel_waiting(self) -> None:
-        """Cancels what does not run yet."""
+        """Cancels the calls that have not started."""
         for call in list(self._waiting):
             call.future.cancel()
 
@@ -197,7 +198,7 @@ class ProcessPool:
         return f"with {self.limit} processes"
 
     def close(self, wait: bool, kill: bool = False) -> None:
-        """Ends the pool when its calls are done, or kills what runs."""
+        """Closes the pool after its calls finish, or kills the running calls."""
         self.is_closing = True
         if self._thread is None:
             return self._free()
@@ -226,7 +227,9 @@ class ProcessPool:
         self._starter.kill(process.number)
 
     def _start(self) -> Definitions:
-        """Makes the fork server and the thread at the first call. Returns what the processes know."""
+        """Starts the fork server and the thread at the first call. Returns the processes'
+        definitions.
+        """
         with self._packing:
             if self._definitions is not None:
                 return self._definitions
@@ -249,7 +252,7 @@ class ProcessPool:
         try:
             self._serve()
         except BaseException as error:
-            # Without this thread nothing is answered any more.
+            # No call can complete without this thread.
             self.broken = WorkerCrashed(f"the executor has failed: {type(error).__name__}: {error}")
             self._fail_all(self.broken)
             raise
@@ -269,7 +272,7 @@ class ProcessPool:
             self._is_asleep = False
 
     def _is_over(self) -> bool:
-        """Whether all is done; then processes are told to end."""
+        """Whether all work is done. If so, tells the processes to exit."""
         if not self.is_closing or self._waiting or any(process.call for process in self._processes.values()):
             return False
         while self._idle:
@@ -281,7 +284,7 @@ class ProcessPool:
             thing.close()
 
     def _seconds_left(self) -> float | None:
-        """Seconds until the next call has had its time."""
+        """Returns the seconds until the next call reaches its time limit."""
         if self._time_limit is None:
             return None
         now = time.monotonic()
@@ -294,7 +297,7 @@ class ProcessPool:
         return max(0.0, min(left)) if left else None
 
     def _hand_out(self) -> None:
-        """Gives calls to processes as long as there are both."""
+        """Dispatches waiting calls while processes are available."""
         while self._waiting and (self._idle or len(self._processes) < self.limit):
             call = self._next_call()
             if call is not None:
@@ -345,26 +348,26 @@ class ProcessPool:
         if not self._retries:
             call.function = call.args = b""
         with contextlib.suppress(OSError):
-            # One that has died is missed by its end.
+            # A dead process is handled when its exit is reported.
             process.link.send_bytes(request)
 
     def _read(self, process: _Process) -> None:
         if process.number not in self._processes:
-            # It ended in the same turn.
+            # The process exited in the same loop iteration.
             return
         try:
             answer = process.link.recv_bytes()
         except (EOFError, OSError):
             self._selector.unregister(process.link)
             if process.call is not None:
-                # It cannot answer any more. If it has not ended, it does now.
+                # The process can no longer reply, so make sure that it exits.
                 self._starter.kill(process.number)
             return
         kind, answer = answer[:1], answer[1:]
         if kind in (processes.OUTPUT, processes.ERROR_OUTPUT):
             return _write(kind, answer)
         if kind == processes.BROKEN:
-            # It says more, such as a line in a log, before it has ended.
+            # The process may send more before it exits, for example a log line.
             process.failure = answer
             return
         with self._lock:
@@ -380,12 +383,12 @@ class ProcessPool:
             self._end(process)
         else:
             self._idle.append(process)
-            # The next call is on its way while this one's answer is looked at.
+            # Dispatch the next call first, so that it runs while this result is processed.
             self._hand_out()
         _settle(call, kind, answer)
 
     def _end(self, process: _Process) -> None:
-        """Tells an idle process to end."""
+        """Tells an idle process to exit."""
         with contextlib.suppress(OSError):
             process.link.send_bytes(b"")
 
@@ -417,7 +420,9 @@ class ProcessPool:
         call.future._fail(WorkerCrashed(f"the call {call.problem or f'failed: its process ended with {how}'}"))
 
     def _break(self, answer: bytes) -> None:
-        """An initializer has failed: so would all others."""
+        """Marks the pool as broken after an initializer fails, because it would fail in every
+        process.
+        """
         cause = error_of(_runner.loads(answer))
         if self.broken is not None:
             return
@@ -442,7 +447,7 @@ class ProcessPool:
 
 
 def _placed(files: CallFiles) -> CallFiles:
-    """The same with absolute paths, as of now."""
+    """Returns a copy with paths resolved against the current directory."""
     inputs = [(source if isinstance(source, bytes) else os.path.abspath(source), name) for source, name in files.inputs]
     outputs = {name: path for name, path, *_ in landings(files.outputs, os.getcwd())}
     return CallFiles(inputs, outputs, files.env)
@@ -454,7 +459,7 @@ def _settle(call: Call, kind: bytes, answer: bytes) -> None:
             try:
                 value = pickle.loads(answer)
             except pickle.UnpicklingError:
-                # There is a class in it that has no name here.
+                # The result contains a class that cannot be found by name in this process.
                 value = _runner.loads(answer)
             return call.future._succeed(value)
         error = error_of(_runner.loads(answer))

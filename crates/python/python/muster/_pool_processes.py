@@ -1,8 +1,10 @@
-"""The processes of :class:`muster._pool.ProcessPool`: a fork server, and the processes that run functions.
+"""The child processes of :class:`muster._pool.ProcessPool`: a fork server, and the processes that
+run functions.
 
-The fork server is a fork of the program at its first call. It does nothing but fork itself, so each process that it makes has the
-modules, settings and open files that the program had then, whatever threads the program has started since. It kills its
-processes when the program has ended, however that has ended.
+The fork server is forked from the script at the first call, and only forks further processes. Each
+process therefore has the modules, settings and open files that the script had then, and is
+unaffected by threads started later. The fork server kills its children when the script exits for
+any reason.
 """
 
 from __future__ import annotations
@@ -27,7 +29,8 @@ from typing import Any, Callable, NamedTuple
 from . import _runner
 from ._handles import Handle
 
-#: To the fork server: what to do, and the number of a process. With ``FORK`` comes the process's end of its connection.
+#: A request to the fork server: an operation and a process number. ``FORK`` also passes the child's
+#: end of its connection.
 REQUEST = struct.Struct("<cI")
 FORK, KILL, END = b"f", b"k", b"e"
 #: From the fork server: the number of a process that has ended, and its exit code, negative for a signal.
@@ -51,7 +54,8 @@ class ProcessSettings(NamedTuple):
     initializer: Callable[..., object] | None
     initargs: tuple[Any, ...]
     env: dict[str, str]
-    #: Whether text written to ``sys.stdout`` is sent to the program, whose ``sys.stdout`` is no file.
+    #: Whether to forward ``sys.stdout`` to the script, because the script's ``sys.stdout`` is not a
+    #: file.
     sends_output: bool
     sends_errors: bool
 
@@ -60,10 +64,10 @@ class ProcessSettings(NamedTuple):
 
 
 def serve_forks(control: socket.socket, theirs: socket.socket, settings: ProcessSettings) -> None:
-    """Forks and kills processes as the program asks, until it ends."""
+    """Forks and kills processes on request until the script exits."""
     theirs.close()
     handlers = {number: signal.getsignal(number) for number in _SIGNALS}
-    # Signals of the terminal are handled by the program.
+    # Leave the process group, because the script handles terminal signals.
     os.setpgid(0, 0)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
@@ -109,7 +113,7 @@ def serve_forks(control: socket.socket, theirs: socket.socket, settings: Process
 
 
 def kill_group(pid: int) -> None:
-    """Kills a process and those that it has started."""
+    """Kills a process and its process group."""
     with contextlib.suppress(OSError):
         os.killpg(pid, signal.SIGKILL)
 
@@ -125,7 +129,9 @@ def _receive(control: socket.socket) -> tuple[bytes | None, int]:
 def _begin(
     connection: int, settings: ProcessSettings, handlers: dict[int, Any], inherited: tuple[socket.socket, ...]
 ) -> None:
-    """A process that was just forked: it has the program's signal handlers again, and none of the fork server's sockets."""
+    """Starts a new fork, restoring the script's signal handlers and closing the fork server's
+    sockets.
+    """
     signal.set_wakeup_fd(-1)
     for number, handler in handlers.items():
         signal.signal(number, handler if handler is not None else signal.SIG_DFL)
@@ -140,12 +146,12 @@ def _begin(
 
 
 def serve_calls(link: Any, settings: ProcessSettings) -> None:
-    """Runs one function after another until the program has none left."""
+    """Runs calls one at a time until the script has no more."""
     own = os.getpid()
     os.environ.update(settings.env)
     _direct_output(link, settings)
     if "numpy.random" in sys.modules:
-        # Unlike that of ``random``, its generator would give each fork the same numbers.
+        # Unlike ``random``, NumPy does not reseed after a fork.
         sys.modules["numpy.random"].seed()
     if settings.initializer is not None:
         try:
@@ -204,7 +210,7 @@ def _answer(request: bytes) -> bytes:
 
 
 def _define(definitions: list[tuple[bool, str, str, bytes]], needed: list[tuple[str, str]]) -> None:
-    """Sets names of the program. One that cannot be set fails each call that needs it, and no other."""
+    """Sets the script's globals. If a name cannot be set, only the calls that need it fail."""
     for goes_along, module, name, pickled in definitions:
         _failed.pop((module, name), None)
         try:
@@ -242,7 +248,7 @@ def _direct_output(link: Any, settings: ProcessSettings) -> None:
 
 
 class _SentLines(io.TextIOBase):
-    """A text stream whose lines the program writes to its own."""
+    """A text stream that forwards its lines to the script's corresponding stream."""
 
     encoding = "utf-8"
 

@@ -1,4 +1,4 @@
-"""Prints what calls write at workers: line by line while they run, and the rest when they have ended."""
+"""Prints the output of remote calls line by line while they run, and the rest when they end."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ class _Stream:
     """A standard stream of one attempt."""
 
     def __init__(self) -> None:
-        #: Bytes that were received, and the last of them, which are not printed yet.
+        #: The number of bytes received, and the trailing bytes that have not been printed yet.
         self.received = 0
         self.held = b""
 
 
 class PrintedText:
-    """The text of one call, of which each part is printed once."""
+    """Tracks one call's output, so that each part is printed once."""
 
     def __init__(self) -> None:
         #: The attempt whose text has been printed, if any.
@@ -46,9 +46,9 @@ class PrintedText:
         _print(part.is_error, text[:end])
 
     def finish(self, attempt: str, output: bytes, errors: bytes) -> None:
-        """Prints the rest of what an ended call has written.
+        """Prints the remaining output of a finished call.
 
-        :param attempt: The attempt that counts. If others were lost, their text has been printed as well.
+        :param attempt: The accepted attempt. Output of lost attempts may have been printed too.
         """
         for is_error, text in ((False, output), (True, errors)):
             if attempt == self._attempt:

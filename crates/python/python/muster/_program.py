@@ -1,8 +1,10 @@
-"""Keeps the processes that run functions up to date with the globals of the program.
+"""Synchronizes the script's globals with the processes that run its functions.
 
-Pickling a call shows the functions and classes that it needs. :class:`Definitions` pickles these in turn, and the globals that their
-code uses, each on its own and only when it has changed. Calls then refer to them by name, so a large value is sent once, and classes
-are the program's own when they come back. Globals with parts in common are sent as one group.
+Pickling a call reveals which functions and classes it needs. :class:`Definitions` pickles each of
+them separately, along with the globals that their code uses, and pickles a value again only when it
+changes. Calls refer to these definitions by name. As a result, a large value is sent once, and
+returned objects are instances of the script's own classes. Globals that share objects are sent as
+one group.
 """
 
 from __future__ import annotations
@@ -27,14 +29,14 @@ from ._sentinels import keep_sentinel
 from ._snapshot import SMALL_BYTES_MAX, Snapshot
 from ._unsendable import unsendable
 
-#: Different sets of references whose needs are remembered.
+#: Maximum number of reference sets whose resolved dependencies are cached.
 _NEEDS_MAX = 1_000
 
 
 class Definition:
-    """A definition: the value of a name for a process that lacks it.
+    """The pickled value of a global, for a process that lacks it.
 
-    :param goes_along: Whether the module goes along, so that the process need not have it.
+    :param goes_along: The module is sent by value, so the process does not need to import it.
     """
 
     __slots__ = ("goes_along", "module", "name", "pickled", "handles", "_digest")
@@ -44,20 +46,20 @@ class Definition:
         self.module = module
         self.name = name
         self.pickled = pickled
-        #: Their files must stay as long as it may be loaded.
+        #: Handles whose files must be kept while this definition may still be loaded.
         self.handles: list[Handle] = []
         self._digest: str | None = None
 
     @property
     def digest(self) -> str:
-        """A name for the pickle."""
+        """A digest that identifies the pickle."""
         if self._digest is None:
             self._digest = hashlib.blake2b(self.pickled, digest_size=16).hexdigest()
         return self._digest
 
 
 class _Global:
-    """A name of the program, as the processes have it or get it."""
+    """The state of one of the script's globals in the processes."""
 
     __slots__ = ("key", "snapshot", "definition", "references", "attributes", "attribute_names", "is_inherited", "group")
 
@@ -70,9 +72,9 @@ class _Global:
         self.references = References()
         #: The number of attributes of a class.
         self.attributes = 0
-        #: The attributes that the processes may have of a class.
+        #: For a class, the attribute names that the processes may have.
         self.attribute_names = set(vars(snapshot.value)) if _is_class_of(key, snapshot.value) else set()
-        #: Whether the value is that of the fork.
+        #: Whether the processes inherited this value through the fork.
         self.is_inherited = False
         #: The latest group that has set it.
         self.group: Definition | None = None
@@ -82,12 +84,12 @@ class _Global:
 
 
 class Needs:
-    """All that a process must have for a pickle."""
+    """The definitions that a process needs before it can use a pickle."""
 
     def __init__(self, found: list[_Global], groups: list[Definition]) -> None:
         self._found = found
         self._classes = [(known.snapshot.value, known.attributes) for known in found if known.attributes]
-        #: In an order in which they can be set.
+        #: In dependency order.
         self.definitions = [known.definition for known in found if known.definition is not None and not _is_set_by(groups, known)]
         self.definitions += groups
         self.handles: list[Handle] = [handle for definition in self.definitions for handle in definition.handles]
@@ -104,23 +106,26 @@ _NOTHING = Needs([], [])
 
 
 class Definitions:
-    """The names whose values processes lack.
+    """Tracks which globals must be sent to the processes.
 
-    Forks of this process, as it is now, know all that there is. Other processes know nothing of ``__main__``, and import other modules.
+    Forks inherit everything that exists in this process now. Other processes have nothing from
+    ``__main__``, and import the other modules themselves.
     """
 
     def __init__(self, dumper: Dumper) -> None:
         self.dumper = dumper
         #: For forks: all definitions so far, with ``None`` in place of one that is no longer needed.
         self.entries: list[Definition | None] = []
-        #: The newest entry of each name that is no function or class, and entries that others have replaced.
+        #: The newest entry for each global other than functions and classes, and the superseded
+        #: entries.
         self._newest: dict[Key, int] = {}
         self._superseded: list[int] = []
         self._globals: dict[Key, _Global] = {}
-        #: Values that a fork has and that no function of the program used when it was made. They are not held.
+        #: Weak references to values that the forks inherited, but that none of the script's
+        #: functions used at the time of the fork.
         self._unused: dict[Key, weakref.ref[Any] | None] = {}
         self._needs: dict[tuple[Any, ...], Needs] = {}
-        #: Modules that go along, as they were registered last.
+        #: The modules registered for pickling by value, as of the last check.
         self._registered = cloudpickle.list_registry_pickle_by_value()
         if dumper.is_fork:
             for name, module in list(sys.modules.items()):
@@ -128,7 +133,7 @@ class Definitions:
                     self._inherit(name, module)
 
     def resolve(self, references: References, is_thorough: bool) -> Needs:
-        """Defines what has changed of the names that a pickle needs, directly or through others.
+        """Updates the definitions of changed globals that a pickle needs, directly or transitively.
 
         :param is_thorough: The contents of large values are compared, too.
         :raises Unsendable: if something cannot be pickled.
@@ -170,7 +175,7 @@ class Definitions:
                 self._globals[key].is_inherited = True
                 self._take_attributes(key, value)
             else:
-                # The program may delete it.
+                # Use a weak reference, because the script may delete the value.
                 self._unused[key] = _weak(value)
 
     def _take_attributes(self, key: Key, value: Any) -> None:
@@ -185,7 +190,7 @@ class Definitions:
         waiting: set[Key] = set()
         seen: set[Key] = set()
         stack: list[Iterator[Key]] = [iter([*references.names, *references.globals_read()])]
-        # Below the others, so that it starts when they are done.
+        # Insert at the bottom of the stack, so that annotations are searched last.
         stack.insert(0, _types_in_hints(references, found))
         while stack:
             key = next(stack[-1], None)
@@ -250,7 +255,7 @@ class Definitions:
             deleted = sorted(known.attribute_names.difference(present)) if "." not in key[1] else []
             attributes += [(key[0], f"{key[1]}.{name}") for name in deleted]
         if isinstance(snapshot.value, CODE_TYPES) and snapshot.mutable_parts and not goes_along(key[0]):
-            # An import makes its defaults of the first values of these.
+            # After an import, the defaults refer to the initial values of these globals.
             names = list(vars(sys.modules[key[0]]).items())
             attributes += [(key[0], name) for name, value in names if id(value) in snapshot.mutable_parts]
         yield from (*attributes, *snapshot.references.names, *snapshot.references.globals_read(), *known.references.globals_read())
@@ -260,7 +265,7 @@ class Definitions:
         if known.is_inherited and known.snapshot.references.handles:
             # The fork has the handles, and not their objects.
             return True
-        # It could not be loaded before a name that needs it.
+        # The existing definition refers to a name that is waiting for it, so it cannot load first.
         return not self.dumper.is_fork and not waiting.isdisjoint(known.references.names)
 
     def _renew(self, key: Key, before: _Global | None, waiting: set[Key]) -> _Global:
@@ -301,13 +306,15 @@ class Definitions:
         return known
 
     def _is_in_fork(self, known: _Global) -> bool:
-        """Whether the processes have a value that no function used before. A small one is sent, since it may have changed."""
+        """Whether the forks can keep their inherited copy of a previously unused value. A small
+        value is sent anyway, because it may have changed.
+        """
         held, snapshot = self._unused.get(known.key), known.snapshot
         is_same = held is not None and held() is snapshot.value
         return is_same and not snapshot.references.handles and (snapshot.has_shared_memory or not snapshot.is_small)
 
     def _is_imported(self, key: Key, value: Any) -> bool:
-        """Whether a value of a module that is not sent is the right one after an import."""
+        """Whether importing the module gives the correct value, so that it need not be sent."""
         if isinstance(value, types.ModuleType) or type(value) is object or key_of(value) == key:
             return True
         if is_alias(value) and (value.__module__, value.__name__) == key:
@@ -330,7 +337,7 @@ class Definitions:
         if known.definition is None:
             return
         if key[1] == RELOAD:
-            # The processes have the values of an import again.
+            # Reloading resets the module's globals in the processes.
             self._globals = {other: it for other, it in self._globals.items() if other[0] != key[0] or other == key}
             self._unused = {other: it for other, it in self._unused.items() if other[0] != key[0]}
         self._take_attributes(key, value)
@@ -347,7 +354,9 @@ class Definitions:
 
 
 def _types_in_hints(references: References, found: dict[Key, _Global]) -> Iterator[Key]:
-    """Yields the globals that annotations name in texts, if the call may evaluate these. ``found`` grows meanwhile."""
+    """Yields the globals named in string annotations, if the call may evaluate them. ``found``
+    grows during the iteration.
+    """
     parts, done = [references], 0
     while parts or done < len(found):
         for known in list(found.values())[done:]:
@@ -360,7 +369,9 @@ def _types_in_hints(references: References, found: dict[Key, _Global]) -> Iterat
 
 
 def _is_set_by(groups: list[Definition], known: _Global) -> bool:
-    """Whether a name needs no definition of its own beside these. Other pickles may refer to a function."""
+    """Whether one of the groups already defines the name. Functions and classes still need their
+    own definitions, because other pickles may refer to them.
+    """
     return known.group in groups and not isinstance(known.snapshot.value, CODE_TYPES)
 
 
@@ -388,7 +399,7 @@ def _weak(value: Any) -> weakref.ref[Any] | None:
 
 
 def _names_in_code(module: types.ModuleType) -> set[str]:
-    """The names that the functions of a module read, among others."""
+    """Returns a superset of the names that a module's functions read."""
     names: set[str] = set()
     waiting: list[Any] = list(vars(module).values())
     while waiting:

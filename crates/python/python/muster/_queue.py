@@ -1,4 +1,4 @@
-"""A queue of tasks at a master."""
+"""The task queue, through which a script submits tasks to a master and collects results."""
 
 from __future__ import annotations
 
@@ -82,13 +82,14 @@ class Queue:
         self._keeps = keeps
         self._local = False
         self._mailbox = Mailbox(core, keeps)
-        # The threads do not reference the queue, so it ends when the program drops it.
+        # The threads do not reference the queue, so it closes when the script drops it.
         self._end = weakref.finalize(self, _close, core, not keeps)
-        # At the end of the program by what is registered below, whose place among others is known.
+        # At exit, the handler registered below closes the queue, because its order among the exit
+        # handlers is known.
         self._end.atexit = False
         _queues[self] = None
 
-    # -- putting tasks in
+    # -- submitting tasks
 
     def submit(self, task: Task | str | Sequence[str], **fields: Any) -> Task:
         """Submits a task and returns it. ``fields`` are the options of :class:`Task`.
@@ -123,7 +124,7 @@ class Queue:
         """Waits until the master has stored all submitted tasks durably."""
         self._core.flush()
 
-    # -- getting results out
+    # -- collecting results
 
     def wait(self, timeout: float | None = None) -> Result | None:
         """Returns the next result, or ``None`` after ``timeout`` seconds or if there is no task to
@@ -167,7 +168,7 @@ class Queue:
             raise TimeoutError(f"timed out with {unfinished} of the tasks unfinished")
 
     async def wait_async(self, timeout: float | None = None) -> Result | None:
-        """As :meth:`wait`, for ``asyncio``: other coroutines continue meanwhile."""
+        """Like :meth:`wait`, but for ``asyncio``. It does not block the event loop."""
         import asyncio
 
         loop = asyncio.get_running_loop()
@@ -223,7 +224,9 @@ class Queue:
         category: str = "calls",
         **others: Any,
     ) -> Executor:
-        """A :class:`muster.Executor` that runs Python functions in this queue; the arguments are explained there."""
+        """Returns a :class:`muster.Executor` that runs Python functions on this queue. See that
+        class for the arguments.
+        """
         from ._executor import Executor
 
         return Executor(
@@ -245,7 +248,7 @@ class Queue:
         )
 
     def graph(self) -> Graph:
-        """A :class:`muster.Graph` of tasks that need each other."""
+        """Returns a :class:`muster.Graph` for tasks that depend on each other."""
         from ._workflows import Graph
 
         return Graph(self)
@@ -346,7 +349,7 @@ class Queue:
         Closing also releases the task keys of collected results, unless the script is exiting
         because of an exception.
         """
-        # At the end of a program a finalizer can be taken back, but does nothing any more.
+        # During interpreter exit, calling a finalizer does nothing, but detaching it still works.
         if self._end.detach() is not None:
             _close(self._core, not self._keeps)
 
@@ -389,7 +392,7 @@ def connect(
 
 
 def newest_queue() -> Queue | None:
-    """Returns the queue that was made last of those that are open."""
+    """Returns the newest queue that is still open."""
     return next((queue for queue in reversed(list(_queues)) if queue._end.alive), None)
 
 
@@ -406,13 +409,15 @@ def _name(project: str) -> str:
 
 
 def start_master(project: str, **fields: Any) -> Core:
-    """Starts a master in this process, by default for this host and with keys of its own, and connects to it."""
+    """Starts a master in this process and connects to it. By default, the master accepts only local
+    connections and has its own keys.
+    """
     defaults: dict[str, Any] = {"host": "127.0.0.1", "ports": (0, 0), "kept": None, "keys": None, "register": None, "catalog": []}
     return Core.open({"project": project, "base": str(_places.queues()), **defaults, **fields})
 
 
 def _has_failed() -> bool:
-    """Whether the program is handling an exception, or has ended with one."""
+    """Whether the script is handling an exception or exiting because of one."""
     error = sys.exc_info()[1]
     if error is None and not hasattr(sys, "ps1"):
         error = getattr(sys, "last_value", None)

@@ -1,4 +1,4 @@
-"""Calls of Python functions that run at the workers of a queue."""
+"""The executor backend that runs function calls on a queue's workers."""
 
 from __future__ import annotations
 
@@ -32,17 +32,19 @@ if TYPE_CHECKING:
 
 #: Seconds between two checks of whether all workers have refused the calls.
 _WATCH_SECONDS = 0.5
-#: Checks in a row that must find that. Workers that start together do not connect at the same moment.
+#: Consecutive checks that must find the calls refused, because workers that start together do not
+#: all connect at once.
 _REFUSED_CHECKS = 4
-#: Calls that libraries keep open at a queue with few workers, so that its pools start more.
+#: Minimum number of calls that libraries keep outstanding, so that pools see demand and start more
+#: workers.
 _OPEN_CALLS_MIN = 64
 
 
 class QueueCalls:
-    """Runs calls at the workers of a queue, each as a task.
+    """Runs each call as a task on a queue's workers.
 
-    :param queue: The queue; without one, a federation on this host that ends with the calls.
-    :param limit: Calls that run side by side, if fewer than fit.
+    :param queue: The queue. By default, a temporary local federation is started.
+    :param limit: Maximum number of calls running at once.
     """
 
     #: A queue replaces processes that have ended.
@@ -62,10 +64,10 @@ class QueueCalls:
         **fields: Any,
     ) -> None:
         self._is_local = queue is None or queue.is_local
-        # Software that goes along has modules and variables of its own.
+        # An uploaded software environment has its own modules and variables.
         is_here = self._is_local and software is None
         self._interpreter = python or (sys.executable if is_here else "python3")
-        # A worker that shares a file system with this host has the program's own environment.
+        # A worker that shares a file system with this host can use the script's Python environment.
         preferred = sys.executable if not (is_here or python or software) else None
         self._modules = None if is_here else OwnModules()
         self._software = [] if software is None else [_files.software(software)]
@@ -76,7 +78,8 @@ class QueueCalls:
         variables["MUSTER_EXECUTOR"] = uuid.uuid4().hex
         self._call_context = CallContext(is_here, in_place)
         server, probe = refusing_runner(self._interpreter, preferred), runner(self._interpreter, preferred)
-        #: A worker that sees this file has the program's directory, and not just one of the same path.
+        #: This file proves that a worker sees the script's directory, rather than another directory
+        #: with the same path.
         self._marker = None
         if in_place and not is_here:
             if software is not None:
@@ -95,7 +98,7 @@ class QueueCalls:
         self._lock = threading.RLock()
         self.is_closing = False
         self._is_open = True
-        #: Calls that are submitted as tasks, and those that wait because too many are.
+        #: The number of calls submitted as tasks, and the calls held back by the limit.
         self._sent = 0
         self._kept: deque[Call] = deque()
         #: Calls that are not done, oldest first.
@@ -114,7 +117,7 @@ class QueueCalls:
     # -- for any thread
 
     def submit(self, call: Call, function: Callable[..., Any], args: Any, kwargs: Any, files: CallFiles | None) -> None:
-        """Runs a call at a worker, with the program as it is now.
+        """Submits a call, capturing the script's current state.
 
         :raises Unsendable: if something cannot be pickled.
         """
@@ -157,12 +160,12 @@ class QueueCalls:
         return max(fitting, 1) if self._is_local else max(2 * fitting, _OPEN_CALLS_MIN)
 
     def kill(self, call: Call) -> bool:
-        """Ends a call that runs."""
+        """Kills a running call."""
         self._give_up([call])
         return True
 
     def cancel(self, calls: list[Call]) -> None:
-        """Gives up calls that do not run yet, all in one request."""
+        """Cancels the given waiting calls in one request."""
         self._give_up(self._waiting(calls))
 
     def _give_up(self, calls: list[Call]) -> None:
@@ -174,7 +177,7 @@ class QueueCalls:
         self._end_if_done()
 
     def cancel_waiting(self) -> None:
-        """Cancels what does not run yet."""
+        """Cancels the calls that have not started."""
         self._give_up([call for call in self._waiting(list(self._pending)) if call.future._cancel_alone()])
 
     def is_running(self, call: Call) -> bool:
@@ -187,7 +190,7 @@ class QueueCalls:
         try:
             running = set(self._queue._core.find_running(numbers)) if numbers else set()
         except MusterError:
-            # Of a queue that is closed nothing runs.
+            # A closed queue has no running calls.
             return calls
         return [call for call in calls if call.number not in running]
 
@@ -255,7 +258,7 @@ class QueueCalls:
             self._cancel([call.number])
 
     def _next(self) -> None:
-        """Sends the next of the calls that have waited for others to end."""
+        """Submits the next call that the concurrency limit held back."""
         while self._kept and self._limit is not None and self._sent < self._limit:
             self._send(self._kept.popleft())
 
@@ -274,11 +277,13 @@ class QueueCalls:
                         told = functools.partial(self._probed, answered)
                         self._probe = self._post(["version", _runner.UNLISTED, VERSION], [], [], told, None, self._probe_options())
             except MusterError:
-                # A closed queue fails the calls itself, and a master that is away may return.
+                # A closed queue fails the calls itself, and an unreachable master may recover.
                 refused = 0
 
     def _probed(self, answered: int, what: Outcome | MusterError) -> None:
-        """Fails the calls if no worker has ever run one. Otherwise such a worker may come again, and they wait."""
+        """Handles the probe's result. After an error, the calls fail if no worker has ever run a
+        call. Otherwise they wait, because a suitable worker may reconnect.
+        """
         try:
             answer(what, self._interpreter)
         except Exception as error:
@@ -312,7 +317,7 @@ class QueueCalls:
             self._settle(call, call.future._succeed, value)
 
     def _settle(self, call: Call, end: Callable[[Any], None], value: Any) -> None:
-        # Whoever wakes by this result may change a global, and submit before the call is forgotten.
+        # A thread woken by this result may change a global and submit again before `_forget` runs.
         if len(self._pending) == 1:
             self._packer.is_thorough = True
         try:
@@ -329,7 +334,9 @@ class QueueCalls:
         self._end_if_done()
 
     def _end_if_done(self) -> None:
-        """After a shutdown, when all calls are done: the federation and the directory of answers."""
+        """After shutdown, stops the federation and removes the result directory once all calls are
+        done.
+        """
         with self._lock:
             if not self.is_closing or self._pending or not self._is_open:
                 return
@@ -351,7 +358,7 @@ class QueueCalls:
             if numbers:
                 self._queue._core.cancel(numbers)
         except MusterError:
-            # Of a queue that is closed nothing runs.
+            # A closed queue has no running calls.
             pass
 
     def __repr__(self) -> str:
@@ -359,7 +366,7 @@ class QueueCalls:
 
 
 def _federation(workers: int | None, cores: float) -> Any:
-    """Starts a federation with one worker for each call of so many cores that can run at once."""
+    """Starts a local federation with one worker per concurrent call."""
     from ._federation import Federation
 
     each = max(1, math.ceil(cores))

@@ -1,4 +1,4 @@
-"""The names of the program to which a pickle refers."""
+"""Finds the script's globals that a pickle refers to."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from ._runner import RELOAD
 if TYPE_CHECKING:
     from ._handles import Handle
 
-#: A module and a name in it; a dot leads to an attribute of a class.
+#: A module name and a name in that module. A dotted name refers to a class attribute.
 Key = tuple[str, str]
 
-#: What pickles refer to by name.
+#: Types whose values are pickled by name.
 CODE_TYPES = (type, types.FunctionType, functools._lru_cache_wrapper)
 
 #: Types whose values cannot change, and refer to nothing.
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 
-#: Functions that evaluate annotations which are texts.
+#: Functions that evaluate string annotations.
 HINT_READERS = frozenset(("get_type_hints", "get_annotations", "signature"))
 
 #: The instructions that use a global. The last is for annotations in a class body.
@@ -41,7 +41,7 @@ MISSING: Any = object()
 
 
 class References:
-    """What a pickler has met. The dictionaries are ordered sets."""
+    """The references found while pickling. The dictionaries are used as ordered sets."""
 
     __slots__ = ("names", "codes", "handles", "annotated", "reads_hints")
 
@@ -56,7 +56,7 @@ class References:
         self.reads_hints = False
 
     def add_name(self, key: Key) -> None:
-        """Notes a function or class, unless it is of an installed package."""
+        """Records a function or class, unless it belongs to an installed package."""
         if is_own(key[0]) or goes_along(key[0]):
             self.names[key] = None
 
@@ -68,7 +68,7 @@ class References:
             self.reads_hints |= not HINT_READERS.isdisjoint(_used_by(function.__code__)[1])
 
     def update(self, other: References) -> None:
-        """Adds what another pickler has met."""
+        """Adds the references that another pickler found."""
         self.names.update(other.names)
         self.codes.update(other.codes)
         self.handles.update(other.handles)
@@ -76,7 +76,9 @@ class References:
         self.reads_hints |= other.reads_hints
 
     def types_named(self) -> Iterator[Key]:
-        """Yields the globals that annotations may name in texts: classes, modules and the objects of ``typing``."""
+        """Yields the globals that string annotations may name: classes, modules and ``typing``
+        objects.
+        """
         for owner in self.annotated:
             for key in ((owner.__module__, name) for name in names_in_texts(owner)):
                 value = value_of(key)
@@ -84,7 +86,9 @@ class References:
                     yield key
 
     def globals_read(self) -> Iterator[Key]:
-        """Yields the globals that the functions use, and the attributes that they may use of the program's modules among these."""
+        """Yields the globals that the functions use. If a global is one of the script's modules,
+        also yields the module attributes that the functions may use.
+        """
         for module, code in self.codes:
             names, attributes, imports = _used_by(code)
             imported = [name for name in _absolute(imports, module) if name != module and is_own(name)]
@@ -100,7 +104,7 @@ class References:
 
 
 def _absolute(imports: tuple[str, ...], module: str) -> Iterator[str]:
-    """Yields the names of the modules that a module imports, and of the packages at their top."""
+    """Yields the absolute names of a module's imports and of their top-level packages."""
     for name in imports:
         with contextlib.suppress(ImportError):
             name = importlib.util.resolve_name(name, getattr(sys.modules.get(module), "__package__", None))
@@ -132,13 +136,13 @@ def key_of(value: Any) -> Key | None:
 
 
 def module_of_globals(names: dict[str, Any]) -> str | None:
-    """Returns the name of the module that has these globals, if one has."""
+    """Returns the name of the module that owns these globals, if any."""
     module = str(names.get("__name__"))
     return module if getattr(sys.modules.get(module), "__dict__", None) is names else None
 
 
 def data_attributes(owner: type) -> list[str]:
-    """Returns the names of a class's own attributes that are no methods or descriptors."""
+    """Returns the names of a class's own attributes, excluding methods and descriptors."""
     if issubclass(owner, enum.Enum):
         return []
     attributes = list(vars(owner).items())
@@ -151,14 +155,14 @@ def is_method(value: Any) -> bool:
 
 
 def goes_along(module: str) -> bool:
-    """Whether the functions and classes of a module are sent, so that processes need not have it."""
+    """Whether a module's functions and classes are sent by value, so that it need not be imported."""
     return module in ("__main__", "__mp_main__") or any(
         module == name or module.startswith(name + ".") for name in cloudpickle.list_registry_pickle_by_value()
     )
 
 
 def is_own(name: str) -> bool:
-    """Whether a module is the program's, not one that was installed."""
+    """Whether a module belongs to the script rather than to an installed package."""
     if name == "builtins":
         return False
     return is_own_path(name, getattr(sys.modules.get(name), "__file__", None))
@@ -166,7 +170,7 @@ def is_own(name: str) -> bool:
 
 @functools.lru_cache(maxsize=10_000)
 def is_own_path(name: str, file: str | None) -> bool:
-    """Whether a module with this file is the program's. The path of a directory ends with a slash."""
+    """Whether a module at this path belongs to the script. A directory path must end with a slash."""
     if name.partition(".")[0] in ("muster", "work_queue", "cloudpickle"):
         return False
     if name in ("__main__", "__mp_main__"):
@@ -177,7 +181,7 @@ def is_own_path(name: str, file: str | None) -> bool:
 
 
 def codes_in(code: types.CodeType) -> Iterator[types.CodeType]:
-    """Yields a code, and that of the functions and classes in it."""
+    """Yields a code object and the code objects of its nested functions and classes."""
     yield code
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
@@ -185,12 +189,14 @@ def codes_in(code: types.CodeType) -> Iterator[types.CodeType]:
 
 
 def imported_by(code: types.CodeType) -> list[str]:
-    """Returns the modules that a code's own statements import, and ``a.b`` for ``from a import b``. Relative names keep their dots."""
+    """Returns the modules that a code object imports directly, including ``a.b`` for ``from a
+    import b``. Relative names keep their leading dots.
+    """
     if dis.opmap["IMPORT_NAME"] not in code.co_code[::2]:
         return []
     steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
     names = []
-    # The two steps before an import load its level and the names after `import`.
+    # The two instructions before an import load its level and the names after `import`.
     for level, members, step in zip(steps, steps[1:], steps[2:]):
         if step.opname == "IMPORT_NAME":
             module = "." * level.argval + step.argval
@@ -200,13 +206,15 @@ def imported_by(code: types.CodeType) -> list[str]:
 
 
 def globals_used_by(code: types.CodeType) -> tuple[str, ...]:
-    """Returns the globals that a code and the functions in it use."""
+    """Returns the globals that a code object and its nested functions use."""
     return _used_by(code)[0]
 
 
 @functools.lru_cache(maxsize=10_000)
 def _used_by(code: types.CodeType) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
-    """Returns the globals that a code and the functions in it use, all names that may be attributes, and the modules that they import."""
+    """Returns the globals, possible attribute names and imports of a code object and its nested
+    functions.
+    """
     names = [step.argval for step in dis.get_instructions(code) if step.opname in _GLOBAL_STEPS]
     imports = imported_by(code)
     if any(name.startswith(".") for name in imports):

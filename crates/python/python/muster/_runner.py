@@ -1,13 +1,22 @@
-"""Runs Python functions in processes at workers and on this host.
+"""Runs Python functions, both on workers and in local processes.
 
-The text of this module is sent to workers as the server that runs functions there, so it needs the standard library
-alone.
+This module's source is sent to workers as the function server, so it may import only the standard
+library.
 
-A call at a worker has these words: the function's name for listings, :data:`UNLISTED`, the version of Python that it was made for, what
-the process must know of the program, its directory and environment, the function, and the arguments. The last four are pickles in base 64,
-or a name: ``<`` and a file in the sandbox; before the function ``*`` means that the one argument is a list of tuples of arguments, and
-the answer a list. A further word is a function that the process calls before its first call. The answer is a pickle at the end of
-standard output, between :data:`ANSWER_MARK` and its length, or in the file :data:`ANSWER` if it is long.
+The task for a call has these arguments:
+
+1. The function's name, for task listings.
+2. :data:`UNLISTED`.
+3. The caller's Python version.
+4. The definitions of the script's globals.
+5. The working directory and environment.
+6. The function. A ``*`` prefix marks a batch, which maps a list of argument tuples to a list.
+7. The function's arguments.
+8. Optionally, an initializer that the process runs before its first call.
+
+Arguments 4 to 7 are Base64 pickles, or ``<`` followed by a file name in the sandbox. The pickled
+result is appended to standard output, between :data:`ANSWER_MARK` and its length. A large result
+goes to the file :data:`ANSWER` instead.
 """
 
 from __future__ import annotations
@@ -30,33 +39,34 @@ from typing import IO, Any, Callable, Iterator
 
 #: The number of functions that are kept from one call to the next.
 FUNCTIONS_MAX = 64
-#: The greatest length of a result in standard output; a longer one is a file.
+#: Maximum size of a result in standard output. A larger result goes to a file.
 ANSWER_BYTES_MAX = 3000
 #: The prefix of Muster's own files in a sandbox.
 HIDDEN = ".muster-"
 #: The name of the file for a long result.
 ANSWER = HIDDEN + "answer"
-#: The bytes between what a function has printed and a short result: who reads standard output meanwhile stops there.
+#: Separates printed output from a short result. Live output stops at this marker.
 ANSWER_MARK = b"\0muster-answer\0"
 #: The length field after a short result.
 LENGTH = struct.Struct("<I")
-#: Listings of tasks show the words of a call before this one.
+#: Task listings show only the arguments before this marker.
 UNLISTED = "--data"
 #: The parts of a stored object begin at multiples of this, as vector instructions prefer.
 ALIGNMENT = 64
-#: In the place of a module: the definition sets several names whose values have parts in common.
+#: A special module name: the definition sets several globals that share objects.
 GROUP = "*"
-#: In the place of a module: the definition holds the program's own modules, and the text of :mod:`muster._importer`.
+#: A special module name: the definition holds the script's modules and the source of
+#: :mod:`muster._importer`.
 MODULES = "+"
-#: In the place of a name: the program has reloaded the module.
+#: A special global name: the script has reloaded the module.
 RELOAD = "__spec__"
 
 
-# -- the program's modules
+# -- the script's modules
 
 
 def module_of(name: str, goes_along: bool = False) -> types.ModuleType:
-    """Returns a module of the program. If its definitions are sent, it is created."""
+    """Returns one of the script's modules, creating it if it is sent by value."""
     module = sys.modules.get(name)
     if module is not None:
         return module
@@ -65,7 +75,7 @@ def module_of(name: str, goes_along: bool = False) -> types.ModuleType:
     module = sys.modules[name] = types.ModuleType(name)
     parent, _, last = name.rpartition(".")
     if parent:
-        # A package, for those who import it from there.
+        # Imports also need the parent package.
         above = module_of(parent, goes_along=True)
         above.__dict__.setdefault("__path__", [])
         setattr(above, last, module)
@@ -73,7 +83,7 @@ def module_of(name: str, goes_along: bool = False) -> types.ModuleType:
 
 
 def define(goes_along: bool, module: str, name: str, pickled: bytes) -> None:
-    """Sets a name in a module of the program, or in a class of it; without a module, a setting of the process.
+    """Sets a global or class attribute. Without a module, changes a process setting.
 
     An empty pickle deletes the name.
     """
@@ -123,21 +133,21 @@ def set_variables(variables: dict[str, str | None]) -> None:
 
 
 def globals_of(module: str) -> dict[str, Any]:
-    """Stands for the globals of a module in pickles of functions."""
+    """Unpickles a reference to a module's globals."""
     return module_of(module, goes_along=module == "__main__").__dict__
 
 
 def attribute_of(module: str, name: str) -> Any:
-    """Stands in pickles for something of which each process has its own."""
+    """Unpickles a reference to a per-process object."""
     return getattr(importlib.import_module(module), name)
 
 
-#: The instances of ``object`` among the program's globals, by their identities in the program.
+#: The script's global ``object()`` instances, keyed by their ids in the script.
 sentinels: dict[int, object] = {}
 
 
 def sentinel(number: int, key: tuple[str, str] | None) -> object:
-    """Stands in pickles for one of these. ``key`` is its module and name, if this process may import it."""
+    """Unpickles a sentinel. ``key`` is its module and name, if this process may import it."""
     if key is not None:
         with contextlib.suppress(ImportError, AttributeError):
             return attribute_of(*key)
@@ -208,7 +218,7 @@ def dispatching(registry: list[tuple[type, Callable[..., Any]]]) -> Any:
 
 
 def call(function: Callable[..., Any], is_many: bool, args: Any, kwargs: Any) -> Any:
-    """Calls a function, or once for each tuple of arguments in a list, which is then the one argument."""
+    """Calls a function once, or once per argument tuple in a batch."""
     return [function(*item) for item in args[0]] if is_many else function(*args, **kwargs)
 
 
@@ -240,7 +250,7 @@ def map_parts(path: str) -> list[memoryview]:
 
 
 def stored(name: str, path: str | None, releases: tuple[int, list[int]] | None) -> Any:
-    """Stands for a handle in pickles. Without a path, its file is in the sandbox.
+    """Unpickles a handle. Without a path, its file is in the sandbox.
 
     :param releases: Handles with a number below the first value, or in the list, are deleted.
     """
@@ -269,12 +279,12 @@ def returned(value: Any) -> bytes:
             raise plain from None
 
 
-#: Classes without a name that this process has made; all others that are pickled by value are the program's.
+#: Unnamed classes created by this process. All other classes pickled by value are the script's.
 _made_here: set[str] = set()
 
 
 def _by_value(value: Any) -> bytes:
-    """Pickles with cloudpickle, but refers to the program's own classes and functions by name."""
+    """Pickles with cloudpickle, but refers to the script's classes and functions by name."""
     from cloudpickle import cloudpickle
 
     tracked = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS
@@ -316,7 +326,7 @@ def raised(error: BaseException) -> bytes:
         if type(again) is type(error) and again.args == error.args:
             return returned((pickled, None, None, None, text))
     except BaseException:
-        # It cannot be made by a call of its class.
+        # The constructor cannot rebuild this exception.
         pass
     state = {}
     for name, part in vars(error).items():
@@ -342,7 +352,7 @@ class _Unpickler(pickle.Unpickler):
 
 
 def loads(pickled: bytes) -> Any:
-    """Loads what the program or :func:`returned` has pickled."""
+    """Loads a pickle from the script or from :func:`returned`."""
     if pickle.BINPERSID not in pickled and b"muster._runner" not in pickled:
         # This is faster for the short pickles of most calls.
         return pickle.loads(pickled)
@@ -382,11 +392,11 @@ class Server:
         self.call_context = ""
         self.parts: Any = None
         self.is_begun = False
-        #: The importer of the program's own modules, if any were sent.
+        #: The importer for the script's own modules, if any were sent.
         self.importer: Any = None
 
     def learn(self, word: str) -> None:
-        """Defines names of the program that are new, or have new values."""
+        """Sets the script's new or changed globals."""
         if word == self.learnt:
             return
         self.learnt = ""
@@ -414,13 +424,13 @@ class Server:
             if name == RELOAD:
                 self.defined = {key: known for key, known in self.defined.items() if key[0] != module}
             self.defined.update(dict.fromkeys(keys, digest))
-            # A function may be sent as a name that means another now.
+            # A cached name may now refer to a different function.
             self.functions.clear()
-        # Only now, so that a failed import is tried again, and fails each call with its own error.
+        # Set last, so that a failed import is retried and each call gets its own error.
         self.learnt = word if is_complete else ""
 
     def take_modules(self, text: str, parts: tuple[Any, ...]) -> None:
-        """Makes the program's own modules importable."""
+        """Makes the script's own modules importable."""
         if self.importer is None:
             names: dict[str, Any] = {"__name__": "muster._importer"}
             exec(compile(text, "<muster._importer>", "exec"), names)
@@ -450,7 +460,7 @@ class Server:
             self.is_begun = True
 
     def function_of(self, word: str) -> Any:
-        """The function; one without a state of its own is unpickled once."""
+        """Unpickles a function, and caches it if it is stateless."""
         if word.startswith("<"):
             # Another call may have another function in a file of the same name.
             return load(word)
@@ -458,7 +468,7 @@ class Server:
         if function is None:
             function = load(word)
             if isinstance(function, types.FunctionType) and not function.__closure__:
-                # Others may keep what one call has changed, such as the object of a method.
+                # Other callables, such as bound methods, could leak state between calls.
                 if len(self.functions) >= FUNCTIONS_MAX:
                     self.functions.clear()
                 self.functions[word] = function
@@ -499,7 +509,7 @@ def run(words: list[str], known: Server) -> bytes:
 
 
 def read(link: socket.socket, count: int) -> bytes:
-    """Reads so many bytes. Exits at the end of the stream."""
+    """Reads an exact number of bytes, or exits at the end of the stream."""
     got = bytearray()
     while len(got) < count:
         more = link.recv(count - len(got))
@@ -510,7 +520,7 @@ def read(link: socket.socket, count: int) -> bytes:
 
 
 def childless() -> bool:
-    """Whether no process of a call is left."""
+    """Whether the call left no child process behind."""
     try:
         return os.waitpid(-1, os.WNOHANG) is None
     except ChildProcessError:
@@ -534,7 +544,7 @@ def bring_cloudpickle(source: str) -> None:
 def main() -> None:
     """Answers calls until the worker closes the socket."""
     bring_cloudpickle(sys.argv[1])
-    # This module is not the program's main one, which is made of what is sent.
+    # Free the name `__main__` for the script's definitions.
     this = sys.modules["muster._runner"] = sys.modules.pop("__main__")
     this.__name__ = "muster._runner"
     module_of("__main__", goes_along=True)

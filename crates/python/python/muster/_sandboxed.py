@@ -1,4 +1,4 @@
-"""Calls on this host that have files of their own."""
+"""Runs local calls that have input and output files in a sandbox directory."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ from ._runner import call, variables_set
 
 
 def run_with_files(files: CallFiles, is_many: bool, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Calls a function in an empty directory with its inputs, and moves its outputs to where they belong.
+    """Calls a function in a new directory with its inputs, then moves its outputs to their
+    destinations.
 
-    :raises FileNotFoundError: if there is no such input, or the function has not left an output.
+    :raises FileNotFoundError: if an input is missing, or the function did not write an output.
     """
     before = os.getcwd()
     with tempfile.TemporaryDirectory(prefix="muster-call-") as directory:

@@ -1,4 +1,4 @@
-"""Pickles a global ``object()`` so that a process gets the same object each time. Code compares these by identity."""
+"""Pickles global ``object()`` sentinels so that they keep their identity within each process."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def reduce_sentinel(value: object) -> Any:
 
 
 def keep_sentinel(value: object) -> None:
-    """Holds an ``object()``, so that no other gets its number and later forks find it."""
+    """Keeps a sentinel alive, so that its id is not reused and later forks can find it."""
     _runner.sentinels[id(value)] = value
 
 

@@ -1,4 +1,4 @@
-"""Tells whether a global value has changed, by pickling it into a checksum."""
+"""Detects changes to a global by comparing checksums of its pickle."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ from ._annotations import CLASS_NAMESPACE, is_forward_reference
 from ._handles import Handle
 from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, is_method, is_own, key_of
 
-#: A value whose pickle has at most so many bytes is compared at each call.
+#: Values whose pickles are at most this size are compared in full at each call.
 SMALL_BYTES_MAX = 16 << 10
-#: Of a larger container with at most so many elements, their identities are compared at each call.
+#: For larger containers with at most this many elements, each call compares the elements' ids.
 _ELEMENTS_MAX = 64
-#: So are those of the containers within it, up to about so many in all.
+#: Nested containers are compared in the same way, up to about this many elements in total.
 _DEEP_ELEMENTS_MAX = 256
-#: Comparing a large value may take this many seconds, and this share of the time since the snapshot.
+#: The time budget for comparing a large value: fixed seconds, and a share of the snapshot's age.
 _FREE_SECONDS, _TIME_SHARE = 2.0, 0.1
 
-#: The modules of classes whose instances have a state that each process keeps to itself.
+#: Modules of random generators, whose state is private to each process.
 _GENERATOR_MODULES = ("random", "numpy.random")
 
 
 class Snapshot:
-    """The state of a value. The value is held, so that no other gets its address.
+    """The state of a value. The snapshot keeps the value alive, so that its id is not reused.
 
-    :param key: Its name. A function or class of that name is read by value.
-    :param is_quick: A large value is not read to its end; :meth:`complete` does that.
+    :param key: The value's name. A function or class with that name is scanned by value.
+    :param is_quick: Stop early in a large value. :meth:`complete` scans the rest.
     """
 
     def __init__(self, key: Key, value: Any, is_quick: bool = False) -> None:
@@ -54,7 +54,7 @@ class Snapshot:
             self._take(None)
 
     def is_current(self, value: Any, is_thorough: bool) -> bool:
-        """Whether a name with this value is as it was.
+        """Whether the value is unchanged since the snapshot.
 
         :param is_thorough: The contents of a large value are compared, too.
         """
@@ -84,7 +84,7 @@ class Snapshot:
         self._checksum = (0, 0) if type(self.value) in (*ATOMS, ModuleSpec) else scanner.scan(self.value, bytes_max)
         self._is_cut = self._checksum is None and bytes_max is not None
         self._held = scanner.held
-        #: The objects in the value of which a copy would not do, by their identities.
+        #: The objects in the value whose identity matters, keyed by id.
         self.mutable_parts = {} if self._is_cut else scanner.mutable_parts()
         #: The functions and classes in the value.
         self.references = scanner.references
@@ -110,14 +110,14 @@ class _Checksum:
 
 
 class _Scanner(pickle.Pickler):
-    """Walks a value as ``pickle`` does. What has a name, or cannot be pickled, counts by its identity."""
+    """Walks a value as ``pickle`` does. Named and unpicklable objects are compared by identity."""
 
     def __init__(self, key: Key) -> None:
         self._file = _Checksum()
         super().__init__(self._file, pickle.HIGHEST_PROTOCOL, buffer_callback=self._file.write)
         self._key = key
         self.references = References()
-        #: The objects that count by their identity.
+        #: The objects that are compared by identity.
         self.held: list[Any] = []
         self.has_shared_memory = False
 
@@ -184,7 +184,7 @@ class _Scanner(pickle.Pickler):
         if isinstance(value, type):
             if not is_own(value.__module__) and key is None and "<locals>" not in value.__qualname__:
                 return ()
-            # The data of a class with a name have names of their own.
+            # The data attributes of a named class are tracked as separate globals.
             apart = data_attributes(value) if value.__qualname__ == self._key[1] else ()
             return type(value), value.__bases__, [part for name, part in vars(value).items() if name not in apart]
         if not isinstance(value, types.FunctionType):
@@ -201,7 +201,7 @@ def _is_generator(kind: type) -> bool:
 
 
 def _has_identity(kind: type) -> bool:
-    """Whether two equal objects of a class may behave differently. Values that cannot change have a hash of their own."""
+    """Whether two equal instances may behave differently. Immutable types define their own hash."""
     if kind in ATOMS or kind is object or issubclass(kind, (logging.Logger, pickle.PickleBuffer, types.BuiltinFunctionType)):
         return False
     return kind.__hash__ in (None, object.__hash__) or kind.__module__.startswith("torch")

@@ -1,4 +1,4 @@
-"""Starts and kills the processes of a pool, with a fork server or with a context of ``multiprocessing``."""
+"""Starts and kills pool processes, using a fork server or a ``multiprocessing`` context."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ class Starter(Protocol):
         """Starts a process; returns this end of its connection."""
 
     def kill(self, number: int) -> None:
-        """Kills a process with what it has started."""
+        """Kills a process and its children."""
 
     def close(self) -> None:
-        """Ends all processes that are left."""
+        """Stops all remaining processes."""
 
 
 class ForkServer:
@@ -42,7 +42,8 @@ class ForkServer:
             target=processes.serve_forks, args=(theirs, self._control, settings), name="muster-fork-server"
         )
         with warnings.catch_warnings():
-            # A program that has threads is warned; what is forked here touches nothing that they might hold.
+            # Python warns about forking with threads, but this child uses no lock that they might
+            # hold.
             warnings.simplefilter("ignore", DeprecationWarning)
             self._process.start()
         theirs.close()
@@ -124,7 +125,7 @@ def call_context() -> tuple[str | None, list[str], dict[bytes, bytes]]:
         directory = os.getcwd()
     except OSError:
         directory = None
-    # The environment as it is kept: a tenth of the time that a copy of it takes.
+    # Copying the raw environment is much faster than copying `os.environ`.
     return directory, list(sys.path), dict(os.environ._data)  # type: ignore[attr-defined]
 
 

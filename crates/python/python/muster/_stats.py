@@ -45,7 +45,7 @@ class Stats:
         return sum(int(link["slots"]) for link in self.raw["links"] if link["below"])
 
     def _foremen_below(self) -> int:
-        """Foremen that other foremen count among those below them."""
+        """The number of foremen that are connected through another foreman."""
         direct = sum(1 for link in self.raw["links"] if link["below"] and link["role"] == "foreman")
         return max(0, len(self.raw["sites"]) - direct)
 

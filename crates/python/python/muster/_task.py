@@ -28,13 +28,14 @@ if TYPE_CHECKING:
 
 Call = TypeVar("Call", bound=Callable[..., None])
 
-#: A command that a shell would run as it is: an absolute program and words without meaning to the shell.
+#: Matches a command that needs no shell: an absolute program path and arguments without special
+#: characters.
 _PLAIN = re.compile(r"/[\w./+-]+(?: +[\w./:=,+@%-]+)*")
 
 _option_values = operator.attrgetter(*_options.NAMES)
 
 
-#: Other words for fields, for suggestions.
+#: Synonyms of option names, for "did you mean" suggestions.
 _MEANT = {
     "outfile": "outputs", "outfiles": "outputs", "infile": "inputs", "files": "inputs",
     "timeout": "time_limit", "time": "time_limit", "walltime": "time_limit", "wall_time": "time_limit", "max_time": "time_limit",
@@ -46,7 +47,7 @@ _MEANT = {
 
 
 def meant(word: str, fields: Iterable[str]) -> str | None:
-    """Returns the field that an unknown word resembles, or ``None``."""
+    """Returns the option that an unknown keyword resembles, or ``None``."""
     fields = list(fields)
     if _MEANT.get(word.lower()) in fields:
         return _MEANT[word.lower()]
@@ -54,7 +55,7 @@ def meant(word: str, fields: Iterable[str]) -> str | None:
 
 
 def _known_fields(init: Call) -> Call:
-    """Says which field is meant by an argument that does not exist."""
+    """Suggests the closest option when a caller passes an unknown keyword."""
     fields = [name for name in inspect.signature(init).parameters if name not in ("self", "command")]
     known = {*fields, "command"}
 
@@ -163,10 +164,10 @@ class Task(_files.Maker):
     :param inputs: An alias of ``input``. Likewise, ``outputs`` is an alias of ``output``.
     """
 
-    #: Tasks that an earlier release has pickled have none.
+    #: The default for tasks pickled by an earlier release.
     shell: str | None = None
     exclude_input: tuple[Any, ...] = ()
-    #: The directory that also shows its outputs until a later ``map`` takes it.
+    #: The directory that links to the task's outputs until a later ``map`` reuses it.
     _newest_dir: NewestDir | None = None
 
     @_known_fields
@@ -294,7 +295,9 @@ class Task(_files.Maker):
         return _options.for_program(program, self.env, _option_values(self), self.in_place or self.env_all, self._prefers_bash())
 
     def _prefers_bash(self) -> bool:
-        """Whether the command is a line for the default shell. Its words name ``sh``, which workers replace."""
+        """Whether the command uses the default shell. Its arguments name ``sh``, which workers
+        replace with bash.
+        """
         return self.shell is None and self.words == ["/bin/sh", "-c", self.command]
 
 
@@ -311,7 +314,9 @@ _writers: weakref.WeakValueDictionary[str, Result] = weakref.WeakValueDictionary
 
 
 def protect_earlier_results(tasks: Iterable[Task]) -> None:
-    """Lets the results that the program still holds keep their files, even if these tasks return files of the same names."""
+    """Preserves the files of results that the script still holds, in case these tasks download
+    files with the same names.
+    """
     places = set()
     for task in tasks if _writers else ():
         for name in () if task.in_place else (*task.outputs, *task.output_on_success):
@@ -369,8 +374,10 @@ class Result:
 
     @property
     def stored(self) -> dict[str, dict[str, Any]]:
-        """The files of ``output_to``, by their names in the sandbox. Each has its ``place``, ``bytes`` and BLAKE3 ``digest``."""
-        # A result that an earlier release has pickled has none.
+        """The files written by ``output_to``, keyed by their names in the sandbox. Each entry has a
+        ``place``, a size in ``bytes`` and a BLAKE3 ``digest``.
+        """
+        # Results pickled by an earlier release lack this field.
         files = getattr(self._outcome, "stored", ())
         return {name: {"place": place, "bytes": size, "digest": digest} for name, place, size, digest in files}
 
@@ -499,12 +506,12 @@ class Result:
         self.task, self.id, self._outcome, self.outputs, self.staying = state
         outcome = state[2]
         if not hasattr(outcome, "error"):
-            # An earlier release has pickled a detail instead of the sentence.
+            # Results pickled by an earlier release hold a detail instead of the full message.
             words = ("ended with status", outcome.kind, outcome.code, outcome.detail)
             outcome.error = None if self.ok else " ".join(str(word) for word in words if word)
 
 
-#: What an outcome consists of.
+#: The fields of an outcome.
 _RECORDED = (
     "number", "task", "kind", "code", "error", "worker", "site", "attempts", "seconds", "cpu_seconds", "rss_bytes", "submitted_ms",
     "finished_ms", "outputs", "staying", "stored", "missing", "note", "stdout", "stderr",
@@ -524,7 +531,7 @@ class TaskFailed(Exception):
 
 
 def environment() -> dict[str, str]:
-    """The environment of this process, without what is no text."""
+    """Returns the environment of this process, omitting variables that are not valid text."""
     return {name: value for name, value in os.environ.items() if _is_text(name + value)}
 
 

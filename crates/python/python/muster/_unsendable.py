@@ -1,4 +1,4 @@
-"""Says which part of a value cannot be pickled."""
+"""Builds error messages that identify the part of a value that cannot be pickled."""
 
 from __future__ import annotations
 

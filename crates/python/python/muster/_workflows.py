@@ -1,4 +1,4 @@
-"""Tables of results, and graphs of tasks."""
+"""Task graphs, and the All-Pairs and Wavefront patterns for Python functions."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from ._task import Result, Task, TaskFailed
 if TYPE_CHECKING:
     from ._queue import Queue
 
-#: What the cells at the borders of a wavefront are: a function of their place, or values by place.
+#: The border cells of a wavefront: a function of the coordinates, or a mapping keyed by them.
 Border = Union[Callable[[int, int], Any], Mapping["tuple[int, int]", Any]]
 
-#: What a call takes, if the functions allow it.
+#: The target duration of a call, used to choose how many cells each call computes.
 _CALL_SECONDS = 0.5
 
 
 class Graph:
-    """Tasks that need each other. A task can need those that were added before it.
+    """A graph of dependent tasks. A task can depend on any task that was added before it.
 
     >>> graph = queue.graph()                                           # doctest: +SKIP
     >>> first = graph.add("date > now", outputs="now")                  # doctest: +SKIP
@@ -33,15 +33,18 @@ class Graph:
         self.tasks: list[Task] = []
 
     def add(self, task: Task | str | Sequence[str], **fields: Any) -> Task:
-        """Adds a task; ``fields`` are those of :class:`Task`, among them ``after`` and ``inputs``."""
+        """Adds a task. ``fields`` are the options of :class:`Task`, for example ``after`` and
+        ``inputs``.
+        """
         task = task if isinstance(task, Task) else Task(task, **fields)
         self.tasks.append(task)
         return task
 
     def run(self, check: bool = True) -> list[Result]:
-        """Submits all tasks and waits for them. Returns their results in the order of the tasks.
+        """Submits all tasks, waits for them, and returns their results in task order.
 
-        :raises TaskFailed: with the first failure that had no other as its cause, unless ``check`` is false.
+        :raises TaskFailed: for the first failure that was not caused by a failed dependency,
+            unless ``check`` is false.
         """
         self._queue.submit_all(self.tasks)
         results = {result.id: result for result in self._queue.as_completed(self.tasks)}
@@ -70,7 +73,7 @@ def all_pairs(queue: Queue, func: Callable[[Any, Any], Any], a: Iterable[Any], b
 
 
 def _computed(executor: Any, func: Callable[[Any, Any], Any], sets: tuple[list[Any], list[Any]], symmetric: bool) -> Iterator[Any]:
-    """Yields parts of rows: their places and values. The first call measures the function."""
+    """Yields row segments with their positions. The first call measures the function's run time."""
     first, second = sets
     calls, seconds = [], None
     for row, member in enumerate(first):
@@ -136,7 +139,7 @@ def _block(
 
 
 def _array(table: list[list[Any]]) -> Any:
-    """Returns an array of NumPy if it is installed and the values are numbers, else lists."""
+    """Returns a NumPy array if NumPy is installed and the values are numbers, otherwise lists."""
     try:
         numpy: Any = importlib.import_module("numpy")
     except ImportError:

@@ -26,7 +26,7 @@ def run(
     seed: int = 0,
     **keys: Any,
 ) -> list[dict[str, Any]]:
-    """Simulates each combination of settings with each seed, on all cores, and returns a row for each run.
+    """Simulates each combination of settings with each seed, on all cores, and returns a row per simulation.
 
     Each row contains the settings and the scalar values of ``muster sim run --json``, for example
     ``makespan_s``, ``efficiency``, ``bottleneck`` and ``core_days.lost``. A setting with the same
@@ -37,12 +37,13 @@ def run(
     [10, 20]
 
     :param scenario: A name from ``muster sim list``, the path of a TOML file, its text, or its tables as a dictionary.
-        A text or a dictionary names other files by absolute paths.
-    :param set: Changes, as for ``--set``. A list of values makes a run for each, and ``None`` removes a key.
+        In TOML text or a dictionary, refer to other files by absolute paths.
+    :param set: Overrides, as for ``--set``. Each value in a list is simulated separately, and
+        ``None`` removes a key.
     :param seeds: The number of seeds for each setting.
     :param seed: The first seed.
-    :param keys: Further changes, for keys without a dot.
-    :raises MusterError: The scenario or a change is invalid.
+    :param keys: Further overrides, for keys without a dot.
+    :raises MusterError: if the scenario or an override is invalid.
     """
     changes = {key: list(value) if _is_list(value) else [value] for key, value in {**(set or {}), **keys}.items()}
     words = [find(), "sim", "run", "--json", f"--seeds={seeds}", f"--seed={seed}"]
@@ -75,7 +76,7 @@ def _is_list(value: object) -> bool:
 
 
 def _toml(value: Any) -> str:
-    """Writes a value in one line. A whole float is an integer, so that ``1e4`` can be a count."""
+    """Formats a value as inline TOML. Whole floats become integers, so that ``1e4`` can be a count."""
     if value is None:
         return "none"
     if isinstance(value, bool):

@@ -36,25 +36,25 @@ from ._task import RemoteTask, Resources, Task, compat
 
 __version__ = "7.11.0+muster.0.5.0"
 
-#: A directory for files of a program, removed at its end.
+#: A temporary directory for the script's files, which is removed when the script exits.
 staging_directory: str = ""
 
 
 def set_debug_flag(*flags: str) -> None:
-    """Writes messages to standard error, or to the file of :func:`specify_debug_log`."""
+    """Enables debug messages. They go to standard error unless you call :func:`specify_debug_log`."""
     for flag in flags:
         _debug.cctools_debug_flags_set(flag)
 
 
 def specify_debug_log(logfile: str) -> None:
-    """Writes messages to a file."""
+    """Writes debug messages to a file."""
     set_debug_flag("all")
     _debug.cctools_debug_config_file_size(0)
     _debug.cctools_debug_config_file(logfile)
 
 
 def specify_port_range(low_port: int, high_port: int) -> None:
-    """The range of ports for queues that are made with port 0."""
+    """Sets the port range for queues that are created with port 0."""
     if low_port > high_port:
         raise TypeError(f"low_port {low_port} should be smaller than high_port {high_port}")
     os.environ["TCP_LOW_PORT"] = str(low_port)
@@ -95,7 +95,7 @@ __all__ = [
     "specify_debug_log",
     "specify_port_range",
     "staging_directory",
-    # The original has no `__all__`, and programs use the modules that its star import brings.
+    # The original has no `__all__`, so scripts rely on the modules that its star import exposes.
     "atexit",
     "copy",
     "errno",

@@ -1,4 +1,6 @@
-"""``work_queue_worker``, ``work_queue_status`` and ``work_queue_factory``: each is the binary under that name."""
+"""Entry points for ``work_queue_worker``, ``work_queue_status`` and ``work_queue_factory``. Each
+runs the ``muster`` binary under that name.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ from muster import _binary
 
 
 def worker() -> NoReturn:
-    """Becomes a worker."""
+    """Replaces this process with a worker."""
     _become("work_queue_worker")
 
 

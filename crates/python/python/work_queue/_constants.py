@@ -1,4 +1,4 @@
-"""The constants, by name. Numbers are those of the last release of Work Queue; scripts go by the names."""
+"""Work Queue's constants, with the values of its latest release. Scripts use them by name."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ WORK_QUEUE_SCHEDULE_FILES = 2
 WORK_QUEUE_SCHEDULE_TIME = 3
 WORK_QUEUE_SCHEDULE_RAND = 4
 WORK_QUEUE_SCHEDULE_WORST = 5
-# Of version 3. Its numbers were those of others; here each has its own.
+# Constants from version 3. They are renumbered because their values clash with other constants.
 WORK_QUEUE_SCHEDULE_PREFERRED_HOSTS = 6
 WORK_QUEUE_SCHEDULE_DEFAULT = WORK_QUEUE_SCHEDULE_TIME
 WORK_QUEUE_RESULT_SUCCESS = 0

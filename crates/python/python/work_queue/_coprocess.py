@@ -1,9 +1,14 @@
-"""The server that hands tasks to a coprocess; its text is sent to workers, so it needs the standard library alone.
+"""The server that forwards tasks to a coprocess.
 
-A coprocess is a program of the user's that ``work_queue_worker --coprocess PROGRAM`` names. It writes its name and port to standard
-output, as JSON after the length of that, and answers on that port: a line ``FUNCTION NUMBER LENGTH`` and an event, with a line that has a
-length and a result. The files of the task are in the directory ``t.NUMBER``. The server starts it at its first task, and it stays with
-the server. ``docs/internals/servers.md`` says how a worker talks to a server.
+This module's source is sent to workers, so it may import only the standard library.
+
+A coprocess is a user's program, named by ``work_queue_worker --coprocess PROGRAM``. It prints its
+name and port to standard output as length-prefixed JSON, and then serves requests on that port. A
+request is a line ``FUNCTION NUMBER LENGTH`` followed by an event. A reply is a line with a length,
+followed by the result. The task's files are in the directory ``t.NUMBER``.
+
+The server starts the coprocess for its first task and keeps it running.
+``docs/internals/servers.md`` describes the protocol between a worker and a server.
 """
 
 import json
@@ -14,7 +19,7 @@ import subprocess
 import sys
 from typing import Any, Dict, Tuple
 
-#: The exit code of a task whose worker has no such coprocess: that of a command that is not found.
+#: The exit status if the worker lacks the coprocess, as for a shell's "command not found".
 MISSING = 127
 
 
@@ -29,7 +34,7 @@ def start(program: str, directory: str) -> Tuple[Any, Dict[str, Any]]:
 
 
 def ask(port: int, function: str, number: int, event: bytes) -> bytes:
-    """Has the coprocess call a function."""
+    """Calls a function in the coprocess."""
     with socket.create_connection(("127.0.0.1", port)) as link:
         link.sendall(b"%s %d %d\n" % (function.encode(), number, len(event)) + event)
         with link.makefile("rb") as answers:
@@ -37,7 +42,7 @@ def ask(port: int, function: str, number: int, event: bytes) -> bytes:
 
 
 def read(link: socket.socket, count: int) -> bytes:
-    """Reads so many bytes. Exits at the end of the stream."""
+    """Reads an exact number of bytes, or exits at the end of the stream."""
     got = b""
     while len(got) < count:
         more = link.recv(count - len(got))
@@ -52,7 +57,7 @@ def main() -> None:
     wanted = sys.argv[1]
     program = os.environ.get("WORK_QUEUE_COPROCESS", "")
     link = socket.socket(fileno=os.dup(0))
-    # That of the slot, which stays. Directories for temporary files are emptied after each task.
+    # Use the slot's directory, because temporary directories are emptied after each task.
     directory = os.path.dirname(os.environ["MUSTER_SANDBOX"])
     process, known = (None, {}) if not program else start(program, directory)
     while True:
@@ -72,7 +77,7 @@ def main() -> None:
             os.unlink(place)
             while answer:
                 answer = answer[os.write(1, answer) :]
-        # The coprocess itself has been left behind, and is ended with this process.
+        # The coprocess keeps running between tasks, and is stopped with this process.
         link.sendall(struct.pack("<IiB", number, code, process is None or process.poll() is None))
 
 

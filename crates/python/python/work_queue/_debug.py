@@ -1,4 +1,4 @@
-"""Debug messages, by the functions that the C library of Work Queue has for them."""
+"""The debug logging functions of Work Queue's C library."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import logging.handlers
 import os
 from typing import Any
 
-#: Bytes after which a log begins anew, and the former one is kept as ``NAME.old``.
+#: The size at which the log is rotated to ``NAME.old``.
 _BYTES_MAX = 10 << 20
 
 _log = logging.getLogger("work_queue")
@@ -36,7 +36,9 @@ def say(message: str, *parts: object) -> None:
 
 
 def cctools_debug_flags_set(flag: str) -> int:
-    """Writes messages from now on; ``"clear"`` ends that. Subsystems have no flags of their own here."""
+    """Enables debug messages, or disables them if given ``"clear"``. Muster has no separate flags
+    for subsystems.
+    """
     if flag == "clear":
         cctools_debug_flags_clear()
     else:
@@ -47,35 +49,35 @@ def cctools_debug_flags_set(flag: str) -> int:
 
 
 def cctools_debug_flags_clear() -> None:
-    """Writes no more messages."""
+    """Disables debug messages."""
     _log.setLevel(logging.CRITICAL + 1)
 
 
 def cctools_debug_flags_print(stream: Any = None) -> None:
-    """Writes the flags that there are."""
+    """Prints the available debug flags."""
     print("clear all", file=stream)
 
 
 def cctools_debug_config(name: str) -> None:
-    """Names the program in messages."""
+    """Sets the application name shown in debug messages."""
     _settings["name"] = name
     _begin()
 
 
 def cctools_debug_config_file(path: str | None) -> None:
-    """Writes messages to a file; without one, to standard error."""
+    """Writes debug messages to a file, or to standard error if no file is given."""
     _settings["file"] = None if path is None else os.fspath(path)
     _begin()
 
 
 def cctools_debug_config_file_size(size: int) -> None:
-    """Bytes after which the file begins anew; 0: never."""
+    """Sets the size in bytes at which the log is rotated. 0 disables rotation."""
     _settings["bytes"] = int(size)
     _begin()
 
 
 def cctools_debug(flags: int, message: str, *parts: object) -> None:
-    """Writes a message of the program's own."""
+    """Writes your own message to the debug log."""
     say(message, *parts)
 
 

@@ -14,7 +14,7 @@ from ._refusals import refuse, tell
 
 #: Where workers can run.
 _BATCH_TYPES = ("local", "slurm", "sge", "uge", "pbs", "condor")
-#: Options that a running factory takes.
+#: Options that can be changed while the factory runs.
 _WHILE_RUNNING = frozenset(
     "autosize capacity cores disk factory-timeout foremen-name manager-name max-workers memory min-workers "
     "tasks-per-worker timeout workers-per-cycle condor-requirements".replace("-", "_").split()
@@ -29,12 +29,12 @@ _OPTIONS: dict[str, Any] = {
     "password": None, "python_env": None, "python_package": None, "run_factory_as_manager": None, "runos": None,
     "scratch_dir": None, "ssl": None, "wrapper": None, "wrapper_input": None, "worker_binary": None,
 }  # fmt: skip
-#: Those that have a meaning here.
+#: The options that Muster implements.
 _MEANT = frozenset(
     "cores disk gpus manager_name max_workers memory min_workers password scratch_dir timeout factory_timeout "
     "workers_per_cycle catalog debug debug_file batch_options env wrapper tasks_per_worker condor_requirements extra_options".split()
 )
-#: Those that the command reads again while it runs: numbers, in its configuration file.
+#: Numeric options that the running factory rereads from its configuration file.
 _NUMBERS = ("min_workers", "max_workers", "workers_per_cycle", "cores", "memory", "disk", "gpus", "factory_timeout", "tasks_per_worker")
 
 
@@ -98,7 +98,7 @@ class Factory:
             tell(f"Factory.{name}", "the option has no effect on local workers")
         self._muster_options[name] = value
         if is_running and name == "manager_name":
-            # Another manager has other workers.
+            # A different manager needs new workers.
             self.stop()
             self.start()
         elif is_running:
@@ -109,7 +109,7 @@ class Factory:
         raise refuse("specify_environment of a factory", "set the environment on each task with PythonTask.specify_environment")
 
     def specify_package(self, env: str) -> None:
-        """:meth:`specify_environment`, as it was called."""
+        """The former name of :meth:`specify_environment`."""
         self.specify_environment(env)
 
     def start(self) -> None:
@@ -122,7 +122,7 @@ class Factory:
         words = [_binary.find(), "work_queue_factory", *self._muster_address(), "--end-with-input"]
         words += ["--batch-type", self._muster_batch_type, "--config-file", self._muster_config(), "--debug-file", log]
         if self._muster_batch_type == "local" or self.scratch_dir:
-            # Otherwise it is in the home directory, which nodes see.
+            # The default is in the home directory, which compute nodes can access.
             words += ["--scratch-dir", self._muster_scratch.name]
         if self.batch_options:
             words += [f"--batch-options={self.batch_options}"]
@@ -135,7 +135,7 @@ class Factory:
         if self._muster_manager is not None:
             environment["MUSTER_KEYS"] = os.fspath(self._muster_manager._muster_rules.keys())
         with open(log, "ab") as file:
-            # Its input is closed with this process, however that ends.
+            # The factory's standard input closes when this process exits for any reason.
             self._muster_process = subprocess.Popen(
                 words, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=file, env=environment, start_new_session=True
             )

@@ -1,6 +1,7 @@
-"""The functions of Work Queue's C library, as its scripts of ``from work_queue import *`` use them.
+"""Work Queue's C-style functions, for scripts that use ``from work_queue import *``.
 
-Each is the method of the same meaning: ``work_queue_submit(q, t)`` is ``q.submit(t)``.
+Each function calls the corresponding method. For example, ``work_queue_submit(q, t)`` calls
+``q.submit(t)``.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ def work_queue_create(port: int) -> WorkQueue | None:
 
 
 def work_queue_ssl_create(port: int, key: str, cert: str) -> WorkQueue | None:
-    """Creates a queue. Every connection has TLS in any case."""
+    """Creates a queue. ``key`` and ``cert`` are ignored, because Muster always uses its own TLS
+    keys.
+    """
     return work_queue_create(port)
 
 
@@ -94,7 +97,7 @@ work_queue_get_stats = _fill("stats")
 work_queue_get_stats_hierarchy = _fill("stats_hierarchy")
 work_queue_get_stats_category = _fill("stats_category")
 
-#: Methods of a queue that have a function, beside those whose names begin with ``specify_``.
+#: Queue methods that have a C-style function, in addition to the ``specify_*`` methods.
 _OF_QUEUES = (
     "submit wait wait_for_tag hungry empty cancel_by_taskid cancel_by_tasktag cancel_by_category block_host "
     "block_host_with_timeout unblock_host tune status activate_fast_abort activate_fast_abort_category task_state "

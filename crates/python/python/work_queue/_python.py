@@ -16,7 +16,7 @@ from ._task import ServerCall, Task, interpreter
 
 
 class PythonTaskNoResult(Exception):
-    """The output of a :class:`PythonTask` that has none: its process ended before it had answered."""
+    """The output of a :class:`PythonTask` whose process exited without returning a result."""
 
 
 class PythonTask(Task):
@@ -40,7 +40,7 @@ class PythonTask(Task):
         self._muster_software = [_files.software(env_file)]
 
     def specify_package(self, env_file: str) -> None:
-        """:meth:`specify_environment`, as it was called."""
+        """The former name of :meth:`specify_environment`."""
         self.specify_environment(env_file)
 
     def specify_command(self, command: str) -> None:
@@ -54,7 +54,7 @@ class PythonTask(Task):
         raise refuse("a file command of a PythonTask", "let the function run the command")
 
     def specify_url(self, url: str, remote_name: str, *others: Any, **more: Any) -> bool:
-        """Refused, as :meth:`specify_file_command`."""
+        """Not supported; see :meth:`specify_file_command`."""
         raise refuse("a URL of a PythonTask", "let the function fetch it")
 
     @property

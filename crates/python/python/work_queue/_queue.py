@@ -1,4 +1,4 @@
-"""The queue of the drop-in."""
+"""The ``WorkQueue`` class of the Work Queue compatibility module."""
 
 from __future__ import annotations
 
@@ -229,7 +229,7 @@ class WorkQueue(Settings):
         return Stats(json.loads(self._muster_rules.stats(False, category)))
 
     def status(self, request: str) -> list[dict[str, Any]]:
-        """Lists of dictionaries about ``queue``, ``tasks``, ``workers`` or ``categories``."""
+        """Returns a list of dictionaries about ``queue``, ``tasks``, ``workers`` or ``categories``."""
         return list(json.loads(self._muster_rules.status(request)))
 
     def workers_summary(self) -> list[dict[str, Any]]:
@@ -302,7 +302,7 @@ class WorkQueue(Settings):
         return self.remote_map(fn, itertools.product(seq1, seq2), coprocess, name, chunksize)
 
     def remote_tree_reduce(self, fn: str, seq: Iterable[Any], coprocess: str, name: str, chunksize: int = 2) -> Any:
-        """Has a coprocess apply its function to lists of ``chunksize`` items until one is left."""
+        """Like :meth:`tree_reduce`, but calls a coprocess function."""
         if chunksize < 2:
             raise ValueError("chunksize must be at least 2")
         values = list(seq)
@@ -408,7 +408,7 @@ def _needs_two(function: Callable[..., Any]) -> bool:
 
 
 def _ports(given: int | Sequence[int]) -> tuple[int, int]:
-    """A first and a last port; 0 for any."""
+    """Returns the first and last port of a range. 0 means any port."""
     if isinstance(given, (tuple, list)):
         if len(given) != 2:
             raise TypeError("a port range must be a pair (low, high)")

@@ -8,7 +8,9 @@ from muster._core import limitation
 
 
 class Unsupported(NotImplementedError):
-    """A part of Work Queue that Muster does not have. The message has the reason and an alternative."""
+    """Raised for a Work Queue feature that Muster lacks. The message gives the reason and an
+    alternative.
+    """
 
 
 def refuse(what: str, why: str | None = None) -> Unsupported:

@@ -59,7 +59,7 @@ class Settings:
             tell("WORK_QUEUE_MANAGER_MODE_CATALOG", "choose a catalog with MUSTER_CATALOG or specify_catalog_server")
 
     def specify_master_mode(self, mode: int) -> None:
-        """:meth:`specify_manager_mode`, as it was called."""
+        """The former name of :meth:`specify_manager_mode`."""
         self.specify_manager_mode(mode)
 
     def specify_manager_preferred_connection(self, mode: str) -> None:
@@ -69,7 +69,7 @@ class Settings:
         tell("specify_manager_preferred_connection")
 
     def specify_master_preferred_connection(self, mode: str) -> None:
-        """:meth:`specify_manager_preferred_connection`, as it was called."""
+        """The former name of :meth:`specify_manager_preferred_connection`."""
         self.specify_manager_preferred_connection(mode)
 
     def specify_min_taskid(self, minid: int) -> int:
@@ -91,7 +91,9 @@ class Settings:
         return True
 
     def enable_monitoring(self, dirname: str | None = None, watchdog: bool = True) -> bool:
-        """Accepted: memory and times are always measured. With a directory it warns that no summaries are written."""
+        """Has no effect, because memory and times are always measured. If you pass a directory,
+        warns that no summaries are written.
+        """
         if dirname is not None:
             tell("enable_monitoring with a directory")
         return True
@@ -186,7 +188,7 @@ class Settings:
         self.block_host_with_timeout(host, 0)
 
     def blacklist(self, host: str) -> None:
-        """:meth:`block_host`, as it was called."""
+        """The former name of :meth:`block_host`."""
         self.block_host(host)
 
     def block_host_with_timeout(self, host: str, timeout: float) -> None:
@@ -196,7 +198,7 @@ class Settings:
         self._muster_rules.block(host, timeout)
 
     def blacklist_with_timeout(self, host: str, timeout: float) -> None:
-        """:meth:`block_host_with_timeout`, as it was called."""
+        """The former name of :meth:`block_host_with_timeout`."""
         self.block_host_with_timeout(host, timeout)
 
     def unblock_host(self, host: str | None = None) -> None:
@@ -204,7 +206,7 @@ class Settings:
         self._muster_rules.unblock(host)
 
     def blacklist_clear(self, host: str | None = None) -> None:
-        """:meth:`unblock_host`, as it was called."""
+        """The former name of :meth:`unblock_host`."""
         self.unblock_host(host)
 
     def invalidate_cache_file(self, local_name: str) -> None:

@@ -1,4 +1,4 @@
-"""Statistics of the drop-in."""
+"""Queue statistics with Work Queue's field names."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Stats:
         self.__dict__.update(_EMPTY, **known)
 
     def __getattr__(self, name: str) -> float:
-        # For readers of types: all fields are numbers.
+        # This method tells type checkers that all fields are numbers.
         raise AttributeError(f"statistics have no field {name!r}")
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""Tasks of the drop-in."""
+"""The task and resource classes of the Work Queue compatibility module."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from . import _constants as wq
 from . import _coprocess
 from ._refusals import refuse, tell
 
-#: The command of a server, and the words, inputs and outputs of a call.
+#: A server's command, and a call's arguments, inputs and outputs.
 ServerCall = tuple[Sequence[str], list[str], list[Any], list[Any]]
 
 
@@ -29,9 +29,10 @@ class Resources:
         "bytes_read", "bytes_written", "bytes_received", "bytes_sent", "bandwidth", "total_files", "max_concurrent_processes",
         "total_processes", "context_switches", "machine_cpus", "machine_load",
     )  # fmt: skip
-    #: The limits that ended a task.
+    #: The limits that the task was killed for exceeding.
     limits_exceeded: Resources | None = None
-    #: Of measured resources: the task, and how it ended. The type is "normal", "signal" or "limits".
+    #: Set only for measured resources: the task and how it ended. The exit type is "normal",
+    #: "signal" or "limits".
     command: str | None = None
     category: str | None = None
     taskid: str | None = None
@@ -53,7 +54,7 @@ class Resources:
         return list(cls._names)
 
     def to_dict(self) -> dict[str, Any]:
-        """What is known, by name."""
+        """Returns the known values as a dictionary."""
         return {name: value for name, value in vars(self).items() if value not in (-1, None)}
 
     def __repr__(self) -> str:
@@ -62,7 +63,9 @@ class Resources:
 
 
 def default_cache() -> bool:
-    """Whether files are cached if nothing is said: not, except for scripts of version 3 and 4; see :func:`compat`."""
+    """Whether files are cached by default, which is true only for versions 3 and 4. See
+    :func:`compat`.
+    """
     return _era["cache"]
 
 
@@ -152,15 +155,16 @@ class Task:
         self._muster_preferred.append(str(hostname))
 
     def specify_feature(self, name: str) -> None:
-        """Runs the task only on workers that have this feature: those started with ``--feature NAME``."""
+        """Runs the task only on workers that were started with ``--feature NAME``."""
         if not str(name) or str(name).split() != [str(name)]:
             raise ValueError(f"a feature's name must be one word, not {str(name)!r}")
         self._muster_features.append(str(name))
 
     def specify_coprocess(self, name: str) -> None:
-        """Runs the task in a coprocess of a worker that was started with ``--coprocess``.
+        """Runs the task in the coprocess of a worker that was started with ``--coprocess``.
 
-        The command is then the name of a function, and the file ``infile`` the event that it gets.
+        The task's command is then a function name, and the file ``infile`` holds the event that is
+        passed to the function.
         """
         self._muster_coprocess = str(name)
 
@@ -185,7 +189,7 @@ class Task:
     def specify_input_file(
         self, local_name: str, remote_name: str | None = None, flags: int | None = None, cache: bool | None = None
     ) -> bool:
-        """Adds an input file; its name for the command is ``remote_name``, or its base name."""
+        """Adds an input file. The task sees it as ``remote_name``, which defaults to its base name."""
         return self.specify_file(local_name, remote_name, wq.WORK_QUEUE_INPUT, flags, cache)
 
     def specify_output_file(
@@ -228,7 +232,7 @@ class Task:
         return True
 
     def specify_input_buf(self, buffer: str | bytes, remote_name: str) -> bool:
-        """:meth:`specify_buffer`, as version 3 called it."""
+        """The name of :meth:`specify_buffer` in version 3."""
         return self.specify_buffer(buffer, remote_name)
 
     def specify_url(
@@ -279,7 +283,9 @@ class Task:
         cache: bool | None = None,
         failure_only: bool | None = None,
     ) -> bool:
-        """Adds a part of a file as input: from ``start_byte`` to ``end_byte``, both included; 0 is the end of the file."""
+        """Adds bytes ``start_byte`` to ``end_byte`` of a file, inclusive, as an input. An
+        ``end_byte`` of 0 means the end of the file.
+        """
         if _is_output(type):
             raise refuse("a piece of a file as an output", "name the whole file")
         remote = _remote(local_name, remote_name)
@@ -339,7 +345,7 @@ class Task:
 
     def specify_end_time(self, useconds: float) -> None:
         """Sets the time by which the task must have ended, in microseconds since 1970 (seconds in version 3)."""
-        # No date of version 3, in microseconds, is as small as one in seconds.
+        # Version 3 used seconds. The magnitude shows which unit the caller means.
         self._muster_end_time = float(useconds) / (1e6 if useconds > 1e12 else 1.0) if useconds else None
 
     def specify_start_time_min(self, useconds: float) -> None:
@@ -400,7 +406,7 @@ class Task:
 
     @property
     def output(self) -> str | None:
-        """The output of the command with its standard error; ``None`` until it has ended."""
+        """The command's standard output and standard error, or ``None`` until the task has ended."""
         return self._muster_written()
 
     @property
@@ -410,7 +416,7 @@ class Task:
 
     @property
     def return_status(self) -> int:
-        """The exit code, the signal that ended the command, or -1 if it did not run."""
+        """The exit status, the signal that killed the command, or -1 if the command did not run."""
         return self._muster_return_status
 
     @property
@@ -435,12 +441,12 @@ class Task:
 
     @property
     def host(self) -> str:
-        """The worker that ran it, and its site."""
+        """The worker and site that ran the task."""
         return f"{self._muster_outcome.worker}@{self._muster_outcome.site}" if self._muster_outcome else ""
 
     @property
     def hostname(self) -> str:
-        """The worker that ran it."""
+        """The worker that ran the task."""
         return self._muster_outcome.worker if self._muster_outcome else ""
 
     @property
@@ -475,7 +481,7 @@ class Task:
 
     @property
     def total_bytes_received(self) -> int:
-        """Bytes of its outputs."""
+        """The total size of the outputs in bytes."""
         return sum(size for _, _, size in self._muster_outcome.outputs) if self._muster_outcome else 0
 
     @property
@@ -513,7 +519,8 @@ class Task:
 
     # Former names.
     std_output, taskid, status = output, id, return_status
-    # Files move between daemons and not between a task and this process, so these have no time of their own.
+    # Transfers have no timestamps of their own, because files move between daemons rather than
+    # between a task and this process.
     send_input_start = submit_time
     send_input_finish = execute_cmd_start
     receive_output_start = execute_cmd_finish
@@ -549,7 +556,7 @@ class Task:
         return written.decode(errors="replace")
 
     def _muster_fields(self, queue: Any) -> dict[str, Any]:
-        """Returns the task in the form of the core."""
+        """Converts the task for the Rust core."""
         return {
             "command": self._muster_command,
             "tag": self._muster_tag,
@@ -586,9 +593,10 @@ class Task:
 
 
 class RemoteTask(Task):
-    """A call of a function in a coprocess: a program that a worker keeps running, see :meth:`Task.specify_coprocess`.
+    """A function call in a coprocess, which is a program that a worker keeps running. See
+    :meth:`Task.specify_coprocess`.
 
-    :attr:`output` is its answer as JSON: ``{"Result": ..., "StatusCode": 200}``.
+    :attr:`output` is the reply as JSON: ``{"Result": ..., "StatusCode": 200}``.
     """
 
     def __init__(self, fn: str, coprocess: str, *args: Any, **kwargs: Any) -> None:
@@ -613,7 +621,7 @@ class RemoteTask(Task):
 
 
 def interpreter() -> str:
-    """The Python of workers."""
+    """Returns the Python interpreter to use on workers."""
     return os.environ.get("MUSTER_PYTHON") or "python3"
 
 
@@ -644,7 +652,7 @@ def amounts(given: Mapping[str, float]) -> dict[str, float]:
         if name not in Resources._names:
             raise ValueError(f"unknown resource {name!r}; known resources: {', '.join(Resources._names)}")
         if name in ("cores", "memory", "disk", "gpus", "wall_time") and _amount(value, name) >= 0:
-            # Times there are in microseconds.
+            # Work Queue gives times in microseconds.
             known[name] = float(value) / 1e6 if name == "wall_time" else float(value)
     return known
 
