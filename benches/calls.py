@@ -1,4 +1,7 @@
-"""Compares calls of Python functions with Ray and Dask, on two slots. Needs muster, numpy, ray and distributed."""
+"""Compares Muster's function calls with Ray's and Dask's, on two slots.
+
+Needs muster, numpy, ray and distributed.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ ROUNDS = 3
 
 
 def measure(call_all: Callable[[Any, list[Any]], list[Any]], put: Callable[[Any], Any]) -> list[float]:
-    """Returns the seconds for many small calls, for arrays that go there and back, and for one shared array."""
+    """Times many small calls, round trips of arrays, and calls that share one array, in seconds."""
     numbers, arrays, large = list(range(5_000)), [numpy.random.rand(125_000) for _ in range(200)], numpy.random.rand(6_250_000)
     call_all(lambda it: it, arrays[:10])
     times = [time.perf_counter()]

@@ -1,7 +1,9 @@
-"""Compares one hop of a large input with scp, between two network namespaces. Usage: link.py MUSTER [MIB [MTU [udp|tcp]]]
+"""Compares the transfer of a large input with scp, between two network namespaces.
 
-The last argument is a protocol that nftables blocks at Muster's port.
-Needs root, iproute2 and OpenSSH. The files are in memory. Muster's time runs from the start of a worker to the end of its task.
+Usage: link.py MUSTER [MIB [MTU [udp|tcp]]]
+
+The last argument is a protocol that nftables blocks on Muster's port. Needs root, iproute2 and
+OpenSSH. The files are in memory. Muster is timed from the start of a worker to the end of its task.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ ROUNDS = 3
 
 
 def main() -> None:
-    """Measures in namespaces of its own, which end with it."""
+    """Runs the benchmark in temporary namespaces."""
     if os.getpid() != 1:
         with tempfile.TemporaryDirectory() as home:
             unshare = ["unshare", "--net", "--mount", "--pid", "--kill-child", "--mount-proc"]
@@ -74,7 +76,7 @@ def warm_memory(mib: int) -> None:
 
 
 def shell(line: str) -> None:
-    """Runs a line, which must succeed."""
+    """Runs a shell command, which must succeed."""
     subprocess.run(line, shell=True, check=True, timeout=600)
 
 
@@ -90,14 +92,14 @@ def running(line: str) -> Iterator[None]:
 
 @contextmanager
 def measured(costs: list[tuple[float, float]]) -> Iterator[None]:
-    """Adds the time of a block, and the CPU time of the whole host meanwhile."""
+    """Records the elapsed time of a block, and the whole host's CPU time during it."""
     began, busy = time.monotonic(), busy_seconds()
     yield
     costs.append((time.monotonic() - began, busy_seconds() - busy))
 
 
 def busy_seconds() -> float:
-    """Returns the host's CPU time, with that of interrupts."""
+    """Returns the host's CPU time, including interrupts."""
     user, nice, system, _idle, _waiting, hard, soft = map(int, Path("/proc/stat").read_text().split()[1:8])
     return (user + nice + system + hard + soft) / os.sysconf("SC_CLK_TCK")
 

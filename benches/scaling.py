@@ -1,6 +1,6 @@
-"""Makes the pictures and the tables of docs/guides/scaling.md. Usage: scaling.py MUSTER [DIRECTORY]
+"""Generates the charts and tables of docs/guides/scaling.md. Usage: scaling.py MUSTER [DIRECTORY]
 
-Needs matplotlib. The directory keeps each result, so that an interrupted study goes on.
+Needs matplotlib. Results are cached in DIRECTORY, so that an interrupted study can resume.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from matplotlib.figure import Figure
 
 ROOT = Path(__file__).resolve().parents[1]
 WORKERS = [100, 300, 1_000, 3_000, 10_000, 20_000, 100_000]
-#: One parent takes no more workers.
+#: Maximum number of workers that one parent accepts.
 FLAT_MAX = 20_000
 SHAPES = {0: "flat", 8: "8 foremen", 64: "64 foremen"}
 #: How often the intervals beside a maximum are halved.
@@ -30,7 +30,7 @@ CAMPUS_FOREMEN = [0, 1, 2, 4, 8, 16]
 
 @dataclass(frozen=True)
 class Work:
-    """A kind of tasks, and the numbers of real workers with which a small host can run it."""
+    """A workload, and the numbers of real workers with which a small host can run it."""
 
     title: str
     seconds: float
@@ -68,7 +68,7 @@ class Study:
         return self.result(f"sim-{work.seconds}-{work.output}-{foremen}-{workers}", *words)
 
     def curve(self, work: Work, foremen: int) -> dict[int, Any]:
-        """Returns reports by workers, up to the first in which more than four fifths of the slots are idle."""
+        """Returns a report per worker count, stopping once more than 80% of the slots are idle."""
         reports = {}
         for workers in (it for it in WORKERS if it <= min(work.workers_max, FLAT_MAX * max(foremen, 1))):
             reports[workers] = self.simulated(work, foremen, workers)

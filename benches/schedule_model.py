@@ -76,7 +76,7 @@ class Schedule:
     paid_over_used: float = 1
 
     def duration(self, batch: Batch | None = None) -> float:
-        """Returns the time from the submit of a batch to its last result, or that of all batches."""
+        """Returns the time from submission to the last result, for one batch or for all batches."""
         batches = [batch] if batch else list(self.runs)
         return max(end for each in batches for _, end in self.runs[each]) - min(each.at_s for each in batches)
 
@@ -121,9 +121,10 @@ class Worker:
 
 
 def list_schedule(batches: list[Batch], sites: list[Site], order: Callable[[Batch], float]) -> Schedule:
-    """Serves batches by `order`, on the fastest and then the smallest worker that has room.
+    """Schedules batches in `order`, on the fastest and then the smallest worker with free capacity.
 
-    A task that finds no room closes one worker to the tasks behind it. No run time is known in advance.
+    A task that fits nowhere reserves one worker, which later tasks may not use. Run times are not
+    known in advance.
     """
     preferred = sorted(sites, key=lambda site: (-site.speed, site.memory_gb, site.cores))
     workers = [Worker(site) for site in preferred for _ in range(site.workers)]

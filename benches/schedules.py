@@ -15,7 +15,7 @@ from schedule_model import Batch, Schedule, Site, list_schedule, simulate
 
 
 class Trial:
-    """Draws the workloads of one seed, and measures them."""
+    """Generates and measures the workloads for one seed."""
 
     def __init__(self, muster: str, seed: int) -> None:
         self.muster, self.seed, self.random = muster, seed, random.Random(seed)
@@ -42,7 +42,9 @@ class Trial:
         return self.beside_queue(Batch(self.times(count), cores, at_s=1800, priority=priority, project=project, person=person))
 
     def share(self, cores: int, project: str = "first", person: str = "owner") -> float:
-        """Divides half of 128 cores by what the worse served of two batches gets from the second to the fifth hour."""
+        """Divides a fair share (64 of 128 cores) by the smaller of two batches' actual shares,
+        measured from the second to the fifth hour.
+        """
         second = Batch(self.times(2400 // cores), cores, at_s=1800, project=project, person=person)
         begin, until = 7200, 18_000
         received = (

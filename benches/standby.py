@@ -1,4 +1,4 @@
-"""Measures what a standby on this host costs, and how long it takes to take over. Usage: standby.py MUSTER"""
+"""Measures the overhead and failover time of a standby on this host. Usage: standby.py MUSTER"""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ def seconds(federation: Federation, *words: str) -> float:
 
 
 def measure(federation: Federation) -> tuple[float, float]:
-    """Returns the rate with a standby as a share of that without, and the time from the primary's kill to the next submit."""
+    """Returns the ratio of throughput with and without a standby, and the time from killing the
+    primary to the next submission.
+    """
     _, federation.env["MUSTER_CATALOG"] = federation.listen("catalog", "start")
     primary, address = federation.listen("master", "--project", "p")
     federation.start("worker", address, "--cores", "32")

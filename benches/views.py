@@ -1,9 +1,9 @@
-"""Measures what the overview of ``muster web`` costs, with real workers behind one foreman.
+"""Measures the cost of the ``muster web`` overview, with real workers behind one foreman.
 
     python3 benches/views.py target/release/muster [WORKERS [TASK_SECONDS]]
 
-Tasks sleep, and keep all workers busy. The page is closed and open in turn. The script prints the
-time that the overview takes, and the processor time of master and foreman in both cases.
+Sleeping tasks keep all workers busy. The script prints the overview's response time, and the CPU
+time of the master and foreman with the page closed and with it open.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ROUND_S = 30.0
 
 
 def processor_s(pid: int) -> float:
-    """Returns the processor time of all threads of a process, from its clock."""
+    """Returns the CPU time of all threads of a process, from its CPU clock."""
     return time.clock_gettime((~pid << 3) | 2)
 
 
@@ -61,7 +61,7 @@ def measure(federation: Federation, workers: int, task_s: float) -> None:
         federation.start("worker", address, "--site", "campus", "--name", f"w{number}", "--cores", "1", "--state-dir", f"w{number}")
         time.sleep(0.05)
     tasks = int(workers * (2 * ROUNDS * ROUND_S + 120) / task_s) + 2 * workers
-    # Different run times spread the ends.
+    # Vary the run times so that tasks do not all finish together.
     (federation.home / "times").write_text("".join(f"{task_s * (0.5 + number * 0.618 % 1):.2f}\n" for number in range(tasks)))
     federation.call("submit", "--", "sleep", "{}", "::::", "times")
     time.sleep(20)

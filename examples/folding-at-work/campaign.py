@@ -1,12 +1,12 @@
-"""The directory of a campaign: where its files are, and which generations are finished.
+"""Manages a campaign's directory, and tracks which generations are finished.
 
-    campaign.json              the settings, the requested size, and the digests of the next three
+    campaign.json              settings, requested size, and digests of the next three files
     system.xml  topology.pdb
     run0/start.npz
     run0/clone1/gen002.dcd     the frames
     run0/clone1/gen002.npz     their steps and energies, and the state from which gen003 starts
-    incoming/                  what tasks return, until it is seen to continue its trajectory
-    superseded/                generations that no longer continue theirs
+    incoming/                  task outputs that are not yet verified to continue their trajectory
+    superseded/                generations that no longer continue their trajectory
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ import numpy as np
 
 
 class CampaignError(Exception):
-    """Something that the user must change."""
+    """A problem that the user must fix."""
 
 
 class Settings(NamedTuple):
@@ -40,7 +40,7 @@ class Settings(NamedTuple):
 
 
 class Size(NamedTuple):
-    """What a driver was asked for."""
+    """The requested size of a campaign."""
 
     runs: int
     clones: int
@@ -73,7 +73,8 @@ class Campaign:
             raise CampaignError(f"{directory / 'campaign.json'} is missing or damaged") from None
         self.directory = directory
         self.stored: dict[str, Any] = stored
-        #: Tells the tasks of this campaign from others in the same project, also from those of its copies.
+        #: Distinguishes this campaign's tasks from other tasks in the project, including tasks from
+        #: copies of the campaign.
         self.category = "fold-" + hashlib.sha256(stored["category"].encode() + bytes(directory)).hexdigest()[:12]
         self.system = directory / "system.xml"
         self.topology = directory / "topology.pdb"
@@ -88,7 +89,8 @@ class Campaign:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 raise CampaignError(f"another driver works in {directory}") from None
-            # Until its system is made, a campaign has no results, and may get other settings.
+            # The settings may still change until the system is built, because there are no results
+            # yet.
             if not (directory / "system.xml").exists() and not any(directory.glob("run*/clone*")):
                 new = {"category": f"fold-{secrets.token_hex(6)}", "settings": settings._asdict(), "size": size._asdict(), "sha256": {}}
                 with cls.replacing(directory / "campaign.json") as file:
@@ -118,9 +120,10 @@ class Campaign:
         self.store(sha256={**self.stored["sha256"], **dict(zip(names, map(digest, paths)))})
 
     def is_prepared(self, path: Path) -> bool:
-        """Whether such a file is there, and need not be made.
+        """Whether a prepared file already exists.
 
-        :raises CampaignError: if it has changed, or is lost while generations in its directory depend on it.
+        :raises CampaignError: if the file has changed, or is missing although generations in its
+            directory depend on it.
         """
         recorded = self.stored["sha256"].get(str(path.relative_to(self.directory)))
         if recorded is not None and path.exists():
@@ -133,7 +136,7 @@ class Campaign:
     @staticmethod
     @contextmanager
     def replacing(path: Path) -> Iterator[BinaryIO]:
-        """Writes a file that appears whole or not at all."""
+        """Writes a file atomically."""
         path.parent.mkdir(parents=True, exist_ok=True)
         draft = path.with_name(f".{path.name}.new")
         with open(draft, "wb") as file:
@@ -154,11 +157,15 @@ class Campaign:
         return self.end_of(generation._replace(number=generation.number - 1))
 
     def incoming(self, path: Path) -> Path:
-        """Returns where a task returns a file. No task writes to a trajectory, so one of an earlier driver cannot damage any."""
+        """Returns the download path for a task's output. Tasks never write directly to a
+        trajectory, so a task left by an earlier driver cannot damage it.
+        """
         return self.directory / "incoming" / path.relative_to(self.directory)
 
     def accept(self, generation: Generation) -> None:
-        """Moves a returned generation to its place if it continues its trajectory there, and so the later ones."""
+        """Moves a downloaded generation into its trajectory if it continues that trajectory, then
+        does the same for later generations.
+        """
         while True:
             places = (self.trajectory(generation), self.end_of(generation))
             if places[1].exists() or not self.continues(generation, *map(self.incoming, places)):
@@ -169,7 +176,9 @@ class Campaign:
             generation = generation._replace(number=generation.number + 1)
 
     def repair(self) -> Iterator[str]:
-        """Ends each trajectory at its first generation that is not finished, and says where the files after that are now."""
+        """Truncates each trajectory at its first unfinished generation, and reports where the later
+        files were moved.
+        """
         aside = self.directory / "superseded" / secrets.token_hex(4)
         for run, clone in self.clones():
             first = Generation(run, clone, self.count_finished(run, clone))
@@ -181,7 +190,7 @@ class Campaign:
                 yield f"{first} is missing, damaged or from another trajectory; its files and the later ones are now in {aside}"
 
     def save_events(self, lines: list[str], *, is_local: bool) -> None:
-        """Stores the event log of a master. Its first line tells it from the logs of other masters."""
+        """Saves a master's event log. Logs of different masters are identified by their first line."""
         if any(self.category in line for line in lines):
             name = f"{self.category}.{hashlib.sha256(lines[0].encode()).hexdigest()[:12]}{'.local' if is_local else ''}.jsonl"
             with self.replacing(self.directory / "events" / name) as file:
@@ -195,7 +204,7 @@ class Campaign:
         return number
 
     def continues(self, generation: Generation, frames: Path, state: Path) -> bool:
-        """Whether these two files are whole, and were computed as ``generation`` from its present start."""
+        """Whether both files are intact and were computed from the current start of ``generation``."""
         try:
             wanted = [str(generation), *map(digest, (self.system, self.start_of(generation), frames))]
             contents = state.read_bytes()

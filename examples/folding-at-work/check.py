@@ -1,7 +1,7 @@
-"""Checks a campaign by its trajectories and energies alone. Usage: check.py [DIRECTORY]
+"""Checks a campaign using only its trajectories and energies. Usage: check.py [DIRECTORY]
 
-No frame is missing or doubled, each generation starts where its predecessor ended, and the mean
-temperature is that of the thermostat.
+It verifies that no frame is missing or duplicated, that each generation starts where its
+predecessor ended, and that the mean temperature matches the thermostat.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from simulate import STEP_PS
 GAS_CONSTANT = 0.008314462618
 #: The beginning of each trajectory that is not yet in equilibrium: ten times the thermostat's relaxation time.
 EQUILIBRATION_PS = 10.0
-#: The frames from which the temperature is judged, and how far it may be off.
+#: The minimum number of frames for the temperature check, and its relative tolerance.
 FRAMES_MIN, TOLERANCE = 500, 0.03
 #: Frames within a picosecond are correlated. Over this time, the mean of the peptide varies by a quarter of the tolerance.
 JUDGED_PS_MIN = 250.0
@@ -67,7 +67,9 @@ def check(campaign: Campaign) -> Checked:
 
 
 def check_clone(campaign: Campaign, generations: list[Generation], seen: set[bytes], temperatures: list[float]) -> Iterator[str]:
-    """Yields the faults of one trajectory. Adds the digests of its frames, and the temperatures of the equilibrated ones."""
+    """Yields the problems in one trajectory. Also records the digests of its frames and the
+    temperatures of its equilibrated frames.
+    """
     settings, topology = campaign.settings, mdtraj.load_topology(campaign.topology)
     last = np.load(campaign.start_of(generations[0]))["positions"]
     for name in generations:

@@ -1,4 +1,4 @@
-"""What Muster's event logs say of a campaign: its tasks, and its workers over time."""
+"""Reads a campaign's task statistics and worker counts from Muster's event logs."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ class Work(NamedTuple):
     """The tasks of a campaign, and the workers of their projects."""
 
     assigned: int
-    #: The seconds of each generation that has succeeded, with those of its checkpoints.
+    #: The run time of each successful generation in seconds, including checkpointed attempts.
     run_times: list[float]
     #: The workers that were there at the start, and those that came later.
     workers: int
     machines_at_once: int
-    #: The connected workers from each time on. Times are seconds, without the pauses in which no task was open.
+    #: Pairs of a time in seconds and the number of connected workers. Periods without unfinished
+    #: tasks are left out.
     workers_over_time: list[tuple[float, int]]
     #: How often a worker has left while tasks were open.
     departures: int
@@ -55,7 +56,7 @@ def read_work(campaign: Campaign) -> Work:
                 slots_seen += sum(pool["slots"] for pool in pools.values())
                 workers_seen += sum(pool["workers"] for pool in pools.values())
             elif event["event"] == "task_ended" and (event["task"], at_ms) not in seen:
-                # A log that has dropped its beginning is stored beside its earlier copy.
+                # A log whose oldest events were dropped overlaps its earlier saved copy.
                 seen.add((event["task"], at_ms))
                 assigned += max(event["attempts"], repeats[event["task"]] + 1)
                 run_times += [event["wall"] / 1e6] if event["state"] == "done" else []
@@ -68,7 +69,9 @@ def read_work(campaign: Campaign) -> Work:
 
 
 def read_events(path: Path, category: str) -> list[tuple[int, dict[str, Any], bool]]:
-    """Returns the events of pools, attempts and load, and of a category's tasks, each with its time and whether such tasks are open after it."""
+    """Returns the pool, attempt and load events, and the events of a category's tasks. Each event
+    comes with its time and whether the category still has unfinished tasks.
+    """
     try:
         with open(path, encoding="utf-8") as lines:
             events = [json.loads(line) for line in lines]

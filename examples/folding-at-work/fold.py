@@ -1,8 +1,8 @@
-"""Folding@Work: many molecular dynamics trajectories of one protein, on Muster.
+"""Folding@Work: computes many molecular dynamics trajectories of one protein with Muster.
 
-A run is a starting conformation. Its clones differ in their velocities. Each clone is a chain of
-generations, and each generation is one task. The same command resumes a campaign, and greater
-numbers extend it.
+In this example, a run is a starting conformation, and its clones differ in their initial
+velocities. Each clone is a chain of generations, and each generation is one task. Repeat the
+command to resume a campaign, or pass larger numbers to extend it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from prepare import prepare
 from report import predict, write_report
 
 SIMULATE = Path(__file__).with_name("simulate.py")
-#: One name for this Python, however it was started: a task with another command is computed again.
+#: Use a stable name for this Python, because a task is recomputed if its command changes.
 PYTHON = shutil.which(f"python3.{sys.version_info.minor}", path=Path(sys.executable).parent) or sys.executable
 
 
@@ -28,19 +28,19 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     add = parser.add_argument
     add("directory", nargs="?", type=Path, default=Path("campaign"), help="where the campaign is stored")
-    add("--runs", type=positive, default=2, help="starting conformations")
-    add("--clones", type=positive, default=4, help="trajectories of each run")
-    add("--generations", type=positive, default=4, help="tasks of each trajectory")
-    add("--frames", type=positive, default=50, help="frames of each generation")
+    add("--runs", type=positive, default=2, help="number of starting conformations")
+    add("--clones", type=positive, default=4, help="trajectories per run")
+    add("--generations", type=positive, default=4, help="tasks per trajectory")
+    add("--frames", type=positive, default=50, help="frames per generation")
     add("--frame-steps", type=positive, default=250, help="steps of 4 fs between two frames")
-    add("--temperature", type=kelvin, default=300.0, help="of the thermostat, in kelvin")
-    add("--pdb", type=Path, help="your protein, instead of Ace-Ala5-Nme")
+    add("--temperature", type=kelvin, default=300.0, help="thermostat temperature in kelvin")
+    add("--pdb", type=Path, help="PDB file of a protein to simulate instead of Ace-Ala5-Nme")
     add("--on", metavar="PROJECT", help="run on this project's federation, instead of this computer")
-    add("--software", type=Path, metavar="FILE", help="a packed environment with OpenMM, for workers that do not see this one")
-    add("--checkpoint-every", metavar="TIME", default="15m", help="the most that a power cut costs a task")
-    add("--no-checkpoints", action="store_true", help="begin an interrupted generation again")
-    add("--scenario", type=Path, metavar="FILE", help="your prediction for the report, instead of one from the measured means")
-    add("--ledger", type=Path, metavar="FILE", help="a file on a shared disk in which all attempts record the time that they compute")
+    add("--software", type=Path, metavar="FILE", help="a packed environment with OpenMM, for workers that cannot access yours")
+    add("--checkpoint-every", metavar="TIME", default="15m", help="time between checkpoints, which limits the work lost in a crash")
+    add("--no-checkpoints", action="store_true", help="restart interrupted generations from the beginning")
+    add("--scenario", type=Path, metavar="FILE", help="simulator scenario for the report, instead of one built from measured means")
+    add("--ledger", type=Path, metavar="FILE", help="file on a shared disk in which every attempt records how much it computed")
     return parser.parse_args()
 
 
@@ -57,7 +57,7 @@ def kelvin(text: str) -> float:
 
 
 def make_task(campaign: Campaign, generation: Generation, before: muster.Task | None, given: argparse.Namespace) -> muster.Task:
-    """Returns the task of a generation. ``before`` is that of its predecessor, unless that is finished."""
+    """Returns a generation's task. ``before`` is the previous generation's task, if unfinished."""
     settings, program = campaign.settings, SIMULATE.read_bytes()
     start = before.output("end.npz") if before is not None else campaign.start_of(generation)
     python = "python" if given.software else PYTHON
@@ -72,13 +72,13 @@ def make_task(campaign: Campaign, generation: Generation, before: muster.Task | 
         category=campaign.category,
         retries=2,
         tag=generation,
-        # With the key, a driver that is started again goes on with the tasks of the one before it.
+        # The key lets a restarted driver reuse the tasks that it submitted before.
         key=f"{generation}/{hashlib.sha256(program).hexdigest()}",
     )
 
 
 def submit_missing(queue: muster.Queue, campaign: Campaign, given: argparse.Namespace) -> list[muster.Task]:
-    """Submits each generation that is not finished, all first generations first."""
+    """Submits the unfinished generations, starting with the first generation of every clone."""
     for note in campaign.repair():
         print(f"warning: {note}", file=sys.stderr)
     chains = campaign.size.chains()
@@ -118,7 +118,7 @@ def run_campaign(campaign: Campaign, given: argparse.Namespace) -> bool:
             tasks = submit_missing(queue, campaign, given)
             if not await_tasks(queue, campaign, tasks) or not tasks:
                 break
-            # The files are checked again after the tasks: only a complete chain of them counts.
+            # Check the files again after the tasks end, because only a complete chain is accepted.
             prepare(campaign, given.pdb)
         campaign.save_events([json.dumps(event) for event in queue.events()], is_local=not given.on)
     return not tasks

@@ -20,7 +20,7 @@ BOND_MAX_NM = 0.25
 
 
 def prepare(campaign: Campaign, pdb: Path | None) -> None:
-    """Writes those of the system and the starts that the campaign lacks."""
+    """Writes the system and starting conformations, skipping files that already exist."""
     if not (campaign.is_prepared(campaign.system) and campaign.is_prepared(campaign.topology)):
         with campaign.preparing(campaign.system, campaign.topology):
             write_system(campaign, pdb)
@@ -60,7 +60,9 @@ def write_system(campaign: Campaign, pdb: Path | None) -> None:
 
 
 def starting_positions(campaign: Campaign, run: int) -> Vector:
-    """Minimises the energy. Each run but the first is heated to 600 K for 2 ps before, which gives it its own conformation."""
+    """Minimises the energy. Every run except the first is heated to 600 K for 2 ps beforehand, so
+    that it gets a different conformation.
+    """
     system = openmm.XmlSerializer.deserialize(campaign.system.read_text())
     integrator = openmm.LangevinMiddleIntegrator(600 * unit.kelvin, 5 / unit.picosecond, 2 * unit.femtosecond)
     context = openmm.Context(system, integrator, openmm.Platform.getPlatformByName("CPU"), {"Threads": "1"})

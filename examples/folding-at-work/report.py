@@ -1,4 +1,4 @@
-"""The report of a campaign: the table of the talk, workers over time, and what the protein has done."""
+"""Writes a campaign's report: the Work Queue talk's table, workers over time, and protein plots."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ from matplotlib.figure import Figure
 from numpy.typing import NDArray
 from simulate import STEP_PS
 
-#: The simulator has no checkpoints. With a generation in so many tasks, an eviction costs as little.
+#: The simulator has no checkpoints, so each generation is split into this many tasks to make
+#: evictions similarly cheap.
 PIECES = 20
 
 
@@ -66,7 +67,9 @@ def table(work: Work, nanoseconds: float) -> list[tuple[str, str]]:
 
 
 def write_scenario(campaign: Campaign, work: Work, pieces: int) -> Path:
-    """Describes the campaign to the simulator by six measured means. Each generation is ``pieces`` tasks without an order."""
+    """Writes a simulator scenario from six measured means. Each generation becomes ``pieces``
+    independent tasks.
+    """
     curve = work.workers_over_time
     most = max([1, *(workers for _, workers in curve)])
     busy_s = sum((end - begin) * workers for (begin, workers), (end, _) in zip(curve, curve[1:]))
@@ -132,7 +135,9 @@ def protein_figures(campaign: Campaign) -> dict[str, Figure]:
 
 
 def radii_of_gyration(frames: mdtraj.Trajectory) -> NDArray[np.float64]:
-    """Returns the mass-weighted radius of each frame. MDTraj's own is about the geometric centre, also with masses."""
+    """Returns the mass-weighted radius of gyration of each frame. MDTraj's function uses the
+    geometric centre even when it is given masses.
+    """
     masses = [atom.element.mass for atom in frames.topology.atoms]
     centred = frames.xyz - mdtraj.compute_center_of_mass(frames)[:, np.newaxis]
     return np.asarray(np.sqrt(np.average((centred**2).sum(axis=2), axis=1, weights=masses)))

@@ -1,7 +1,9 @@
-"""One generation: Langevin dynamics from start.npz. Usage: simulate.py GENERATION FRAMES FRAME_STEPS KELVIN
+"""Computes one generation of Langevin dynamics, starting from start.npz.
 
-It runs in a task's sandbox, and writes frames.dcd and end.npz when it is complete. On SIGTERM it saves
-its state and its frames to progress.npz, from which the next attempt goes on.
+Usage: simulate.py GENERATION FRAMES FRAME_STEPS KELVIN
+
+The program runs in a task's sandbox, and writes frames.dcd and end.npz when it finishes. On SIGTERM
+it saves its state and frames to progress.npz, from which the next attempt resumes.
 """
 
 from __future__ import annotations
@@ -19,12 +21,12 @@ import openmm
 from openmm import app, unit
 
 STEP_PS = 0.004
-#: Steps between two looks for a signal.
+#: Simulation steps between checks for a signal.
 BLOCK_STEPS = 25
-#: The exit code by which a task asks Muster to continue it.
+#: The exit status that asks Muster to resume the task from its checkpoint.
 CONTINUE = 85
 PROGRESS = Path("progress.npz")
-#: What is stored of each frame.
+#: The values stored for each frame.
 SERIES = ("frame_step", "kinetic_kj_mol", "potential_kj_mol", "frame_positions")
 
 
@@ -77,7 +79,7 @@ class Simulation:
             frames = app.DCDFile(file, topology, STEP_PS * unit.picosecond, int(self.series["frame_step"][0]), frame_steps)
             for positions in self.series["frame_positions"]:
                 frames.writeModel(positions * unit.nanometer)
-        # By these, the driver knows that its files belong together.
+        # The driver uses these digests to verify that the files belong together.
         files = {"system_sha256": "system.xml", "start_sha256": "start.npz", "frames_sha256": "frames.dcd"}
         stored: dict[str, Any] = {name: hashlib.sha256(Path(path).read_bytes()).hexdigest() for name, path in files.items()}
         stored.update({name: self.series[name] for name in SERIES[:-1]}, **self.state())
@@ -87,7 +89,7 @@ class Simulation:
 
 
 def record_in_ledger(steps: int, seconds: float) -> None:
-    """Records computed steps at once, so that those of an attempt that is lost count too."""
+    """Records computed steps immediately, so that the steps of lost attempts are counted too."""
     if path := os.environ.get("FOLD_LEDGER"):
         with open(path, "a") as ledger:
             ledger.write(f"{os.environ['MUSTER_TASK_ID']}/{os.environ['MUSTER_ATTEMPT']} {steps} {seconds:.6f}\n")
@@ -108,7 +110,7 @@ def main() -> int:
         if signals:
             simulation.save_progress()
             return CONTINUE
-    # An attempt that is told to stop from here on is continued, too.
+    # Save a checkpoint, so that an attempt that is stopped after this point can also resume.
     simulation.save_progress()
     simulation.write_results(sys.argv[1], frame_steps)
     return 0

@@ -1,9 +1,9 @@
-//! The smallest task there is: a static program without a C library that exits with 0.
+//! The smallest possible task: a static program without a C library that exits with status 0.
 //!
-//! An ordinary `true` spends most of its life in the start-up code of the C library, so it measures that and not the
-//! system which runs it. `cargo xtask compare` therefore runs this one too. It is no member of the workspace, because
-//! `cargo test` could not build it: it has neither `main` nor the standard library. `compare` makes it with nothing
-//! but rustc and a linker:
+//! An ordinary `true` spends most of its time in the C library's start-up code, which hides the
+//! overhead of the system that runs it. `cargo xtask compare` therefore runs this program too. It
+//! is not a workspace member, because `cargo test` cannot build a program without `main` and the
+//! standard library. `compare` builds it with only rustc and a linker:
 //!
 //! ```text
 //! rustc --edition 2024 -C opt-level=z -C panic=abort -C relocation-model=static \

@@ -1,4 +1,6 @@
-"""Measures the installed plug-in: the example beside Snakemake's own executor, and how busy many short jobs keep 16 cores."""
+"""Benchmarks the installed plugin: compares it with Snakemake's own executor on the example, and
+measures the utilization of 16 cores with many short jobs.
+"""
 
 import statistics
 import subprocess

@@ -12,7 +12,7 @@ def pytest_addoption(parser):
 
 @pytest.fixture(autouse=True)
 def cluster(request, tmp_path, monkeypatch):
-    """A master of the project `lab` with a worker of four cores, and the commands of Slurm in PATH."""
+    """Starts a master for project `lab` with a four-core worker, and puts Slurm commands in PATH."""
     (tmp_path / "work").mkdir()
     monkeypatch.chdir(tmp_path / "work")
     if request.config.getoption("--real-slurm"):

@@ -1,4 +1,4 @@
-"""Draws workflows, expressions of JX and job scripts."""
+"""Generates random workflows, JX expressions and job scripts."""
 
 from __future__ import annotations
 

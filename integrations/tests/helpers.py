@@ -6,7 +6,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples" / "workflow-systems"
 
 
 def sh(line, code=0):
-    """Runs a line, checks its exit code and returns its standard output."""
+    """Runs a shell command, checks its exit status and returns its standard output."""
     ended = subprocess.run(["sh", "-ec", line], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=400)
     actual = ended.returncode
     assert actual == code, f"{line}\n{ended.stdout[-3000:]}{ended.stderr[-3000:]}"

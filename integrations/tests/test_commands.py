@@ -1,4 +1,6 @@
-"""The commands of Slurm, and make. Tests without "muster" in their name also pass with --real-slurm."""
+"""Tests Muster's Slurm commands and make. Tests without "muster" in their name also pass with
+--real-slurm.
+"""
 
 import json
 import os

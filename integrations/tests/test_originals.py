@@ -17,7 +17,7 @@ SLURM_CONF, CCTOOLS = os.environ.get("SLURM_CONF"), os.environ.get("CCTOOLS")
 
 @pytest.fixture(scope="session")
 def original(tmp_path_factory):
-    """The real Makeflow: that below $CCTOOLS, or else conda-forge's."""
+    """Returns the real Makeflow, from $CCTOOLS or else from conda-forge."""
     if CCTOOLS:
         return Path(CCTOOLS, "bin", "makeflow")
     if not shutil.which("micromamba"):

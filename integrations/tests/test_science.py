@@ -1,4 +1,7 @@
-"""Scientific libraries give their serial results at workers in the real Slurm, whose Python lacks Muster."""
+"""Tests that scientific libraries give the same results on Slurm workers as they do serially.
+
+The tests use a real Slurm, and the workers' Python does not have Muster installed.
+"""
 
 import os
 import site

@@ -13,9 +13,10 @@ use crate::random::Random;
 use crate::state::State;
 use crate::trouble::Trouble;
 
-/// Runs the command in `words` (without the program's name).
+/// Runs the command in `words`, which excludes the program's name.
 ///
-/// The exit code is 0 for a result, 1 for bad input (one sentence on stderr), 2 for a wrong command line.
+/// The exit status is 0 on success, 1 for bad input (with a message on stderr), and 2 for a usage
+/// error.
 pub fn run(words: Vec<OsString>) -> ExitCode {
     let answer = match Command::parse(words) {
         Ok(Command::Help) => Ok(USAGE.to_owned()),
@@ -115,7 +116,8 @@ impl Step {
         ))
     }
 
-    /// The stream of noise is numbered by the steps already done, so one seed may serve a whole chain of runs.
+    /// The random stream is selected by the number of completed steps, so a whole chain of tasks
+    /// can share one seed.
     fn start(&self, native: &[[f64; 3]]) -> Result<(State, Random), Trouble> {
         if let Some(path) = &self.state {
             let mut state = State::read(path, native.len())?;
@@ -197,7 +199,7 @@ const STEP_FLAGS: [&str; 6] = [
     "--seed",
 ];
 
-/// Hours of one core for a small protein: more in one run is a mistake.
+/// This many steps take hours of CPU time for a small protein, so a larger value is a mistake.
 const STEPS_MAX: u64 = 1_000_000_000;
 
 const USAGE: &str = "\

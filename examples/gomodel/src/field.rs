@@ -1,4 +1,4 @@
-//! The force field: which terms a native structure gives, and the energy and forces of any other structure.
+//! The force field: derives its terms from the native structure, and computes energies and forces.
 //!
 //! The model is that of Clementi, Nymeyer and Onuchic, J. Mol. Biol. 298:937 (2000), equation 1, with its constants:
 //!

@@ -19,8 +19,8 @@ pub struct Bath {
 }
 
 impl Bath {
-    /// The bath of the command line: friction light enough not to slow the search for the fold, strong enough that the
-    /// velocities are forgotten ten times over in 5000 steps (100 units of time).
+    /// Returns the bath that the command line uses. Friction is low enough not to slow folding, and
+    /// high enough that 5000 steps (100 time units) span ten velocity relaxation times.
     pub fn at(temperature: f64) -> Bath {
         Bath {
             temperature,
@@ -87,8 +87,9 @@ pub fn integrate(
     })
 }
 
-/// In angstrom * sqrt(mass / eps). The stiffest motion, two neighbours against each other, turns at most
-/// sqrt(4 * 2 * 100) = 28 radian per unit of time; this step takes 0.57 radian of it, well below the limit of 2.
+/// In angstrom * sqrt(mass / eps). The fastest vibration, between neighbouring beads, has an
+/// angular frequency of at most sqrt(4 * 2 * 100) = 28. One step covers 0.57 radian, well below the
+/// stability limit of 2.
 pub const TIME_STEP: f64 = 0.02;
 
 #[cfg(test)]

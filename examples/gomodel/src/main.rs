@@ -1,14 +1,16 @@
-//! A real protein's C-alpha structure-based model with Langevin dynamics: the external program of Muster's demo.
+//! The program that Muster's demo runs: Langevin dynamics of a C-alpha structure-based protein
+//! model.
 //!
-//! One run is one step of one replica: read the native structure and a state, integrate, write the next state, print
-//! one line of JSON. The program knows nothing of Muster, of replicas or of exchanges; an ensemble of such runs is
-//! what Muster is for.
+//! Each invocation advances one replica. It reads the native structure and a state, integrates,
+//! writes the next state, and prints one line of JSON. The program is independent of Muster and of
+//! replica exchange.
 //!
-//! Units are reduced: energy in eps (the depth of one native contact), length in angstrom, mass of a bead 1,
-//! Boltzmann's constant 1, so temperature is in eps and time in angstrom * sqrt(mass / eps).
+//! It uses reduced units: energy in eps (the depth of one native contact) and length in angstrom,
+//! with the bead mass and Boltzmann's constant set to 1. Temperature is therefore in eps, and time
+//! in angstrom * sqrt(mass / eps).
 //!
-//! Only the standard library is used: plain `rustc` compiles this file. The same build, input and seed give the same
-//! bytes.
+//! It uses only the standard library, so plain `rustc` can compile this file. The same build, input
+//! and seed produce identical output.
 
 mod cli;
 mod field;

@@ -1,4 +1,4 @@
-//! How far a structure is from the native one.
+//! Measures how far a structure is from the native structure.
 
 use crate::field::Contact;
 use crate::vector::{Vec3, add, norm, scale, sub};
@@ -49,10 +49,11 @@ fn centred(beads: &[Vec3]) -> Vec<Vec3> {
     beads.iter().map(|bead| sub(*bead, centre)).collect()
 }
 
-/// Finds the largest eigenvalue, no eigenvalue being below `-bound`.
+/// Finds the largest eigenvalue of a matrix that has no eigenvalue below `-bound`.
 ///
-/// Shifted by the bound the matrix has no negative eigenvalue, and its powers are ruled by the largest one: sixty
-/// squarings leave nothing else, whatever the gap to the next. Any column is then the eigenvector.
+/// Shifting by the bound makes all eigenvalues non-negative, so the largest dominates the matrix's
+/// powers. After sixty squarings, any column is the eigenvector, however close the next eigenvalue
+/// is.
 fn largest_eigenvalue(matrix: Matrix4, bound: f64) -> f64 {
     let mut power = matrix;
     for (i, row) in power.iter_mut().enumerate() {

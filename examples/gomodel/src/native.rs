@@ -1,6 +1,6 @@
-//! The native structure: the C-alpha atoms of a PDB file.
+//! Reads the native structure from the C-alpha atoms of a PDB file.
 //!
-//! Only the first model, the first chain and the first of alternate positions count.
+//! Only the first model, the first chain and the first alternate location are used.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,8 @@ use crate::vector::{Vec3, norm, sub};
 /// A dihedral needs four beads.
 pub const BEADS_MIN: usize = 4;
 
-/// Pairs grow with the square of the beads: two million of them still fit in a step of tens of milliseconds.
+/// The number of pairs grows quadratically. At this limit, a step over two million pairs takes tens
+/// of milliseconds.
 pub const BEADS_MAX: usize = 2000;
 
 /// Reads the C-alpha positions, in angstrom, in the order of the chain.
@@ -23,7 +24,7 @@ pub fn read(path: &Path) -> Result<Vec<Vec3>, Trouble> {
     parse(&text, path)
 }
 
-/// Reads the C-alpha positions from the text of a PDB file; `path` is for the sentences of errors.
+/// Parses the C-alpha positions of a PDB file. `path` is used in error messages.
 pub fn parse(text: &str, path: &Path) -> Result<Vec<Vec3>, Trouble> {
     let mut beads = Vec::new();
     for (index, line) in text.lines().enumerate() {
@@ -82,7 +83,8 @@ fn position(line: &str) -> Option<Vec3> {
     Some(at)
 }
 
-/// A trans peptide holds its C-alpha atoms 3.8 angstrom apart, a cis peptide 2.9: both, with room for poor structures.
+/// Consecutive C-alpha atoms are 3.8 angstrom apart in a trans peptide and 2.9 in a cis peptide.
+/// The limits allow both, with a margin for poor structures.
 const BOND_LENGTH_MIN: f64 = 2.4;
 /// See [`BOND_LENGTH_MIN`]; a missing residue leaves a gap of five angstrom and more.
 const BOND_LENGTH_MAX: f64 = 4.6;

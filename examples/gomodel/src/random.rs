@@ -1,4 +1,4 @@
-//! The generator of the noise: xoshiro256++ filled by SplitMix64, and Box and Muller's normal deviates.
+//! Random numbers: xoshiro256++ seeded by SplitMix64, with Box-Muller normal deviates.
 //!
 //! Sources: Blackman and Vigna, ACM Trans. Math. Softw. 47:36 (2021); Steele, Lea and Flood, OOPSLA 2014; Box and
 //! Muller, Ann. Math. Stat. 29:610 (1958).

@@ -57,7 +57,7 @@ impl State {
         State::parse(&text, path, bead_count)
     }
 
-    /// Writes the state: the file is whole under its name, or not there.
+    /// Writes the state file atomically.
     pub fn write(&self, path: &Path) -> Result<(), Trouble> {
         let mut part = path.as_os_str().to_owned();
         part.push(".part");
@@ -68,7 +68,7 @@ impl State {
         })
     }
 
-    /// Brings the velocities from the temperature they come from to another, as an exchange of replicas asks for.
+    /// Rescales the velocities to a new temperature, as a replica exchange requires.
     ///
     /// Source: Sugita and Okamoto, Chem. Phys. Lett. 314:141 (1999), equation 11.
     pub fn move_to(&mut self, temperature: f64) {
@@ -96,7 +96,7 @@ impl State {
         text
     }
 
-    /// Reads the file's text; `path` is for the sentences of errors.
+    /// Parses a state file. `path` is used in error messages.
     pub fn parse(text: &str, path: &Path, bead_count: usize) -> Result<State, Trouble> {
         let mut lines = Lines {
             lines: text.lines(),
@@ -142,7 +142,7 @@ impl State {
     }
 }
 
-/// The lines of a state that is being read, counted for the sentences of errors.
+/// Reads the lines of a state file, tracking line numbers for error messages.
 struct Lines<'a> {
     lines: std::str::Lines<'a>,
     number: usize,

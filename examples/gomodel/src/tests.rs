@@ -1,4 +1,4 @@
-//! What the tests of the modules share: the protein.
+//! Protein structures shared by the unit tests.
 
 use std::path::Path;
 

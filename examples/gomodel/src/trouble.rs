@@ -1,10 +1,10 @@
-//! What can be wrong with the input of a run, each as one sentence.
+//! The program's errors and their messages.
 
 use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-/// The reason why a run brought no result. Its `Display` is the sentence the user reads.
+/// Why the program failed. `Display` gives the message for the user.
 #[derive(Debug)]
 pub enum Trouble {
     /// A file cannot be read.
@@ -13,7 +13,7 @@ pub enum Trouble {
     Write { path: PathBuf, source: io::Error },
     /// Standard output is closed.
     Print { source: io::Error },
-    /// A C-alpha record has no three coordinates in the columns of the PDB format.
+    /// A C-alpha record lacks three coordinates in the columns that the PDB format specifies.
     Record { path: PathBuf, line: usize },
     /// The structure has too few or too many C-alpha atoms for this model.
     Beads { path: PathBuf, found: usize },
@@ -23,19 +23,19 @@ pub enum Trouble {
         bead: usize,
         length: f64,
     },
-    /// A line of a state is not what the format says.
+    /// A line of a state file is malformed.
     State {
         path: PathBuf,
         line: usize,
         wanted: &'static str,
     },
-    /// The state is of a protein of another length.
+    /// The state belongs to a protein of a different length.
     OtherProtein {
         path: PathBuf,
         found: usize,
         wanted: usize,
     },
-    /// The numbers grew beyond all bounds: the state or the temperature is not physical.
+    /// The integration diverged, because the state or temperature is unphysical.
     BlewUp { step: u64 },
 }
 

@@ -1,4 +1,4 @@
-//! Arithmetic of three numbers.
+//! Three-dimensional vector arithmetic.
 
 /// A position, a velocity or a force.
 pub type Vec3 = [f64; 3];

@@ -158,7 +158,7 @@ fn said(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-/// A folder of one test, gone when the test is over.
+/// A temporary directory for one test.
 struct Folder {
     path: PathBuf,
 }
@@ -183,7 +183,7 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // A folder left behind harms no other run: its name holds the process.
+        // A leftover directory is harmless, because its name includes the process id.
         let _ = fs::remove_dir_all(&self.path);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Energies and temperatures are in units of the depth of one native contact. The model unfolds between 0.9 and 1.0:
 //! from the native structure, 200 000 steps at 0.9 end with 89 % of the contacts formed, at 1.0 with 30 %. Across the
-//! transition the energy jumps by 90 and takes far longer than a demo to come to rest, so the ladder ends just below
+//! transition the energy jumps by 90 and takes far longer than a demo to equilibrate, so the ladder ends just below
 //! it: there the hot replicas already open the fold and close it again within a few rounds.
 //!
 //! A run of 160 rounds measured, with the acceptance between each rung and the next:
@@ -18,11 +18,11 @@
 //! | 0.8389      | -38.7       | 12.4   | 0.89     | 0.47       |
 //! | 0.9000      | -24.8       | 15.7   | 0.85     |            |
 //!
-//! Thirty rounds of eight tasks of 0.09 s are 21 s of processor time.
+//! Thirty rounds of eight tasks of 0.09 s are 21 s of CPU time.
 
 use muster_workflow::replica_exchange::{Exchange, ExchangePlan, Ladder, RoundTask};
 
-/// Temperatures. Eight tasks of a round take two cores less than a second.
+/// The number of temperatures. A round of eight tasks takes less than a second on two cores.
 pub const RUNGS: usize = 8;
 
 /// The lowest temperature: 98 % of the contacts are formed.
@@ -32,12 +32,12 @@ pub const TEMPERATURE_COLDEST: f64 = 0.55;
 /// neighbours, and the acceptances of the table above.
 pub const TEMPERATURE_HOTTEST: f64 = 0.90;
 
-/// Rounds. Each pair of neighbours is tried in half of the rounds that count: 13 times. At an acceptance of one half, a pair
-/// that swaps always or never comes by chance once in 4096 times.
+/// The number of rounds. Each neighbouring pair is tried in half of the rounds after equilibration,
+/// or 13 times. At 50% acceptance, the chance that a pair swaps always or never is 1 in 4096.
 pub const ROUNDS: u32 = 30;
 
-/// Rounds that are not counted, until the replicas are in equilibrium: they start native, and four tasks are 400 units of time, forty times the memory of
-/// the velocities.
+/// Initial rounds that are excluded from the statistics. Replicas start in the native structure,
+/// and four tasks span 400 time units, or forty velocity relaxation times.
 pub const ROUNDS_EQUILIBRATION: u32 = 4;
 
 /// Simulation steps of one task: 100 units of time and 0.09 s of one core.
@@ -61,7 +61,8 @@ pub fn exchange(seed: u64) -> Exchange {
     })
 }
 
-/// Returns the arguments of `gomodel` for `task`, run where `native` and the states of the round before are.
+/// Returns the `gomodel` arguments for `task`. The working directory must contain `native` and the
+/// previous round's states.
 pub fn arguments(task: &RoundTask, native: &str, md_steps: u64) -> Vec<String> {
     let mut words = vec!["step".to_owned(), "--native".to_owned(), native.to_owned()];
     if let Some(state) = &task.state_in {

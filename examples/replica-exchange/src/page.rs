@@ -1,4 +1,4 @@
-//! The report of a run as a page.
+//! Renders the demo's report as an HTML page.
 
 use muster_report::charts::error_bars::{ErrorBarPlot, Point};
 use muster_report::charts::list_events;

@@ -30,7 +30,7 @@ pub struct Record {
     restarts: u32,
 }
 
-/// Counts that a master restarts in each epoch.
+/// Counters that the master resets in each epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counted {
     /// Attempts assigned.
@@ -133,7 +133,8 @@ impl Record {
         }
     }
 
-    /// Records a change of the number of workers. Until all are connected for the first time, only that is an event.
+    /// Records a change in the number of workers. During start-up, the only event is the moment
+    /// when all workers are connected.
     fn workers_changed(&mut self, now: Time, seen: u32) {
         let wanted = self.workers_wanted;
         let were_all = self
@@ -256,7 +257,7 @@ fn seconds(now: Time) -> f64 {
 
 const ALL: &str = "all";
 
-/// Events of the timeline: as many as there are letters.
+/// Maximum number of timeline events, because each event is labelled with a letter.
 const EVENTS_MAX: usize = 26;
 
 #[cfg(test)]

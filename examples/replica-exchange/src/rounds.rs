@@ -90,7 +90,7 @@ impl<'a> Rounds<'a> {
     /// Runs `rounds` rounds, and downloads the final states to `dir`.
     ///
     /// # Errors
-    /// The master is gone for good, or the states cannot be written.
+    /// Fails if the master stays unreachable or the states cannot be written.
     pub async fn run(&mut self, rounds: u32, dir: &Path) -> Result<Ending, CommandError> {
         self.client.put_files(self.tasks.files()).await?;
         while self.exchange.round() < rounds {

@@ -100,7 +100,7 @@ pub fn ledger(record: &Record) -> Table {
     table
 }
 
-/// Returns the greatest numbers of workers that each site had, added up.
+/// Returns the sum of the sites' peak worker counts.
 pub fn workers(record: &Record) -> u32 {
     let most = record.sites().map(|site| {
         site.workers

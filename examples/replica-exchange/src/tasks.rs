@@ -27,7 +27,7 @@ impl DemoTasks {
     /// Writes the program and the protein to `dir`.
     ///
     /// # Errors
-    /// They cannot be written.
+    /// Fails if the files cannot be written.
     pub fn new(dir: &Path) -> Result<DemoTasks, CommandError> {
         let mut files = Vec::new();
         let mut inputs = Vec::new();

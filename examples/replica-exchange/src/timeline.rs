@@ -96,7 +96,7 @@ fn running_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
     points.collect()
 }
 
-/// Returns the corners of the number of connected workers.
+/// Returns the points of a step chart of connected workers.
 fn connected_workers(site: &Site, end: f64) -> Vec<(f64, f64)> {
     let mut points = vec![(0.0, 0.0)];
     let mut before = 0.0;
@@ -108,7 +108,7 @@ fn connected_workers(site: &Site, end: f64) -> Vec<(f64, f64)> {
     points
 }
 
-/// Returns the number of finished tasks at the end of each.
+/// Returns the cumulative number of finished tasks at each task's end time.
 fn finished_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
     let mut ends: Vec<f64> = site.runs.iter().map(|run| run.1).collect();
     ends.sort_by(f64::total_cmp);
@@ -123,7 +123,7 @@ fn finished_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
         .collect()
 }
 
-/// Parts of the time axis. Narrower ones would show the pauses between single tasks.
+/// The number of time bins. Narrower bins would show the gaps between individual tasks.
 const BINS: u32 = 42;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-"""Runs the apps of Parsl as calls at the workers of Muster."""
+"""A Parsl executor that runs apps on Muster workers."""
 
 import os
 import shutil
@@ -24,14 +24,16 @@ _append_lock = threading.Lock()
 
 
 class MusterExecutor(ParslExecutor, RepresentationMixin):
-    """An executor for the ``Config`` of Parsl.
+    """An executor for Parsl's ``Config``.
 
-    :param project: Project or ``HOST:PORT`` of a running master. Default: ``MUSTER_PROJECT``, else a worker on this host.
-    :param label: The name by which apps choose this executor.
-    :param cores: The cores of that worker on this host, by default all.
-    :param shared_fs: Whether workers see this directory. If not, files with relative paths go along and come back.
-    :param python: The interpreter at the workers, which has Parsl.
-    :param software: A packed environment or an Apptainer image with that interpreter.
+    :param project: The project name or ``HOST:PORT`` of a running master. Defaults to
+        ``MUSTER_PROJECT``. Without either, a worker is started on this host.
+    :param label: The name that apps use to select this executor.
+    :param cores: CPU cores for the local worker. Defaults to all cores.
+    :param shared_fs: Whether workers can access the current directory. If not, files with relative
+        paths are uploaded and downloaded.
+    :param python: The interpreter to use on the workers. It must have Parsl installed.
+    :param software: A packed environment or Apptainer image that contains the interpreter.
     """
 
     def __init__(
@@ -62,7 +64,7 @@ class MusterExecutor(ParslExecutor, RepresentationMixin):
     def submit(self, func: Callable[..., Any], resource_specification: dict[str, Any], *args: Any, **kwargs: Any) -> Future[Any]:
         executor = self._executor_for(resource_specification or {})
         inputs, outputs = ([], []) if self.shared_fs else _find_files(args, kwargs)
-        # A stream that is appended arrives in a temporary file.
+        # A stream in append mode is first downloaded to a temporary file.
         appended = {name: f"{self._streams.name}/{uuid.uuid4().hex}" for name in _find_appended(kwargs) if name in outputs}
         if inputs or outputs:
             executor = executor.with_files(inputs=inputs, outputs={name: appended.get(name) for name in outputs})

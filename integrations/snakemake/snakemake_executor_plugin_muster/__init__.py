@@ -1,4 +1,4 @@
-"""Runs the jobs of Snakemake as tasks of Muster: ``snakemake --executor muster``."""
+"""Runs Snakemake jobs as Muster tasks: ``snakemake --executor muster``."""
 
 import os
 import shlex

@@ -6,7 +6,7 @@ from typing import Any, Iterable
 
 from snakemake.shell import MAX_ARG_LEN, shell
 
-#: The flags of outputs that need no Snakemake beside the command.
+#: Output flags that work without Snakemake on the worker.
 _PLAIN_FLAGS = {"temp", "protected", "report", "multiext", "nodelocal"}
 
 
@@ -56,7 +56,7 @@ def for_sandbox(job: Any, command: list[str], sources: list[str]) -> tuple[list[
     # An absolute input is a file that each worker has, such as a reference database.
     inputs = _names(path for path in [*job.input, *sources] if not os.path.isabs(path))
     setup = shlex.join(["mkdir", "-p", "--", *sorted({".", *(os.path.dirname(name) or "." for name in outputs)})])
-    # A job need not write its logs, but a task must leave its outputs.
+    # Create the logs, because they are optional in Snakemake but Muster requires every output.
     setup += "".join(f" && : > {shlex.quote(name)}" for name in logs)
     return _after(setup, command), inputs, outputs
 

@@ -1,4 +1,4 @@
-"""Runs the jobs of Toil as tasks of Muster."""
+"""Runs Toil jobs as Muster tasks."""
 
 import logging
 import os
@@ -14,7 +14,7 @@ from toil.batchSystems.cleanup_support import BatchSystemCleanupSupport
 
 logger = logging.getLogger(__name__)
 
-#: Seconds between looks at the jobs that Toil runs on its own host.
+#: Seconds between polls of the jobs that Toil runs locally.
 _LOCAL_INTERVAL = 0.05
 
 _REASONS = {
@@ -27,7 +27,7 @@ _REASONS = {
 
 
 class MusterBatchSystem(BatchSystemCleanupSupport):
-    """Submits one task for each job. Toil moves the files, by its job store."""
+    """Submits one task per job. Toil transfers the files through its job store."""
 
     @classmethod
     def supportsAutoDeployment(cls) -> bool:
@@ -70,7 +70,7 @@ class MusterBatchSystem(BatchSystemCleanupSupport):
             gpus=sum(accelerator["count"] for accelerator in job_desc.accelerators),
             time_limit=getattr(job_desc, "walltime", None) or None,
             category=re.sub(r"[^ -~]", "_", job_desc.jobName)[-64:],
-            # A job store in files needs workers that see them.
+            # A file-based job store needs workers that can access its directory.
             in_place=self.config.jobStore.startswith("file:"),
             tag=number,
         )

@@ -1,4 +1,4 @@
-//! The terms between beads far apart along the chain: native contacts attract, all others only keep their distance.
+//! Non-bonded terms: native contacts attract each other, and all other pairs repel.
 
 use crate::vector::{Vec3, add, dot, norm, scale, sub};
 
