@@ -1,10 +1,16 @@
-"""Tries Muster's workers in jobs of real batch systems: ``python3 tests/batch/check.py [slurm] [gridengine] [htcondor] [ssh]``.
+"""Tests Muster's workers in real batch systems. Needs root on Debian.
 
-As root on Debian. It installs and starts the systems, submits the job scripts of the manual, and cancels, preempts or kills jobs while
-they run twelve tasks. In the end all tasks have succeeded, and only those that were interrupted have run twice. Then a pool of each
-system runs 200 tasks of a second: its workers come, leave when they are idle, and no job is left. ``--pools`` does this part alone.
-At last, Slurm runs a job of four nodes.
-``MUSTER_BIN`` names the program; by default it is the one in ``target/debug``.
+Usage: ``python3 tests/batch/check.py [slurm] [gridengine] [htcondor] [ssh]``
+
+The script installs and starts the batch systems, and then runs three checks:
+
+- It submits the manual's job scripts, and cancels, preempts or kills the jobs while they run twelve
+  tasks. All tasks must succeed, and only interrupted tasks may run twice.
+- A pool in each system runs 200 one-second tasks. Workers must start, exit when idle, and leave no
+  job behind. ``--pools`` runs only this check.
+- Slurm runs a four-node job.
+
+``MUSTER_BIN`` selects the binary, which defaults to the build in ``target/debug``.
 """
 
 from __future__ import annotations

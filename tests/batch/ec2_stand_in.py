@@ -1,4 +1,6 @@
-"""A stand-in for EC2 on loopback: moto's server keeps the instances, and their user data run as unprivileged processes."""
+"""A mock EC2 on loopback. A moto server tracks the instances, and their user data scripts run as
+unprivileged processes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A master, a foreman and batch systems on this host, for the checks and tests beside this file."""
+"""Starts a master, a foreman and batch systems on this host for the tests in this directory."""
 
 from __future__ import annotations
 

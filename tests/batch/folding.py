@@ -1,8 +1,8 @@
-"""Folding@Work on a real Slurm and a real HTCondor, with faults: ``cargo xtask soak folding``.
+"""Runs Folding@Work on real Slurm and HTCondor with injected faults: ``cargo xtask soak folding``.
 
-Root starts the batch systems, in a network namespace of its own. All of Muster runs as ordinary
-users, each host with its own home. One campaign has checkpoints and meets all faults. A second has
-no checkpoints, and meets only the evictions.
+Root starts the batch systems in a separate network namespace. Muster runs as ordinary users, with a
+home directory per host. One campaign uses checkpoints and is exposed to all faults. A second
+campaign has no checkpoints and is exposed only to evictions.
 """
 
 from __future__ import annotations

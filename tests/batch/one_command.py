@@ -1,4 +1,7 @@
-"""``muster up``, ``muster run --all-nodes`` and the book's foreman in a job, on a real batch system, as a user with an empty home."""
+"""Tests ``muster up``, ``muster run --all-nodes`` and the book's example of a foreman in a job.
+
+The checks use a real batch system, and run as a user with an empty home directory.
+"""
 
 from __future__ import annotations
 

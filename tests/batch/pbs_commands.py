@@ -1,4 +1,4 @@
-"""Puts the commands of the stand-in for PBS into the search path of a test."""
+"""Adds the mock PBS commands to a test's ``PATH``."""
 
 from __future__ import annotations
 

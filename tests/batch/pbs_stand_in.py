@@ -1,6 +1,6 @@
-"""A stand-in for the commands of OpenPBS, after their manual pages: ``pbs_stand_in.py COMMAND ARGUMENT...``.
+"""Mock OpenPBS commands, based on their man pages: ``pbs_stand_in.py COMMAND ARGUMENT...``.
 
-Jobs start at once, as processes of this host. ``PBS_STAND_IN`` names the directory that has a file for each.
+Jobs start immediately as local processes. The directory ``PBS_STAND_IN`` holds one file per job.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Measures how two projects and two people share a real Slurm: ``python3 tests/batch/shares.py [POOL_OPTION...]``.
+"""Measures how fairly two projects and two users share a real Slurm. Needs root on Debian.
 
-As root on Debian. In each project, one person submits tasks of one core and the other tasks of four cores. Each of the four is due
-a quarter of the core time, and must get at least 0.85 of that.
+Usage: ``python3 tests/batch/shares.py [POOL_OPTION...]``
+
+In each project, one user submits single-core tasks and the other submits four-core tasks. Each of
+the four workloads is entitled to a quarter of the core time, and must get at least 85% of that
+share.
 """
 
 from __future__ import annotations

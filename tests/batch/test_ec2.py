@@ -1,4 +1,4 @@
-"""Pools of EC2, against moto's server on loopback. No real account is used."""
+"""Tests EC2 pools against a moto server on loopback. No real account is used."""
 
 import pytest
 from ec2_stand_in import VARIABLES, Cloud, Metadata

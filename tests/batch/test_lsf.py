@@ -1,4 +1,4 @@
-"""The book's pool for LSF, against a stand-in that prints what IBM's command reference shows."""
+"""Tests the book's LSF pool against mock commands whose output follows IBM's command reference."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""Makeflow's rules in jobs of a batch system, against the stand-in for PBS."""
+"""Tests running Makeflow rules as batch jobs, against a mock PBS."""
 
 import json
 import os

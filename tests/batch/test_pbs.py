@@ -1,4 +1,4 @@
-"""Pools of PBS, against a stand-in for its commands."""
+"""Tests PBS pools against mock PBS commands."""
 
 import json
 

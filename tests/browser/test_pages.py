@@ -1,7 +1,8 @@
 """Opens the pages of ``muster web`` and a report in headless Chromium.
 
-Each page is opened for a desk and for a telephone, light and dark. None may be wider than the
-screen, log an error, or break a rule of accessibility. Screenshots stay in pytest's ``tmp_path``.
+Each page is opened at desktop and phone sizes, in light and dark mode. A page must not be wider
+than the screen, log an error, or violate an accessibility rule. Screenshots are saved in pytest's
+``tmp_path``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""Two campuses far from a home: hosts behind NAT, 40 ms and 120 ms away. Usage: campuses.py PREFIX NUMBER
+"""Simulates a home site and two campuses behind NAT, 40 ms and 120 ms away.
+
+Usage: campuses.py PREFIX NUMBER
 
     PREFIX-home  10.NUMBER.1.1, 10.NUMBER.2.1
     PREFIX-one   40 ms away; `block` on standard input drops its UDP packets, and `open` lets them pass again

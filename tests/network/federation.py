@@ -1,4 +1,6 @@
-"""A federation grows by the commands of the book while chains run, and then its hosts fail. Usage: federation.py MUSTER [--long]
+"""Grows a federation with the book's commands while task chains run, and then makes its hosts fail.
+
+Usage: federation.py MUSTER [--long]
 
     home  the first master and replica
     far   200 ms away; a replica and the standby

@@ -1,6 +1,8 @@
-"""Hosts for tests of a federation: each has a network namespace, a host name, a user and a home directory.
+"""Simulated hosts for federation tests, each with its own network namespace, host name, user and
+home directory.
 
-`ssh` and `crontab` are stand-ins. No namespace has a route out of those that are made here. Needs root, iproute2 and nftables.
+`ssh` and `crontab` are mocked. The namespaces have no route to the outside. Needs root, iproute2
+and nftables.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""A long line between two network namespaces: it delays all packets, loses some, and limits the rate, for UDP and TCP alike.
+"""Emulates a wide-area link between two network namespaces, with delay, packet loss and a rate
+limit for both UDP and TCP.
 
 Usage: line.py NAMESPACE ADDRESS NAMESPACE ADDRESS --delay MS [--loss PERCENT] [--rate MBIT]
 
-Each end is a device `wan` with the given address. The line ends with this process. Needs root.
+Each end is a device named `wan` with the given address. The link exists until this process exits.
+Needs root.
 """
 
 from __future__ import annotations

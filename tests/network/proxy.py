@@ -1,4 +1,7 @@
-"""A proxy that knows CONNECT only, and only to port 443, as many do. Usage: proxy.py ADDRESS PORT"""
+"""An HTTP proxy that, like many real proxies, allows only CONNECT to port 443.
+
+Usage: proxy.py ADDRESS PORT
+"""
 
 from __future__ import annotations
 

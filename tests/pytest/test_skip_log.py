@@ -1,4 +1,4 @@
-"""Every way to skip in pytest reaches the skip log."""
+"""Tests that every way of skipping a pytest test is recorded in the skip log."""
 
 import os
 import subprocess

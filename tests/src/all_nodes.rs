@@ -1,5 +1,5 @@
-//! `muster run --all-nodes`. Scripts stand for the launchers of Slurm, PBS and Grid Engine, and
-//! start the workers of all nodes on this host, which has only its loopback interface.
+//! Tests `muster run --all-nodes`. Scripts mock the Slurm, PBS and Grid Engine launchers, and start
+//! every node's worker on this host, which has only a loopback interface.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -1,4 +1,5 @@
-//! Arguments of any bytes reach a command unchanged, wherever a shell script has their placeholder.
+//! Tests that arbitrary bytes in an argument reach the command unchanged, wherever the placeholder
+//! appears in a shell script.
 
 use std::fs;
 

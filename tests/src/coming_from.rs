@@ -1,5 +1,5 @@
-//! The page "Coming from GNU parallel, xargs, make, sbatch": each line is run with both programs,
-//! whose output and files are compared.
+//! Tests the page "Coming from GNU parallel, xargs, make, sbatch". Each example runs with both
+//! Muster and the other tool, and their output and files are compared.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Exit codes, JSON, port files and journals, on which scripts rely.
+//! Tests the interfaces that scripts rely on: exit statuses, JSON, port files and journals.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Files of `muster run` that bypass the stores. A run with two sites uses the stores, and is the
-//! oracle.
+//! Tests the file transfers of `muster run` that bypass the content stores. The oracle is a run
+//! with two sites, which uses the stores.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};

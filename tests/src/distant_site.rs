@@ -1,4 +1,5 @@
-//! A site behind a slow link: it runs chains by itself, and keeps the files between their steps.
+//! Tests that a site behind a slow network link runs task chains on its own, and keeps their
+//! intermediate files.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! A master that is replaced stops, and the others follow its successor.
+//! Tests that a replaced master stops, and that the other processes follow its successor.
 
 use std::fs;
 use std::process::Command;

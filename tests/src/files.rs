@@ -1,4 +1,4 @@
-//! X1, X5, X6: files cross a link once, and damaged copies reach no task.
+//! X1, X5, X6: a file crosses each network link once, and no task receives a corrupt copy.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};

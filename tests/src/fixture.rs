@@ -1,5 +1,4 @@
-//! The environment of one test: a directory with keys and state, and the program under test run in
-//! it.
+//! The environment of one test: a directory with keys and state, in which the test runs `muster`.
 //!
 //! Command lines are written as typed: `fixture.run("wait --project p", SOON)`.
 

@@ -1,4 +1,5 @@
-//! Hosts on one computer: each has a home directory, and may have a user and a clock of its own.
+//! Simulated hosts on one computer, each with its own home directory and optionally its own user
+//! and clock.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{PermissionsExt as _, chown};

@@ -1,4 +1,5 @@
-//! After any edits, failures and interruptions, a workflow leaves the files of a run from scratch.
+//! Tests that a workflow produces the same files after edits, failures and interruptions as it does
+//! when run from scratch.
 
 use std::collections::BTreeMap;
 use std::fs;

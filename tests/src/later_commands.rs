@@ -1,4 +1,4 @@
-//! What later commands do with the record of a run: logs, files of predecessors, repeats.
+//! Tests how later commands use a run's record: logs, predecessors' files and reruns.
 
 use std::fs;
 

@@ -1,13 +1,13 @@
-//! Tests of real processes: they start the program `muster`, kill it, cut its network, and check
-//! what Muster guarantees.
+//! End-to-end tests that start real `muster` processes, kill them, cut their network, and check
+//! Muster's guarantees.
 //!
-//! Each test has a directory with its own keys and state (`fixture`), listens on loopback at ports
-//! that the system chooses, and leaves no process behind, so tests run side by side. A test checks
-//! against records of its own: a ledger that tasks append to, contents that it computes, or
-//! `/proc`. `MUSTER_BIN` names the program under test; without it, the program is built first. With
-//! `MUSTER_SOAK` set, tests of faults run for minutes.
+//! Tests can run in parallel because each test has its own keys and state (`fixture`), listens on
+//! loopback ports that the system chooses, and leaves no process behind. Results are checked
+//! against independent evidence: a ledger that tasks append to, contents that the test computes, or
+//! `/proc`. `MUSTER_BIN` selects the binary under test; without it, the binary is built first. With
+//! `MUSTER_SOAK` set, the fault injection tests run for minutes.
 //!
-//! Tests of single processes are beside their code.
+//! Tests of a single process are next to that process's code.
 
 #[cfg(test)]
 mod all_nodes;

@@ -1,8 +1,8 @@
-//! U1: generated commands give the bytes that GNU parallel gives with bash, in place and in a
+//! U1: generated commands produce the same bytes as GNU parallel with bash, both in place and in a
 //! sandbox.
 //!
-//! A case with a known difference may instead be refused or warned of, in words that name it. Any
-//! other case must succeed without a warning. `MUSTER_SEED` repeats a failed case as the first one.
+//! For a known difference, Muster may instead give an error or warning that names the difference.
+//! Every other case must succeed without a warning. Set `MUSTER_SEED` to rerun a failed case first.
 
 mod generate;
 

@@ -1,5 +1,5 @@
-//! Runs the commands of the README and the book as typed: each page is one session of a shell on a
-//! host of its own, so that daemons can use their default ports.
+//! Runs the commands in the README and the book exactly as written. Each page is one shell session
+//! on its own simulated host, so that daemons can use their default ports.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,4 +1,4 @@
-//! Shared directories, and tasks with more files than a frame can name.
+//! Tests shared directories, and tasks whose file list does not fit in one protocol frame.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! What the operators of a federation and of a site change while it runs, and what they see.
+//! Tests how operators inspect and reconfigure a running federation or site.
 
 use std::fs;
 use std::process::Command;

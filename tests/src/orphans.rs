@@ -1,5 +1,5 @@
-//! W2: no process survives the command or daemon that started it. Tests kill these, and search
-//! `/proc`.
+//! W2: no process outlives the command or daemon that started it. The tests kill the parent and
+//! search `/proc` for survivors.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! U2 for a study of several steps at a running master: after corrections and repeats, each step
-//! has read the latest result of the one before.
+//! U2 for a multi-step study on a running master: after corrections and reruns, each step has read
+//! the latest result of the previous step.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, finished};

@@ -1,4 +1,4 @@
-//! Results come back to the right place, or the user is told.
+//! Tests that outputs are downloaded to the right place, and that the user is told if they are not.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! What the result of a task from another directory or computer may replace.
+//! Tests which files a result may overwrite when its task was submitted from another directory or
+//! computer.
 
 use std::fs;
 

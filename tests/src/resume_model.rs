@@ -1,7 +1,8 @@
-//! U2: seeded sequences of runs, interruptions and edits, compared with a model of what is done.
+//! U2: compares seeded sequences of runs, interruptions and edits with a model of completed work.
 //!
-//! The model predicts which tasks each command starts, its warnings and its exit code. After a last
-//! `--resume-changed` the files are those of a clean run. `MUSTER_SEED` repeats a failed sequence.
+//! The model predicts each command's started tasks, warnings and exit status. After a final
+//! `--resume-changed`, the files must match a clean run. Set `MUSTER_SEED` to repeat a failed
+//! sequence.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

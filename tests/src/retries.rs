@@ -1,4 +1,5 @@
-//! `muster retry` repeats the recorded task, and second tries fit a worker.
+//! Tests that `muster retry` repeats the recorded task, and that retried tasks still fit on a
+//! worker.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, finished, sh};

@@ -1,5 +1,5 @@
-//! Compares the simulator with real runs: one workload both ways, and the journal of a real run
-//! replayed.
+//! Compares the simulator with real runs, by running one workload in both and by replaying a real
+//! journal.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};

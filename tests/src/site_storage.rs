@@ -1,5 +1,5 @@
-//! Outputs in sites' storage, and object stores as site data. The tests read the storage
-//! themselves.
+//! Tests writing outputs to site storage, and using object stores as site data. The tests inspect
+//! the storage directly.
 
 use std::fs;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! The places of Muster's files, what a lost file costs, and `muster disk`.
+//! Tests where Muster stores its files, what happens when a file is lost, and `muster disk`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `--resume`, `retry` and `last` rest on the submits that a master keeps.
+//! Tests `--resume`, `retry` and `last`, which rely on the master's records of submissions.
 
 use std::fs;
 

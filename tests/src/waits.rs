@@ -1,4 +1,4 @@
-//! The exit codes of `muster wait`, whose results it takes, and where it puts them (M12).
+//! Tests `muster wait`: its exit status, which results it collects, and where it puts them (M12).
 
 use std::fs;
 

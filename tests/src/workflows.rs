@@ -1,4 +1,5 @@
-//! Workflows: rules, tables and overlaps, here and at workers, interrupted and continued.
+//! Tests rule, table and overlap workflows, locally and on workers, including resuming after an
+//! interruption.
 
 use std::fs;
 use std::path::Path;

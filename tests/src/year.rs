@@ -1,4 +1,4 @@
-//! A federation runs without its operator while months pass (P7).
+//! Tests that a federation runs unattended for months (P7).
 //!
 //! `cargo xtask soak year` runs 400 days, with a user for each host if it runs as root.
 
