@@ -21,6 +21,7 @@ mod hyperqueue;
 mod muster;
 mod server;
 mod table;
+mod taskvine;
 mod work_queue;
 
 const ROUNDS: usize = 3;
@@ -43,16 +44,18 @@ enum System {
     WorkQueue,
     WorkQueueForeman,
     HyperQueue,
+    TaskVine,
 }
 
 impl System {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Bare,
         Self::Muster,
         Self::MusterNull,
         Self::WorkQueue,
         Self::WorkQueueForeman,
         Self::HyperQueue,
+        Self::TaskVine,
     ];
 
     fn name(self) -> &'static str {
@@ -63,6 +66,7 @@ impl System {
             Self::WorkQueue => "Work Queue, direct",
             Self::WorkQueueForeman => "Work Queue, one foreman",
             Self::HyperQueue => "HyperQueue, direct",
+            Self::TaskVine => "TaskVine, direct",
         }
     }
 
@@ -70,12 +74,13 @@ impl System {
     ///
     /// # Errors
     /// It cannot be used here.
-    fn prepare(self, workload: &Workload) -> Result<()> {
+    fn prepare(self) -> Result<()> {
         match self {
             Self::Bare => Ok(()),
             Self::Muster | Self::MusterNull => muster::prepare(),
             Self::WorkQueue | Self::WorkQueueForeman => work_queue::prepare(),
-            Self::HyperQueue => hyperqueue::prepare(workload),
+            Self::HyperQueue => hyperqueue::prepare(),
+            Self::TaskVine => taskvine::prepare(),
         }
     }
 
@@ -90,6 +95,7 @@ impl System {
                 work_queue::measure(workload, program, work_queue::Chain::Foreman)
             }
             Self::HyperQueue => hyperqueue::measure(workload, program),
+            Self::TaskVine => taskvine::measure(workload, program),
         }
     }
 }
@@ -120,7 +126,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     let programs = programs(&workload);
     let mut entries = Vec::new();
     for system in System::ALL {
-        match system.prepare(&workload) {
+        match system.prepare() {
             Ok(()) if system == System::MusterNull => {
                 entries.push((system, PathBuf::from("(none)")))
             }

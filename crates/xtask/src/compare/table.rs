@@ -47,15 +47,6 @@ pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
              connected, and makeflow may have queued tasks by then.\n",
         );
     }
-    if entries
-        .iter()
-        .any(|entry| entry.system == System::HyperQueue)
-    {
-        text.push_str(
-            "\nHyperQueue's server and worker share one process here, as its \
-             Python package starts them.\n",
-        );
-    }
     text
 }
 

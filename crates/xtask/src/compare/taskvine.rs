@@ -1,0 +1,44 @@
+//! Measures TaskVine with its Python library, which conda-forge has in the package `ndcctools`.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+
+use super::files::fresh;
+use super::server::NetworkNamespace;
+use super::{Workload, succeed};
+
+/// The manager. It prints its port, and then the tasks per second. Its first task waits until the
+/// worker has connected.
+const SCRIPT: &str = "
+import shlex, sys, time
+from ndcctools import taskvine
+manager = taskvine.Manager(0)
+print('manager port', manager.port, flush=True)
+for count in 1, int(sys.argv[1]):
+    began = time.perf_counter()
+    for _ in range(count):
+        manager.submit(taskvine.Task(shlex.quote(sys.argv[2]), cores=1))
+    assert all(manager.wait(60).successful() for _ in range(count))
+print('tasks per second', count / (time.perf_counter() - began), flush=True)
+";
+
+/// Checks that the library is installed.
+pub fn prepare() -> Result<()> {
+    succeed(Command::new("python3").args(["-c", "import ndcctools.taskvine"]))
+        .context("activate an environment with conda-forge's `ndcctools`")
+}
+
+/// Runs the workload on one worker with as many cores as Muster has workers.
+pub fn measure(workload: &Workload, program: &Path) -> Result<f64> {
+    let folder = workload.scratch.join("taskvine");
+    fresh(&folder)?;
+    let namespace = NetworkNamespace::new()?;
+    let (tasks, program) = (workload.tasks.to_string(), program.to_string_lossy());
+    let mut manager = namespace.start(&folder, &["python3", "-c", SCRIPT, &tasks, &program])?;
+    let port = manager.after("manager port ")?;
+    let cores = format!("--cores={}", workload.workers);
+    let _worker = namespace.start(&folder, &["vine_worker", &cores, "127.0.0.1", &port])?;
+    Ok(manager.after("tasks per second ")?.parse()?)
+}
