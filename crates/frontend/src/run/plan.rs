@@ -10,6 +10,7 @@ use crate::describe::arguments::PlaceholderText;
 use crate::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
 use crate::describe::sandbox_path::is_current_dir;
 use crate::receive::notes::ExpectedEnvironment;
+use crate::records::last_submit::LastSubmit;
 use crate::records::left_results::LeftResults;
 use crate::records::run_record::RunStart;
 use crate::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
@@ -119,6 +120,16 @@ impl RunPlan {
                 open.iter().map(|open| open.task),
             ))
         })
+    }
+
+    /// Returns what `here` selects after a resume that had nothing to submit, if the master ran any
+    /// of the skipped tasks.
+    pub fn kept_selection(&self) -> Option<LastSubmit> {
+        let kept = self.adoption.kept_tasks.iter();
+        let mut selection = Vec::from_iter(kept.map(|&(number, task)| (number, (task, task))));
+        let mut last = LastSubmit::of(&self.start, &self.start.master);
+        last.select(&mut selection);
+        (!selection.is_empty()).then_some(last)
     }
 
     /// Describes which files in the current directory are uploaded.

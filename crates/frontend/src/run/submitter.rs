@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::sort::IndexSort as _;
 use muster_transport::tasks::spawn_blocking;
 use tokio::sync::{Mutex, mpsc, watch};
 
@@ -260,13 +259,7 @@ impl Submitter {
         let Some(last) = &mut self.last else {
             return Ok(());
         };
-        self.selection.index_sort();
-        let joined = self
-            .selection
-            .chunk_by(|(_, before), (_, next)| before.1.0 + 1 == next.0.0);
-        last.ranges = joined
-            .map(|ranges| (ranges[0].1.0, ranges[ranges.len() - 1].1.1))
-            .collect();
+        last.select(&mut self.selection);
         last.progress = progress;
         last.write(client)
     }

@@ -103,10 +103,10 @@ impl PlanningArgs {
         master: &MasterAddressArgs,
     ) -> Result<Resume, CommandError> {
         let mut resume = Resume::read(plan, self.resumed())?;
-        // A submit also needs the numbers of the kept tasks, for `last` and `here`.
-        if !plan.start.master.is_empty()
-            && (resume.needs_master(plan) || plan.start.job_log.is_empty())
-        {
+        if !plan.start.master.is_empty() {
+            // The master tells the numbers of the kept tasks, for `last` and `here`. But a `muster run`
+            // that has nothing to do also succeeds while the project is down.
+            let is_optional = !resume.needs_master(plan) && !plan.start.job_log.is_empty();
             let ask = async |client: &Client| {
                 if plan.ensemble.has_destinations() && !self.dry_run {
                     resume.store_kept_outputs(client).await?;
@@ -114,6 +114,7 @@ impl PlanningArgs {
                 resume.ask(client, plan).await
             };
             match master.with_client(ask) {
+                Err(_) if is_optional => {}
                 Err(error) if self.dry_run => print_warnings([format!(
                     "only the records of this computer are used: {error}"
                 )]),

@@ -158,6 +158,12 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         return planning.print_tasks(plan, &spec, &master);
     }
     if plan.ensemble.task_count() == 0 {
+        if let Some(mut selection) = plan.kept_selection() {
+            master.with_client(async |client| {
+                client.numbering().await?;
+                selection.write(client)
+            })?;
+        }
         if !args.quiet {
             report_nothing_to_run(&kept);
         }
