@@ -258,3 +258,16 @@ fn a_lower_site_has_its_own_data_name_and_rules() {
     fs::remove_file(owner.home.join("lab/site.toml")).unwrap();
     owner.output("wait last");
 }
+
+#[test]
+fn an_invited_person_is_told_that_the_master_is_down() {
+    let hosts = Hosts::new();
+    let (owner, eve) = (hosts.host("owner"), hosts.host("eve"));
+    let mut master = owner.start("p", "master --project p");
+    owner.invite(&eve, "--role submitter --name eve");
+
+    master.stop();
+
+    let status = eve.run("status").ended_with(2);
+    assert!(status.stderr.contains("no master answers"), "{status:?}");
+}

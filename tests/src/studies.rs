@@ -1,5 +1,5 @@
-//! U2: what `run`, `submit`, `wait` and `retry` know of each other. The seeded model of two studies
-//! is `crates/python/tests/test_studies_model.py`.
+//! U2: tests the state that `run`, `submit`, `wait` and `retry` share. For a seeded model of two
+//! studies, see `crates/python/tests/test_studies_model.py`.
 
 use std::fs;
 
@@ -41,7 +41,7 @@ fn a_result_that_could_not_be_placed_is_placed_later_without_computing() {
             .run(format!("run --resume-changed {task}"), SOON)
             .ended_with(0);
 
-        assert!(failed.stderr.contains("could not be placed"), "{failed:?}");
+        assert!(failed.stderr.contains("could not be saved"), "{failed:?}");
         assert_eq!(
             ["out/a", "out/b", "ledger"].map(|name| fixture.read(name)),
             ["made\n", "made\n", "\n"],
@@ -159,4 +159,96 @@ fn a_variable_beyond_the_limit_is_named() {
         refused.code != Some(0) && refused.stderr.contains("SEARCH_PATH"),
         "{refused:?}"
     );
+}
+
+#[test]
+fn here_includes_the_tasks_that_a_resumed_run_has_skipped() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    let script = || {
+        [
+            "run --on p --resume-changed --output {}.1 'cat {} > {}.1' ::: a b",
+            "submit --resume-changed --after-each here --output {}.2 'cat {}.1 > {}.2' ::: a b",
+            "wait all",
+        ]
+        .map(|line| fixture.run(line, SOON).ended_with(0).stdout)
+        .concat()
+    };
+    fixture.write("a", "a");
+    fixture.write("b", "b");
+    assert_eq!([script(), script()], ["3-4\n", ""]);
+
+    fixture.write("a", "new");
+
+    assert_eq!([script(), script()], ["6\n", ""]);
+    assert_eq!([fixture.read("a.2"), fixture.read("b.2")], ["new", "b"]);
+}
+
+#[test]
+fn explain_accepts_the_task_names_that_a_resumed_run_has_reported() {
+    let fixture = Fixture::new();
+    let line = "run --resume-failed 'echo {} >&2; test {} = good' ::: good second third";
+    fixture.run(line, SOON).ended_with(1);
+
+    let report = fixture.run(line, SOON).ended_with(1).stderr;
+    let [by_name, by_position] =
+        ["t2", "2"].map(|task| fixture.run(format!("explain {task}"), SOON).ended_with(0));
+
+    assert!(
+        report
+            .lines()
+            .any(|line| line.starts_with(" t2 ") && line.contains("third")),
+        "{report}"
+    );
+    assert!(by_name.stdout.contains("third"), "{by_name:?}");
+    assert!(
+        by_position.stdout.contains("second") && by_position.stderr.contains("write t2"),
+        "{by_position:?}"
+    );
+}
+
+#[test]
+fn a_step_warns_of_an_old_output_until_its_failed_task_succeeds_again() {
+    let fixture = Fixture::new();
+    let warns_after = |input: &str, status| {
+        fixture.write("in", input);
+        fixture
+            .run("run --output-on-success out 'grep good in > out'", SOON)
+            .ended_with(status);
+        let step = fixture.run("run cat out", SOON).ended_with(0);
+        step.stderr.contains("may be incomplete or outdated")
+    };
+
+    let warned = [
+        warns_after("good", 0),
+        warns_after("bad", 1),
+        warns_after("good", 0),
+    ];
+
+    assert_eq!(warned, [false, true, false]);
+}
+
+#[test]
+fn a_submit_names_failed_predecessors_and_the_project_that_was_probably_meant() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    fixture
+        .run("submit --wait test {} = a ::: a b", SOON)
+        .ended_with(1);
+
+    let [doomed, handler] = ["--after-each", "--after-end"].map(|option| {
+        fixture
+            .run(format!("submit {option} 1-2 true ::: a b"), SOON)
+            .ended_with(0)
+    });
+    let typo = fixture.run("submit --project q true", SOON).ended_with(3);
+
+    assert!(
+        doomed
+            .stderr
+            .contains("already failed or were cancelled (task 2)"),
+        "{doomed:?}"
+    );
+    assert!(!handler.stderr.contains("warning"), "{handler:?}");
+    assert!(typo.stderr.contains("projects on this host: p"), "{typo:?}");
 }

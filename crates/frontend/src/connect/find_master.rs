@@ -71,6 +71,9 @@ impl MasterLocation {
         }
         match &known[..] {
             [name] => Ok(name.clone()),
+            [] if joined::host(self.keys.as_deref()).is_some() => {
+                Err(NoMaster::NoneInFederation.into())
+            }
             _ => Err(NoMaster::Ambiguous { known }.into()),
         }
     }
@@ -340,8 +343,9 @@ fn resolve_registered(
 pub enum NoMaster {
     /// No master of this project runs on this host.
     #[error(
-        "no master of project {} runs under your name on this host: start one with muster up {name} or muster master --project {name}, or pass --master ADDR:PORT or --catalog ADDR:PORT",
-        with_waiting_tasks(name)
+        "no master of project {} runs under your name on this host: start one with muster up {name} or muster master --project {name}, or pass --master ADDR:PORT or --catalog ADDR:PORT{}",
+        with_waiting_tasks(name),
+        other_projects(name)
     )]
     NotRunning {
         /// The project.
@@ -367,10 +371,17 @@ pub enum NoMaster {
         /// The projects of this host's masters.
         known: Vec<String>,
     },
+    /// No project was named, and none runs in the federation that this host has joined.
+    #[error(
+        "no project is specified, and no master answers in the federation that this host has joined: ask \
+         the project's owner whether it is running, or pass --master ADDR:PORT{}",
+        stopped_projects()
+    )]
+    NoneInFederation,
     /// Neither the catalog nor the masters of this host's token have this project.
     #[error(
-        "no master of project {name} runs on this host, and the token with which this host joined \
-         names none: pass --master ADDR:PORT or --catalog ADDR:PORT"
+        "no master of project {name} answers in the federation that this host has joined: check the \
+         name, ask the project's owner whether it is running, or pass --master ADDR:PORT or --catalog ADDR:PORT"
     )]
     NotInFederation {
         /// The project.
@@ -403,14 +414,14 @@ impl Diagnostic for NoMaster {
             NoMaster::NotRunning { .. }
             | NoMaster::OnOtherHost { .. }
             | NoMaster::NotInFederation { .. } => "MU0309",
-            NoMaster::Ambiguous { .. } => "MU0310",
+            NoMaster::Ambiguous { .. } | NoMaster::NoneInFederation => "MU0310",
             NoMaster::NotRegistered { .. } | NoMaster::WithoutCatalog { .. } => "MU0710",
         }
     }
 
     fn exit_code(&self) -> ExitCode {
         match self {
-            NoMaster::Ambiguous { .. } => ExitCode::Usage,
+            NoMaster::Ambiguous { .. } | NoMaster::NoneInFederation => ExitCode::Usage,
             NoMaster::NotRunning { .. }
             | NoMaster::OnOtherHost { .. }
             | NoMaster::NotInFederation { .. }
@@ -428,6 +439,16 @@ fn known_projects(known: &[String]) -> String {
         ),
         known => format!("; the projects are {}", known.join(", ")),
     }
+}
+
+/// Lists the other projects on this host, because `name` may be a typing error.
+fn other_projects(name: &str) -> String {
+    let mut others = projects_here().unwrap_or_default();
+    others.retain(|other| other != name);
+    if others.is_empty() {
+        return String::new();
+    }
+    format!(". Your projects on this host: {}", others.join(", "))
 }
 
 /// Names the projects whose state is on this host, and the command that starts one.

@@ -1,14 +1,18 @@
 //! Options that make tasks wait for others.
 
 use clap::Args;
-use muster_frontend::TaskRange;
 use muster_frontend::describe::ensemble::TaskDependency;
+use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::CommandError;
+use muster_proto::logs::task_record::TaskState;
 use muster_proto::task::{Dependency, DependencyKind};
+use muster_proto::task_set::{TaskSet, describe_tasks};
+use muster_proto::wire::KnownState;
 use muster_proto::{RelPath, TaskId};
 
 use super::task_selector::check_single_tasks;
 use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks};
+use crate::output::print_warnings;
 
 /// Options that make tasks wait for others.
 #[derive(Args, Debug)]
@@ -114,6 +118,41 @@ impl AfterArgs {
         let producers = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
         check_single_tasks(&producers, name, &numbering)?;
         found.extend(self.outputs());
+        let needed = found.iter().flat_map(TaskDependency::successes).collect();
+        master.with_client(async |client| warn_of_failed_predecessors(client, &needed).await)?;
         Ok(found)
     }
+}
+
+/// Warns of predecessors that cannot succeed any more. This happens, for example, when a user corrects
+/// a step and `here` now selects the failed version of that step.
+async fn warn_of_failed_predecessors(
+    client: &Client,
+    needed: &TaskSet,
+) -> Result<(), CommandError> {
+    let states = client.task_states(needed).await?.into_iter();
+    let failed =
+        states.filter(|found| matches!(found.state, KnownState::Failed | KnownState::Cancelled));
+    let Some((first, last)) = failed
+        .map(|found| found.range)
+        .reduce(|all, next| (all.0, next.1))
+    else {
+        return Ok(());
+    };
+    // A dependency follows the retry of its task. The first page of records is enough for a warning.
+    let mut records = client.list_tasks(first, last).await?.unwrap_or_default();
+    records.retain(|record| {
+        needed.contains(record.task)
+            && record.retried_as.is_none()
+            && matches!(record.state, TaskState::Failed | TaskState::Cancelled)
+    });
+    let failed = to_ranges(records.iter().map(|record| record.task));
+    if !failed.is_empty() {
+        print_warnings([format!(
+            "some predecessors have already failed or were cancelled ({}), so the tasks that depend on them will not run; \
+             use `muster retry`, or select other predecessors by number",
+            describe_tasks(&failed)
+        )]);
+    }
+    Ok(())
 }

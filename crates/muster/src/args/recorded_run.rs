@@ -1,14 +1,12 @@
 //! The option that names a recorded run, for commands that show a task after its delivery.
 
-use std::io;
 use std::path::Path;
 
 use clap::Args;
-use muster_frontend::FileError;
 use muster_frontend::records::dirs;
 use muster_frontend::records::recorded_tasks::RecordedRun;
 use muster_frontend::records::run_record::{TaskEntry, run_numbers};
-use muster_proto::diagnostic::CommandError;
+use muster_proto::diagnostic::{CommandError, Diagnostic};
 
 use super::MasterAddressArgs;
 
@@ -35,20 +33,12 @@ impl RunName {
     ///
     /// # Errors
     /// There is none, or it cannot be read.
-    pub fn read(self, state: &Path) -> Result<RecordedRun, FileError> {
+    pub fn read(self, state: &Path) -> Result<RecordedRun, CommandError> {
         let number = match self {
             RunName::Number(number) => number,
             RunName::Last => run_numbers(state).pop().unwrap_or(1),
         };
-        RecordedRun::read(state, number)?.ok_or_else(|| {
-            not_found(
-                state,
-                format!(
-                    "run {number} has no record on this computer; `muster runs` lists the \
-                     recorded runs"
-                ),
-            )
-        })
+        Ok(RecordedRun::read(state, number)?.ok_or(NotRecorded::Run(number))?)
     }
 }
 
@@ -83,18 +73,45 @@ impl RecordedRunArgs {
                 Ok(_) | Err(_) => return Ok(None),
             },
         };
-        let number = text.strip_prefix('t').unwrap_or(text).parse().ok();
-        let Some(end) = number.and_then(|number| run.last_end(number)) else {
-            let cause = format!(
-                "run {0} has no ended task {text}; `muster runs {0}` lists its tasks",
-                run.number
-            );
-            return Err(not_found(&state, cause).into());
-        };
+        let end = find_task(&run, text).ok_or_else(|| NotRecorded::Task {
+            run: run.number,
+            task: text.to_owned(),
+        })?;
         Ok(Some((run.number, end.clone())))
     }
 }
 
-fn not_found(state: &Path, cause: String) -> FileError {
-    FileError::new(state, io::Error::new(io::ErrorKind::NotFound, cause))
+/// Finds task `2` by its position in the run's arguments, and `t2` by the name that a local run's
+/// failure report printed. The two differ after a resume or with `--shuf`.
+fn find_task<'a>(run: &'a RecordedRun, text: &str) -> Option<&'a TaskEntry> {
+    let number = text.strip_prefix('t').unwrap_or(text).parse().ok()?;
+    let by_position = run.last_end(number);
+    let reported = run
+        .ended
+        .values()
+        .find(|end| run.is_embedded() && end.task.0 == number);
+    if text.starts_with('t') {
+        return reported.or(by_position);
+    }
+    if reported.is_some_and(|end| end.number != number) {
+        eprintln!(
+            " note: {number} is a position in the run's arguments; write t{number} for the task that the run reported as t{number}"
+        );
+    }
+    by_position
+}
+
+/// The records of this computer lack a run or a task.
+#[derive(Debug, thiserror::Error)]
+enum NotRecorded {
+    #[error("run {0} has no record on this computer; `muster runs` lists the recorded runs")]
+    Run(u64),
+    #[error("run {run} has no ended task {task}; `muster runs {run}` lists its tasks")]
+    Task { run: u64, task: String },
+}
+
+impl Diagnostic for NotRecorded {
+    fn code(&self) -> &'static str {
+        "MU0311"
+    }
 }
