@@ -63,6 +63,8 @@ class Study:
         self.names = ["a", "b", "c"]
         # What the last task of each name has written; None if it has failed.
         self.ended = {}
+        # The tasks that an interrupted command was going to repeat.
+        self.unrepeated = set()
         # The failed tasks of the last command, if that was at the project.
         self.retriable = []
         self.path.mkdir()
@@ -123,7 +125,7 @@ class Study:
         print(said, end="")
         if self.has_cases and not self.in_place and has_partial_result:
             # The next task is sent that file with its case directory, and Muster says so.
-            said = re.sub(r" warning: failed tasks have returned .*\n", "", said)
+            said = re.sub(r" warning: failed tasks should have written .*\n", "", said)
         return command.returncode, said
 
     def line(self, front_end, resume, jobs=4):
@@ -143,12 +145,14 @@ class Study:
                 running += [name] * (resume != "--resume" or name not in self.ended)
                 continue
             is_outdated = result != self.clean_result(name) or self.written(name) is None
-            running += [name] * (is_outdated and resume == "--resume-changed")
-            warns |= is_edited or (is_outdated and resume != "--resume-changed")
+            is_wanted = resume == "--resume-changed" or name in self.unrepeated
+            running += [name] * (is_outdated and is_wanted)
+            warns |= is_edited or (is_outdated and not is_wanted)
         return running, warns
 
     def note_ends(self, running, at_project):
         assert self.started() == running
+        self.unrepeated -= set(running)
         self.ended.update({name: self.clean_result(name) for name in running})
         self.retriable = [name for name in running if self.ended[name] is None and at_project]
         for name in running:
@@ -189,6 +193,7 @@ class Study:
         until("the task has exited", lambda: not runs_below(self.control.parent))
         (self.control / "hold-a").unlink()
         assert self.started() == ["a"]
+        self.unrepeated = set(self.names)
         if self.ended.pop("a", None) == before and before and not self.in_place:
             assert self.written("a") == before
         self.retriable = []
@@ -366,3 +371,25 @@ def test_retry_leaves_out_a_task_that_a_resume_is_repeating(cases):
     shell("muster retry; muster wait all")
 
     assert Path("ledger").read_text() == "x\n"
+
+
+def test_a_resume_completes_an_interrupted_rerun_with_the_edited_input(project, tmp_path):
+    (tmp_path / "control").mkdir()
+    study = Study("A", random.Random(1), tmp_path / "control")
+    study.run("")
+    study.edit_program()
+    study.interrupt()
+
+    study.run("--resume")
+
+    assert len(study.started()) > 1
+    assert all(study.written(name) == (study.clean_result(name) or "partial") for name in study.names)
+
+
+def test_a_library_reports_a_failure_under_the_number_that_explain_accepts(project):
+    shell("muster submit --wait true ::: 1 2")
+    script = python("import muster\nwith muster.connect('lab') as queue: queue.submit('exit 7'); queue.wait()")
+
+    (task,) = re.findall(r"^ (t\d+) ended", script.communicate(timeout=300)[1], re.MULTILINE)
+
+    assert "exit 7" in shell(f"muster explain {task}").stdout

@@ -8,7 +8,6 @@ use std::collections::HashMap;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_proto::TaskId;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Command, WHOLE_DIRECTORY};
 use muster_proto::text::quantity::counted;
@@ -114,13 +113,11 @@ impl QueueNotes {
             .as_ref()
             .filter(|_| !outcome.is_done() && !outcome.is_cancelled())
         {
-            let numbered = Outcome {
-                task: TaskId(number),
-                ..outcome.clone()
-            };
-            notes.failures.0.add(&numbered, || {
-                command.split('\0').map(str::to_owned).collect()
-            });
+            // The report has the master's numbers, which `muster explain` and `muster logs` accept.
+            notes
+                .failures
+                .0
+                .add(outcome, || command.split('\0').map(str::to_owned).collect());
             notes.failures.1 += 1;
         }
         let OutcomeKind::Ran { ran, .. } = &outcome.kind else {

@@ -1,6 +1,7 @@
-//! Warns when a later step reads files that failed tasks returned, because they may be incomplete.
+//! Warns when a later step reads outputs of failed tasks. Such a file is either incomplete, or left
+//! over from an earlier run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -31,8 +32,8 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     }
     let (name, run) = used.values().next()?;
     Some(format!(
-        "failed tasks have returned {} of this command, such as {name:?} (muster runs {run}); \
-         these files may be incomplete",
+        "failed tasks should have written {} of this command, such as {name:?} (muster runs {run}); \
+         these files may be incomplete or outdated",
         counted(used.len(), "input")
     ))
 }
@@ -46,11 +47,25 @@ fn read(state: &Path, directory: &str) -> Result<BTreeMap<PathBuf, (String, u64)
             continue;
         };
         let start = record.start.clone();
+        let mut declared = HashMap::new();
         record.read_entries(&mut |entry| {
-            if let RunEntry::Task(task) = entry
-                && task.failure.is_some()
-            {
-                for (name, _) in task.delivered.into_iter().take(task.delivered_bytes.len()) {
+            if let RunEntry::Planned(planned) = entry {
+                declared.insert(planned.number, (planned.place, planned.outputs));
+            } else if let RunEntry::Task(task) = entry {
+                let (place, outputs) = declared.remove(&task.number).unwrap_or_default();
+                if task.failure.is_none() {
+                    return;
+                }
+                let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
+                let mut names = Vec::from_iter(returned.map(|(name, _)| name));
+                if !task.is_cancelled {
+                    names.extend(
+                        outputs
+                            .iter()
+                            .map(|name| Path::new(&place).join(name).display().to_string()),
+                    );
+                }
+                for name in names {
                     let path = start.locate(&name);
                     if path.metadata().is_ok_and(|it| {
                         it.is_file() && !is_after((it.ctime(), it.ctime_nsec()), task.delivered_ms)

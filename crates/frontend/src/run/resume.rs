@@ -88,7 +88,7 @@ impl Resume {
                 return Err(refuse(
                     run,
                     &format!(
-                        "is still working on the tasks to resume; wait for its end, or interrupt it (muster runs {})",
+                        "is still working on the tasks to resume; wait for it to finish, or interrupt it (muster runs {})",
                         run.number
                     ),
                 ));
@@ -394,7 +394,10 @@ impl Decision<'_> {
         {
             state = EarlierTask::OlderInput;
         }
-        if runs_again(state, resume.resumed) {
+        // An interrupted run was going to repeat the task, so an outdated result is not kept.
+        let is_unrepeated = history.is_some_and(|history| history.wanted_by.is_some());
+        let is_outdated = matches!(state, EarlierTask::OlderInput | EarlierTask::LostOutput);
+        if runs_again(state, resume.resumed) || is_unrepeated && is_outdated {
             self.comparison.kept.overwritten.extend(edited);
             history.inspect(|history| self.recover(at, history));
             return false;
@@ -405,8 +408,7 @@ impl Decision<'_> {
         kept.with_older_input += u64::from(state == EarlierTask::OlderInput);
         kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
         if let Some((_, submitted)) = end.filter(|_| state != EarlierTask::Failed) {
-            kept.unrepeated +=
-                u64::from(history.is_some_and(|history| history.wanted_by.is_some()));
+            kept.unrepeated += u64::from(is_unrepeated);
             let run = &resume.earlier.runs[submitted.run];
             let ended_ms = *run
                 .periods
