@@ -98,7 +98,7 @@ until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;
         .ended_with(1);
 
     assert!(
-        ran.stderr.contains("workers on all nodes have ended"),
+        ran.stderr.contains("workers on all nodes have exited"),
         "{ran:?}"
     );
     job.assert_nothing_is_left();

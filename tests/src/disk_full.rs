@@ -282,7 +282,7 @@ fn a_run_whose_files_together_exceed_its_disk_is_right() {
         ran.stdout,
         String::from_iter(names.iter().map(|it| fixture.sum_of(it)))
     );
-    assert!(ran.stderr.contains("no room for large"), "{ran:?}");
+    assert!(ran.stderr.contains("no space for large"), "{ran:?}");
 
     let line = "run --workers 2 --array 1-4 --output {}.out 'yes {} | head -c 12M > {}.out; true'";
     fixture.run(line, LONG).ended_with(0);

@@ -194,7 +194,7 @@ fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
 
     assert_eq!(ran.stdout, "4\n");
     assert!(
-        ran.stderr.contains("t3 has read the earlier bytes"),
+        ran.stderr.contains("t3 has read the earlier contents"),
         "{ran:?}"
     );
     master.kill_and_start();
@@ -202,7 +202,7 @@ fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
         fixture
             .run("explain 1", SOON)
             .stdout
-            .contains("computed again with other bytes")
+            .contains("recomputed with different contents")
     );
 }
 

@@ -293,7 +293,7 @@ fn an_output_that_could_not_be_placed_fails_each_wait() {
     assert!(
         run(&fixture, "wait last", 1)
             .stderr
-            .contains("could not be placed")
+            .contains("could not be saved")
     );
 }
 
@@ -394,7 +394,7 @@ fn submits_of_several_directories_get_their_own_outputs() {
     };
     run_in("a", "submit --output r 'echo a > r'");
     run_in("b", "submit --output r 'echo b > r'");
-    assert!(run_in("b", "wait").contains("directories of their submits"));
+    assert!(run_in("b", "wait").contains("directories where their tasks were submitted"));
     run_in("a", "submit --output r 'echo alone > r'");
     assert!(run_in("c", "wait").contains("were submitted in"));
 

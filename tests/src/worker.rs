@@ -211,7 +211,7 @@ fn a_task_that_takes_too_much_memory_ends_alone_with_both_numbers() {
         story.stdout
     });
     let stories: String = stories.collect();
-    assert!(stories.contains("the next gets more"), "{stories}");
+    assert!(stories.contains("the next attempt gets more"), "{stories}");
     let others = neighbours.finish(LONG).ended_with(0);
     assert_eq!(others.stdout.lines().count(), 3);
 }
@@ -288,7 +288,7 @@ fn a_slow_task_runs_a_second_time_elsewhere() {
     assert!(ran.stdout.lines().any(|line| line == "11"), "{ran:?}");
     let story = fixture.run(format!("explain --master {address} 11"), SOON);
     assert!(
-        story.stdout.contains("the first result counts"),
+        story.stdout.contains("the first result is accepted"),
         "{story:?}"
     );
 }

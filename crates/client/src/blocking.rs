@@ -26,7 +26,7 @@ pub struct Queue(crate::Queue);
 
 /// No task ended before the timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no task has ended within the time")]
+#[error("no task ended before the timeout")]
 pub struct TimedOut;
 
 impl Queue {

@@ -238,7 +238,7 @@ impl PrivateCopies {
         }
         tracing::debug!(
             bytes,
-            "no space for an input; the copies of others are dropped"
+            "not enough disk space for an input; deleting the copies of other inputs"
         );
         self.drop_idle()?;
         self.copy_from_store(store, name)

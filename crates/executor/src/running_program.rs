@@ -68,7 +68,7 @@ impl Upkeep {
             Upkeep::Quota(quota) => quota.check(clock, sandbox),
             Upkeep::Claim(claim) => {
                 if let Err(error) = claim.renew(clock.now()) {
-                    tracing::debug!(%error, "other workers may take a run in place for ended");
+                    tracing::debug!(%error, "other workers may wrongly assume that an in-place attempt has ended");
                 }
                 Ok(None)
             }

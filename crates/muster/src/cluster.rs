@@ -20,7 +20,7 @@ use muster_proto::diagnostic::{Diagnostic, ExitCode};
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
     #[error(
-        "the options after `--` are for a batch system, and the workers would run on this host: \
+        "the options after `--` are for a batch system, but the workers would run on this host: \
          leave them out, or name the batch system with --pool"
     )]
     NoBatchSystem,

@@ -196,7 +196,9 @@ impl Spread {
         let silent = self.silent.iter().filter(|name| !has_confirmed(name));
         let silent: Vec<String> = silent.cloned().chain(named(false)).collect();
         if confirmed.is_empty() {
-            eprintln!("Nobody has confirmed the change: no master, foreman or replica was reached.")
+            eprintln!(
+                "No process has confirmed the change: no master, foreman or replica was reached."
+            )
         } else {
             eprintln!("Confirmed: {}.", confirmed.join(", "))
         }

@@ -169,7 +169,7 @@ pub enum PoolError {
     #[error("no site is specified: give --site NAME; the sites are {0}")]
     NoSite(String),
     #[error(
-        "no foreman has run on this host that could keep the pool: start it with `muster foreman --site {0}`, or `muster service install foreman --site {0}`"
+        "no foreman has run on this host that could manage the pool: start it with `muster foreman --site {0}`, or `muster service install foreman --site {0}`"
     )]
     NoForeman(String),
     #[error("{0}")]

@@ -129,6 +129,11 @@ impl<'a> Waiter<'a> {
         if !self.args.json && tally.done() > 0 && (tally.failed > 0 || io::stderr().is_terminal()) {
             eprintln!("{}", tally.summary(self.printer.progress.elapsed()));
         }
+        if !self.args.json && matches!(exit, Ok(ExitCode::Interrupted)) {
+            eprintln!(
+                " interrupted; the tasks keep running, and `muster wait` downloads their results later"
+            );
+        }
         self.run.finish(None).await?;
         exit
     }
@@ -193,7 +198,7 @@ async fn complete(
     let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
     if before.exit != ExitCode::Success && !(before.is_complete && has_new_tasks) {
         eprintln!(
-            " not all tasks of an earlier wait have succeeded: `muster status --tasks all` lists them"
+            " an earlier wait received tasks that failed or were cancelled: `muster status --tasks all` lists them"
         );
         exit = worse(exit, before.exit);
     }
@@ -207,7 +212,7 @@ async fn complete(
     if !losses.earlier.is_empty() {
         let tasks = describe_tasks(&Vec::from_iter(losses.earlier.ranges()));
         eprintln!(
-            " warning: the project was created again; no result has come for {tasks} of the \
+            " warning: the project was created again; no result has arrived for {tasks} of the \
              former project"
         );
     }

@@ -42,7 +42,9 @@ impl Manager {
         if has_systemd && systemd::outlives_logout() {
             Manager::Systemd
         } else if has_systemd && systemd::enable_linger() {
-            eprintln!("muster: your services now outlive your logout (loginctl enable-linger)");
+            eprintln!(
+                "muster: your services now keep running after you log out (loginctl enable-linger)"
+            );
             Manager::Systemd
         } else if cron::is_available() {
             Manager::Cron

@@ -230,7 +230,7 @@ async fn ask_places(client: &Client) -> Result<TaskPlaces, CommandError> {
 /// The master is of an earlier release, which does not list these.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the master is of an earlier release, which lists no {0}: restart the master with this release"
+    "the master runs an earlier release, which lists no {0}: restart the master with this release"
 )]
 pub struct NotListed(pub &'static str);
 

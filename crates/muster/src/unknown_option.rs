@@ -23,7 +23,7 @@ const ADVICE: [(&[&str], &str); 11] = [
         &["-S", "--sshlogin", "--sshloginfile", "--slf"],
         "start `muster worker` on those hosts and use --on",
     ),
-    (&["-I", "-i", "--replace"], "{} stands for the argument"),
+    (&["-I", "-i", "--replace"], "use {} for the argument"),
     (
         &["--pipe", "--pipepart", "--block"],
         "give each task a part of the file with --piece",
@@ -31,15 +31,15 @@ const ADVICE: [(&[&str], &str); 11] = [
     (&["-X", "-m"], "-N COUNT gives each task several arguments"),
     (
         &["-d", "--delimiter"],
-        "-0 ends entries with NUL, -C PATTERN divides them",
+        "-0 ends entries with NUL, -C PATTERN splits them",
     ),
     (
         &["--mem", "--mem-per-cpu", "--memfree"],
-        "--memory says what a task needs",
+        "--memory sets the memory that a task needs",
     ),
     (
         &["--cpus-per-task", "-c", "--ntasks"],
-        "--cores says what a task needs, and ::: or --array how many there are",
+        "--cores sets the CPU cores of each task, and ::: or --array sets the number of tasks",
     ),
     (
         &["--load", "--nice"],

@@ -371,7 +371,7 @@ impl SiteStorage {
 /// Logs an error, and returns what the master is told. After a file has appeared during a write,
 /// the next try finds out whose it is.
 fn failure_of(path: &RelPath, error: &io::Error) -> WriteFailure {
-    tracing::warn!(%path, %error, "cannot use the place of an output in the site's storage");
+    tracing::warn!(%path, %error, "cannot use the destination of an output in the site's storage");
     if muster_store::is_full(error) {
         WriteFailure::NoRoom
     } else if matches!(

@@ -41,7 +41,7 @@ capabilities! {
     PACING = 8, "--jobs or --delay";
     DEPENDENCIES = 9, "dependencies on other tasks";
     DIRECTORY_PATTERNS = 10, "wildcards in directories of outputs";
-    CALL_SETTINGS = 11, "options of programs for calls of functions";
+    CALL_SETTINGS = 11, "library options for function calls";
     SNAPSHOTS = 12, "--checkpoint that keeps all outputs";
     CHECKPOINT_INTERVAL = 13, "--checkpoint-every";
     RENAMED_INPUTS = 14, "--input-from under a new name";

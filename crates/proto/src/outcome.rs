@@ -528,12 +528,12 @@ impl fmt::Display for MixedInput {
         } = self;
         write!(
             f,
-            "an output of {producer} was lost and computed again with other bytes; "
+            "an output of {producer} was lost and recomputed with different contents; "
         )?;
         if earlier_reader == producer {
-            f.write_str("its other outputs are those of the earlier run")
+            f.write_str("its other outputs come from the earlier attempt")
         } else {
-            write!(f, "{earlier_reader} has read the earlier bytes")
+            write!(f, "{earlier_reader} has read the earlier contents")
         }
     }
 }

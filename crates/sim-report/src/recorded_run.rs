@@ -157,8 +157,8 @@ impl RunStatistics {
     }
 
     fn by_category(&self) -> Table {
-        let columns = ["category", "runs", "mean", "s.d.", "longest"];
-        let mut table = Table::new("Runs that count, by category", columns);
+        let columns = ["category", "attempts", "mean", "s.d.", "longest"];
+        let mut table = Table::new("Accepted attempts, by category", columns);
         for (name, known) in &self.categories {
             let times = [known.mean_s, known.sd_s, known.longest_s].map(amounts::seconds);
             let cells = [name.clone(), amounts::count(known.runs)];
@@ -168,8 +168,8 @@ impl RunStatistics {
     }
 
     fn by_worker(&self) -> Table {
-        let columns = ["site and worker", "runs", "core time"];
-        let mut table = Table::new("Core time in runs that count", columns);
+        let columns = ["site and worker", "attempts", "core time"];
+        let mut table = Table::new("Core time in accepted attempts", columns);
         let mut push = |name: String, share: WorkerShare| {
             let core_time = amounts::seconds(share.core_s);
             table.push([name, amounts::count(share.runs), core_time]);

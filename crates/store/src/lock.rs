@@ -83,7 +83,7 @@ impl LockHolder {
             None => "another process".to_owned(),
             Some(LockHolder { pid, host: None }) if *pid == std::process::id() => {
                 format!(
-                    "process {pid}, which is this program: close the queue that is already open \
+                    "process {pid}, which is the current process: close the queue that is already open \
                      on this directory first"
                 )
             }

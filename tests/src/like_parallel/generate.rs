@@ -140,8 +140,8 @@ const WORDS: [&str; 7] = [
 const DIFFERENT: [(&str, &str); 9] = [
     ("echo {= $_=uc =}", "the only Perl"),
     ("echo {= s/(?<=s)1/2/ =}", "the only Perl"),
-    ("echo {1} {7}", "{7} stands for no argument"),
-    ("echo {1} out_{7}.txt", "{7} stays text"),
+    ("echo {1} {7}", "{7} does not match an argument"),
+    ("echo {1} out_{7}.txt", "{7} is not replaced"),
     ("echo {1} '[0-9]{1}'", "regular expression"),
     ("ls -d * | wc -l; echo {1}", "* matches only"),
     ("printf %s, {1} | wc -c", "'|' is an argument"),
@@ -240,7 +240,7 @@ impl Case {
         self.options.extend(options);
         self.difference = options
             .contains(&"-N")
-            .then_some("several arguments inside a longer word");
+            .then_some("several values inside a longer argument");
         if let Some(list) = list {
             self.files.push((b"list".to_vec(), list));
             self.sources.extend([b"::::".to_vec(), b"list".to_vec()]);

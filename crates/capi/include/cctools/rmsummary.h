@@ -1,4 +1,4 @@
-/* Resources of tasks, as programs of Work Queue know them. */
+/* Task resources, compatible with Work Queue's rmsummary.h. */
 
 #ifndef RMSUMMARY_H
 #define RMSUMMARY_H

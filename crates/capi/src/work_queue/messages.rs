@@ -37,7 +37,7 @@ pub fn refuse(name: &str, reason: &str) {
         print(
             name,
             &format!(
-                "not offered by Muster: {}",
+                "not supported by Muster: {}",
                 limitation(reason).unwrap_or(reason)
             ),
         );

@@ -311,7 +311,7 @@ fn check_offered(task: &mut work_queue_task) -> Result<(), CallError> {
     let (name, reason) = if task.coprocess.optional().is_some() {
         (
             "task_specify_coprocess",
-            "coprocesses are for programs in Python",
+            "coprocesses are available only in Python",
         )
     } else if task.requested().start * 1e3 > (wall_ms() + 1) as f64 {
         ("task_specify_start_time_min", "specify_start_time_min")
@@ -320,7 +320,7 @@ fn check_offered(task: &mut work_queue_task) -> Result<(), CallError> {
     };
     refuse(name, reason);
     Err(CallError::invalid(format!(
-        "work_queue_{name} is not offered by Muster"
+        "work_queue_{name} is not supported by Muster"
     )))
 }
 

@@ -162,7 +162,7 @@ pub extern "C" fn work_queue_specify_tlq_port(_queue: Option<&work_queue>, port:
 pub extern "C" fn work_queue_set_bandwidth_limit(_queue: Option<&work_queue>, _bandwidth: Text) {
     refuse(
         "set_bandwidth_limit",
-        "the foremen of sites limit their links",
+        "set bandwidth limits at the foreman of each site",
     );
 }
 
@@ -232,7 +232,7 @@ pub extern "C" fn work_queue_generate_disk_alloc_full_filename(
 ) -> OwnedText {
     refuse(
         "generate_disk_alloc_full_filename",
-        "workers make no loop devices",
+        "workers do not create loop devices",
     );
     OwnedText::default()
 }

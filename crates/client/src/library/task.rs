@@ -497,9 +497,7 @@ impl Task {
             .map(parse_range)
             .collect::<Option<Vec<_>>>();
         let ranges = ranges.ok_or_else(|| {
-            CallError::invalid(format!(
-                "{name} takes numbers of tasks, such as 3 or 1-10,12"
-            ))
+            CallError::invalid(format!("{name} takes task numbers, such as 3 or 1-10,12"))
         })?;
         for (first, last) in ranges {
             let kind = kind.clone();

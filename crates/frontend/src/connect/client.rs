@@ -234,8 +234,7 @@ impl Client {
             count => format!(" and {}", counted(count, "other task")),
         };
         Some(format!(
-            "the master was restored and has run {first}{others} again; the new outputs have other bytes \
-             than those that you have received, and later tasks have read the new ones"
+            "the master was restored and has run {first}{others} again; the new outputs differ from the outputs that you downloaded, and later tasks have read the new outputs"
         ))
     }
 

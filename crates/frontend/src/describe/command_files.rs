@@ -266,7 +266,7 @@ impl Search<'_, '_> {
         let syntax = self.files.syntax;
         if !(self.declared.inputs)().overlaps(path) && !(self.declared.outputs)().has_name(path) {
             self.files.warn(format!(
-                "{} has {}, so it does not go along as an input: add {} or {}",
+                "{} has {}, so it is not uploaded automatically: add {} or {}",
                 shown(path),
                 local_entries::describe_limit(),
                 syntax.input(path),
@@ -307,7 +307,7 @@ impl Search<'_, '_> {
         paths.retain(|path| !(self.declared.outputs)().covers(path));
         if self.lacks_any(&paths) {
             self.files.warn(
-                "no shell expands the * in a command of several words, and the files that it \
+                "no shell expands the * unless the command is one quoted string, and the files that it \
                  matches are not sent: quote the whole command as one argument, or send them as inputs"
                     .to_owned(),
             );

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{self, Path, PathBuf};
 use std::{env, io};
 
-const NOT_INSTALLED: &str = "local workers need the program muster, which is not in PATH: install it with \
+const NOT_INSTALLED: &str = "local workers need the muster executable, which is not in PATH: install it with \
     `cargo install --locked --path crates/muster` in a checkout of Muster, or set MUSTER_BIN to its path";
 
 /// Finds the `muster` executable through `MUSTER_BIN`, then in `bundled`, then in `PATH`. `bundled`

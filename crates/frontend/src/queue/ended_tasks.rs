@@ -86,8 +86,7 @@ impl OutcomeReceiver {
             let mut task = EndedTask::with_outcome(record, outcome, files);
             if let Some(producer) = client.find_diverged(outcome.task, &task.record.producers) {
                 task.error.get_or_insert(TaskError::InputUnreadable(format!(
-                    "after a restore, the output of {producer} differs from the results that this \
-                     program has received; submit the task again"
+                    "after a restore, the output of {producer} differs from the results that this script has received; submit the task again"
                 )));
             }
             let replaced = self.note_written(&task);
@@ -127,7 +126,7 @@ impl OutcomeReceiver {
             {
                 warning.get_or_insert_with(|| {
                     format!(
-                        "its output {} has replaced that of task {other}; give each task its \
+                        "its output {} has overwritten the output of task {other}; give each task its \
                          own output directory (output_dir), or only the last file of this name is kept",
                         path.display()
                     )

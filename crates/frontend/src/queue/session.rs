@@ -344,7 +344,7 @@ impl QueueSession<'_> {
         let key = work_key(task)?;
         if !self.client.keeps_submits() {
             return Some(
-                "the master is of an earlier release, which does not support task keys: upgrade it",
+                "the master runs an earlier release, which does not support task keys: upgrade it",
             );
         }
         let is_free = keys.claim(&key, task.number, |other| self.state.has_open_task(other));

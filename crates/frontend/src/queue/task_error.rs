@@ -143,7 +143,7 @@ fn detail_of(failure: &Failure) -> String {
             format!("at least {bytes} disk bytes, more than any worker has free")
         }
         Failure::DirectoryFull => {
-            "all of the disk or quota of its directory, so its files may be cut short".to_owned()
+            "all of the disk or quota of its directory, so its files may be truncated".to_owned()
         }
         Failure::Exhausted {
             resource,

@@ -327,12 +327,12 @@ mod tests {
 
     #[test]
     fn equal_failures_in_different_sandboxes_are_one_report() {
-        let stderr = |slot| format!("python: can't open file '/tmp/w/{slot}/simulat.py'\n");
+        let stderr = |slot| format!("python: can't open file '/tmp/slots/{slot}/simulat.py'\n");
         assert_eq!(
             describe((1..=500).map(|slot| (Failure::Exit(2), stderr(slot)))),
             " 500 tasks failed in the same way (tasks 1-500). The first:\n \
              t1 ended with exit code 2 (on w1): sim 1\n   \
-             | python: can't open file '/tmp/w/1/simulat.py'\n"
+             | python: can't open file '/tmp/slots/1/simulat.py'\n"
         );
     }
 

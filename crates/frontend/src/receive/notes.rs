@@ -184,8 +184,7 @@ impl RunNotes {
         let without_bash = (self.without_bash.tasks > 0).then(|| {
             format!(
                 "{} ran in sh instead of bash, which can change the meaning of the command: \
-                 worker {} has no bash, or the worker, its foreman or the master is of an earlier \
-                 release",
+                 worker {} has no bash, or the worker, its foreman or the master runs an earlier release",
                 self.without_bash.tasks(),
                 self.without_bash.names()
             )
@@ -201,7 +200,7 @@ impl RunNotes {
         let killed = (self.killed.tasks > 0).then(|| {
             format!(
                 "{} left background processes running, which were killed: {}; \
-                 `wait` at the end of the line or script lets them finish",
+                 `wait` at the end of the command or script lets them finish",
                 self.killed.tasks(),
                 self.killed.names()
             )

@@ -85,7 +85,7 @@ pub(super) async fn adopt(
     let adoption = &mut plan.adoption;
     if !adoption.outdated.is_empty() {
         observer.observe(RunEvent::Note(format!(
-            "{} of an earlier command: cancelled, because this run has another command, or other files, options or variables",
+            "{} of an earlier command: cancelled, because the command, an input file, an option or a variable has changed",
             describe_tasks(&Vec::from_iter(adoption.outdated.ranges()))
         )))?;
         client.discard(&adoption.outdated).await?;

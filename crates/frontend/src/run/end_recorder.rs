@@ -71,7 +71,7 @@ impl EndRecorder {
         let (Some((run, number)), outcome) = (place, task.outcome) else {
             return;
         };
-        let unplaced = (!task.is_placed).then(|| "an output could not be placed".to_owned());
+        let unplaced = (!task.is_placed).then(|| "an output could not be saved".to_owned());
         let mut entry = TaskEntry {
             number,
             read_at: run.read_at,
@@ -98,7 +98,7 @@ impl EndRecorder {
             Some(Ok(place)) => entry.streams = place,
             Some(Err(error)) => {
                 self.warnings.push(format!(
-                    "what tasks print is not kept for `muster logs`: {error}"
+                    "the standard output and error of tasks cannot be saved for `muster logs`: {error}"
                 ));
                 self.streams = None;
             }

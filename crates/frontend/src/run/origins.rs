@@ -170,7 +170,7 @@ impl Origins {
             let directory = escape_control(&os_text::display(directory));
             self.notes.push(match place {
                 Some(_) => {
-                    format!("outputs go to the directories of their submits, such as {directory}")
+                    format!("outputs go to the directories where their tasks were submitted, such as {directory}")
                 }
                 None => format!(
                     "outputs go to the current directory; the tasks were submitted in {directory}"

@@ -5,14 +5,13 @@
 pub fn limitation(name: &str) -> Option<&'static str> {
     of_parameter(name).or(match name {
         "specify_max_retries" => Some(
-            "the loss of a worker is never charged to a task; after 100 it is \
-             given up",
+            "a lost worker does not use up a task's retries; the task fails after 100 lost workers",
         ),
         "specify_running_time_min" => {
-            Some("workers get tasks by their time limits; give the task one")
+            Some("tasks are matched to workers by their time limits; set a time limit for the task")
         }
         "specify_start_time_min" => {
-            Some("a master starts what it can; submit the task when it may start")
+            Some("tasks start as soon as possible; submit the task when it may start")
         }
         "specify_snapshot_file"
         | "specify_monitor_output"
@@ -22,23 +21,22 @@ pub fn limitation(name: &str) -> Option<&'static str> {
             Some("there is no resource monitor that writes files; see resources_measured")
         }
         "specify_category_autolabel_resource" => {
-            Some("the mode of a category holds for all its resources")
+            Some("the mode of a category applies to all its resources")
         }
         "specify_priority of a queue" => {
             Some("sites give weights to projects; give the tasks priorities")
         }
         "specify_manager_preferred_connection" => {
-            Some("workers connect to the address that they are told")
+            Some("workers connect to the address on their command line")
         }
-        "specify_num_tasks_left" => Some("nothing is planned by the number of tasks to come"),
+        "specify_num_tasks_left" => Some("scheduling does not depend on the number of future tasks"),
         "specify_keepalive_interval" | "specify_keepalive_timeout" => {
             of_parameter("keepalive-interval")
         }
         "shutdown_workers" => Some(
-            "workers are stopped by the user who started them; work_queue_worker \
-             ends after its --timeout",
+            "workers are stopped by the user who started them; work_queue_worker exits after its --timeout",
         ),
-        "ssl=(key, cert)" => Some("every link has mutual TLS, with keys of Muster's own"),
+        "ssl=(key, cert)" => Some("every connection uses mutual TLS with Muster's own keys"),
         _ => None,
     })
 }
@@ -47,7 +45,7 @@ pub fn limitation(name: &str) -> Option<&'static str> {
 pub(super) fn of_parameter(name: &str) -> Option<&'static str> {
     Some(match name {
         "asynchrony-multiplier" | "asynchrony-modifier" => {
-            "a worker holds as many tasks as keep it busy, whatever the distance"
+            "a worker automatically prefetches enough tasks to stay busy"
         }
         "min-transfer-timeout"
         | "foreman-transfer-timeout"
@@ -64,7 +62,7 @@ pub(super) fn of_parameter(name: &str) -> Option<&'static str> {
         | "ramp-down-heuristic"
         | "resource-submit-multiplier" => "tasks get exactly the resources that they ask for",
         "attempt-schedule-depth" => "all waiting tasks are considered",
-        "hungry-minimum-factor" => "hungry() goes by the tasks that workers hold",
+        "hungry-minimum-factor" => "hungry() is based on the number of tasks that workers hold",
         "monitor-interval" => "there is no resource monitor",
         "wait-for-workers" => "tasks begin as soon as there is a worker",
         "wait-retrieve-many" | "max-retrievals" | "worker-retrievals" => {

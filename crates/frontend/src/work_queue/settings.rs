@@ -54,7 +54,7 @@ impl Settings {
     pub fn set_task_order(&mut self, order: i32) -> Result<(), CallError> {
         if !(0..=1).contains(&order) {
             return Err(CallError::invalid(format!(
-                "{order} is none of WORK_QUEUE_TASK_ORDER_*"
+                "{order} is not one of WORK_QUEUE_TASK_ORDER_*"
             )));
         }
         self.is_lifo = order == 1;
@@ -75,7 +75,7 @@ impl Settings {
             3..=8 => Some("max-throughput"),
             _ => {
                 return Err(CallError::invalid(format!(
-                    "{mode} is none of WORK_QUEUE_ALLOCATION_MODE_*"
+                    "{mode} is not one of WORK_QUEUE_ALLOCATION_MODE_*"
                 )));
             }
         };
@@ -260,7 +260,7 @@ fn parse_algorithm(number: i32) -> Result<Option<Algorithm>, CallError> {
         6 => Algorithm::PreferredHosts,
         _ => {
             return Err(CallError::invalid(format!(
-                "{number} is none of WORK_QUEUE_SCHEDULE_*"
+                "{number} is not one of WORK_QUEUE_SCHEDULE_*"
             )));
         }
     }))

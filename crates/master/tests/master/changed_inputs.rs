@@ -70,7 +70,7 @@ fn m10_a_reader_is_told_that_other_outputs_are_those_of_the_earlier_run() {
 
     let mixture = last_mixture(&harness).map(|it| it.to_string());
     let text = mixture.expect("a warning");
-    assert!(text.contains("its other outputs are those"), "{text}");
+    assert!(text.contains("its other outputs come from"), "{text}");
 }
 
 #[test]

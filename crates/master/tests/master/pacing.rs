@@ -28,7 +28,7 @@ fn tasks_of_a_submit_start_at_intervals() {
     assert_eq!(assigned(&mut harness, worker), [1, 4]);
     assert_eq!(
         harness.explain(2).last().map(String::as_str),
-        Some("t2 waits: the tasks of its submit start one after the other (--delay)")
+        Some("t2 waits: the tasks of its run start one after the other (--delay)")
     );
     // The first task waits for its files or a slot: the interval begins with its start.
     harness.advance(Span::secs(60));

@@ -167,7 +167,7 @@ impl CatalogReadArgs {
 
 /// No option and no variable gives the addresses of the catalog.
 #[derive(Debug, thiserror::Error)]
-#[error("no address of the catalog: give --catalog ADDR:PORT, or set MUSTER_CATALOG")]
+#[error("the catalog's address is unknown: pass --catalog ADDR:PORT, or set MUSTER_CATALOG")]
 pub struct NoCatalog;
 
 impl Diagnostic for NoCatalog {

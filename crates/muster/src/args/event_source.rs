@@ -198,7 +198,7 @@ fn log_in(path: &Path) -> PathBuf {
 /// The master sends no events.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the master of {name} sends no events: it has no event log, or is of an earlier release; run this command on its host"
+    "the master of {name} sends no events: it has no event log, or runs an earlier release; run this command on its host"
 )]
 pub struct NoEvents {
     /// The project.

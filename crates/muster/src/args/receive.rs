@@ -10,8 +10,8 @@ use crate::args::values::parse_span;
 /// The way in which outcomes are received.
 #[derive(Args, Debug)]
 pub struct ReceiveArgs {
-    /// Directory to download outputs to [default: the directory given to `muster submit`, otherwise
-    /// the current directory]
+    /// Directory to download outputs to [default: the --output-dir of `muster submit`; each task's
+    /// own directory if the tasks come from several; otherwise the current directory]
     #[arg(long, value_name = "DIR")]
     pub output_dir: Option<PathBuf>,
     /// Give up after this time

@@ -360,7 +360,7 @@ pub enum BadSelector {
         name: String,
     },
     /// Tasks in an embedded federation cannot depend on another master's tasks.
-    #[error("only tasks of a running master can be waited for: name its project with --on")]
+    #[error("dependencies need a running master: specify its project with --on")]
     NoMaster,
     /// The last submit has not ended, and the master has no task of it.
     #[error(

@@ -41,7 +41,7 @@ pub fn describe(site: &Site) -> Result<String, CommandError> {
     let rule = rule(site)?.filter(|rule| rule != ".*");
     Ok(rule.map_or_else(String::new, |rule| {
         format!(
-            "projects only {rule}; to admit another, set projects = \"{rule}|NAME\" (or \".*\" for all) in\n         {}\n",
+            "projects only {rule}; to allow another project, set projects = \"{rule}|NAME\" (or \".*\" for all) in\n         {}\n",
             rules_path(&site.state_dir).display()
         )
     }))

@@ -345,7 +345,7 @@ fn note_secrets() {
 fn note_missing_manager() {
     if is_in_batch_job() {
         eprintln!(
-            "muster: master and foreman end with this batch job; run `muster down` before it ends"
+            "muster: the master and the foreman stop when this batch job ends; run `muster down` before then"
         );
     } else {
         eprintln!(

@@ -97,8 +97,7 @@ fn print_introduction(args: &DemoArgs, exchange: &Exchange) {
     let temperatures = exchange.plan().ladder.temperatures().len();
     let (sites, workers, rounds) = (args.sites, args.workers, args.rounds);
     println!(
-        "Replica exchange of ubiquitin (76 residues, Go model): {rounds} rounds at {temperatures} temperatures, each task \
-         a run of an external program;"
+        "Replica exchange of ubiquitin (76 residues, Go model): {rounds} rounds at {temperatures} temperatures, each task runs an external program;"
     );
     println!(
         "after each round neighbouring temperatures try to trade replicas. Federation: 1 master, {sites} sites, {workers} workers."

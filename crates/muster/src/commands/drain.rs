@@ -84,7 +84,7 @@ fn change(
     });
     let Some(changed) = place.change(change, windows.collect())? else {
         eprintln!(
-            "muster: the master is of an earlier release, which cannot drain hosts: upgrade it"
+            "muster: the master runs an earlier release, which cannot drain hosts: upgrade it"
         );
         return Ok(ExitCode::Failed);
     };

@@ -272,7 +272,7 @@ impl Reader<'_> {
             return match found.and_then(|it| Some((it.run.number, it.end?))) {
                 Some((run, end)) => print_recorded(self.task, &self.source, run, end, self.from),
                 None => Err(self.no_output(
-                    "its result was delivered to a program or another computer, or discarded",
+                    "its result was delivered to a library client or another computer, or discarded",
                 )),
             };
         };

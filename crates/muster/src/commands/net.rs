@@ -194,7 +194,7 @@ async fn check_way(
         Err(error) => {
             explain_dial_error(address, &error, steps);
             if proxy.is_some() && matches!(error, DialError::Handshake { .. }) {
-                let text = "if the keys are right, the proxy opens TLS connections: ask its administrators for an exception";
+                let text = "if the keys are right, the proxy intercepts TLS connections: ask its administrators for an exception";
                 steps.add("proxy", false, text);
             }
             return Ok(());
@@ -206,7 +206,7 @@ async fn check_way(
         Carrier::Udp => steps.add("UDP", true, answered),
         Carrier::Tcp => {
             let text = format!(
-                "no packet comes back, so TCP is used. {}",
+                "no UDP reply arrives, so TCP is used. {}",
                 request_for(address)
             );
             steps.warn("UDP", text);
@@ -248,7 +248,7 @@ async fn check_clock(keys: &Path, address: SocketAddr, steps: &mut Steps) {
     if let Ok(ahead_ms) = clock_ahead_ms(&joined.credentials, address).await {
         let seconds = ahead_ms.abs() / 1_000;
         let text = match seconds {
-            0..=2 => "agrees with that of the authority".to_owned(),
+            0..=2 => "agrees with the clock of the certificate authority".to_owned(),
             _ if ahead_ms > 0 => format!("this host is {seconds} s ahead of the authority"),
             _ => format!("this host is {seconds} s behind the authority"),
         };
@@ -290,7 +290,7 @@ fn explain_dial_error(address: SocketAddr, error: &DialError, steps: &mut Steps)
     match error {
         DialError::NoAnswer { .. } => {
             let text = format!(
-                "nothing answers by UDP or TCP. Either no process of Muster listens at port \
+                "nothing answers by UDP or TCP. Either no Muster process listens at port \
                  {port} of {ip} (there, `ss -lun` lists ports), or a firewall drops the packets. \
                  {}",
                 request_for(address)

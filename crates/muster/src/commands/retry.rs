@@ -87,7 +87,7 @@ pub struct RetryArgs {
     retries: Option<u16>,
 }
 
-const OPTIONS: &str = "Options that replace those of the tasks";
+const OPTIONS: &str = "Options that override the tasks' settings";
 
 type Records = BTreeMap<TaskId, TaskRecord>;
 /// Tasks with their new numbers.
@@ -209,7 +209,7 @@ async fn place_kept_results(
         return Ok((TaskSet::default(), ExitCode::Success));
     }
     eprintln!(
-        " {}: placing the results that the master has kept",
+        " {}: downloading the results that the master has kept",
         describe_tasks(&tasks)
     );
     let args = ReceiveArgs {
@@ -535,7 +535,7 @@ impl Retry<'_> {
 /// The master is of an earlier release, which repeats tasks only as they were.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the master is of an earlier release, which cannot change options in a retry: restart the \
+    "the master runs an earlier release, which cannot change options in a retry: restart the \
      master with this release"
 )]
 struct NoChanges;

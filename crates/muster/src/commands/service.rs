@@ -109,12 +109,12 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     let mut text = if manager == Manager::Cron {
         let log = definition.log();
         format!(
-            "{name} runs, and your crontab starts it again; its log is {}\n",
+            "{name} is running, and your crontab restarts it if it stops; its log is {}\n",
             log.display()
         )
     } else {
         format!(
-            "{name} runs as a unit of systemd: systemctl --user status {name}; its log is {}\n",
+            "{name} runs as a systemd unit: systemctl --user status {name}; its log is {}\n",
             definition.log().display()
         )
     };

@@ -159,7 +159,7 @@ async fn submit_last(
     };
     let submitted = client.submit(&template, vec![last]).await?;
     eprintln!(
-        " task {} runs the command of --on-done when the other tasks have ended",
+        " task {} runs the --on-done command when the other tasks have ended",
         format_ranges(&submitted)
     );
     Ok(())
@@ -167,7 +167,7 @@ async fn submit_last(
 
 /// The command of `--on-done` is too long.
 #[derive(Debug, thiserror::Error)]
-#[error("the command of --on-done is too long; put it into a script")]
+#[error("the --on-done command is too long; put it into a script")]
 struct LongCommand;
 
 impl Diagnostic for LongCommand {

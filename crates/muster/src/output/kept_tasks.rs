@@ -20,7 +20,7 @@ pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
     print_warnings(warnings(kept));
     if kept.unrepeated > 0 {
         eprintln!(
-            " kept the older results of {}, which an interrupted run had not started again",
+            " kept the older results of {}: the last run was interrupted before it repeated them",
             counted(kept.unrepeated, "task")
         );
     }
@@ -45,7 +45,7 @@ pub fn report_nothing_to_run(kept: &KeptTasks) {
             if warnings(kept).is_empty() {
                 "all tasks are done"
             } else {
-                "no task runs again"
+                "no tasks were rerun"
             }
         );
     }
@@ -100,11 +100,11 @@ fn warnings(kept: &KeptTasks) -> Vec<String> {
     let files = [
         (
             &kept.edited,
-            "changed outside Muster after the task had written it, and kept; to compute it again, remove it and use --resume-changed. If tasks read it, run them without a resume option",
+            "changed outside Muster after the task had written it, so your version is kept. To recompute the file, delete it and use --resume-changed. If these tasks also read the file, run them without a resume option",
         ),
         (
             &kept.unclear,
-            "changed while the earlier tasks ran, so it is taken for a log file or a result; if it is an input, run the tasks without a resume option, and declare it with --input",
+            "changed while the earlier tasks ran, so it is treated as a log file or a result; if it is an input, run the tasks without a resume option, and declare it with --input",
         ),
         (
             &kept.undeclared,

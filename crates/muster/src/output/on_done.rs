@@ -17,7 +17,7 @@ pub fn run_on_done(command: Option<&str>, exit: ExitCode) {
         .env("MUSTER_EXIT", (exit as u8).to_string());
     match shell.status() {
         Ok(status) if status.success() => {}
-        Ok(status) => eprintln!(" the command of --on-done ended with {status}"),
-        Err(error) => eprintln!(" the command of --on-done could not start: {error}"),
+        Ok(status) => eprintln!(" the --on-done command failed with {status}"),
+        Err(error) => eprintln!(" the --on-done command could not start: {error}"),
     }
 }

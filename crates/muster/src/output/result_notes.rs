@@ -32,7 +32,7 @@ pub fn describe_unplaced(kept: &UnplacedResults, can_resume: bool) -> String {
         };
         let _ = writeln!(
             text,
-            " {} could not be placed ({}: {}); {place}",
+            " {} could not be saved ({}: {}); {place}",
             counted(kept.count, "result"),
             shown(&first.path),
             first.error
@@ -89,7 +89,7 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
         let names = list(paths.iter().map(|path| shown(path)), *count);
         let _ = writeln!(
             text,
-            " results of a program or another computer have replaced {}: {names}",
+            " results of tasks submitted through a library or from another computer have replaced {}: {names}",
             counted(count, "file")
         );
     }
@@ -122,8 +122,7 @@ fn describe_renamed(result: &RenamedResult) -> String {
             format!("{wanted} exists here, and task {task} was submitted in another directory")
         }
         ApartReason::UnknownOrigin => format!(
-            "{wanted} may be the better result, because task {task} comes from a program or \
-             another computer"
+            "{wanted} may be the better result, because task {task} was submitted through a library or from another computer"
         ),
         ApartReason::Interrupted => {
             format!("{wanted} is a complete result, and task {task} was interrupted")

@@ -141,7 +141,7 @@ impl RunPrinter {
         io::stderr().write_all(failures.as_bytes()).ok();
         if !failed.is_empty() {
             eprintln!(
-                " {}: retried as {}; only the retry counts for the exit code",
+                " {}: retried as {}; only the retry affects the exit status",
                 describe_tasks(&failed),
                 describe_tasks(&retries)
             );

@@ -64,7 +64,7 @@ pub async fn await_ends(
         let why = if is_own {
             "the result was delivered or discarded earlier"
         } else {
-            "submitted by another person, so no result is taken"
+            "submitted by another person, so the result is not downloaded"
         };
         eprintln!(
             " {}: {end}; {why}",
@@ -93,7 +93,7 @@ fn report_moved(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandErr
     {
         let tasks = describe_tasks(&Vec::from_iter(tasks.ranges()));
         eprintln!(
-            " {tasks}: outputs could not be placed, and were kept in {}",
+            " {tasks}: outputs could not be saved, and were kept in {}",
             escape_control(dir)
         );
         exit = ExitCode::Failed;

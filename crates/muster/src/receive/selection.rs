@@ -202,6 +202,8 @@ pub fn note_results_of_others(client: &Client, states: &[StateRange], people: Pe
 pub(super) fn note_left_results(client: &Client, left: &TaskSet) {
     if !left.is_empty() && client.user().role == Role::User {
         let tasks = describe_tasks(&Vec::from_iter(left.ranges()));
-        eprintln!(" other people's results stay at the master ({tasks}); --everyone takes them");
+        eprintln!(
+            " other people's results stay at the master ({tasks}); --everyone downloads them"
+        );
     }
 }

@@ -62,9 +62,8 @@ impl Session {
         answer.map_err(|failure| SiteError::Failed(match failure {
             Failure::Other(text) => format!("at {host}: {text}"),
             Failure::NoRoute(text) => format!(
-                "{host} cannot connect to this host: {text}. If a firewall admits only ssh, add \
-                 --tunnel, provided that both centres allow tunnels. If this host has another address \
-                 from there, as behind NAT, give --address"
+                "{host} cannot connect to this host: {text}. If a firewall allows only ssh, add \
+                 --tunnel, provided that both centres allow tunnels. If the site reaches this host at another address, for example through NAT, pass --address"
             ),
         }))
     }

@@ -505,7 +505,7 @@ fn refusal_reason(refusal: Refusal) -> String {
         Refusal::NeedsUpgrade => {
             "some replicas run a release without this command; upgrade all replicas"
         }
-        Refusal::Full => "there is no room for more names",
+        Refusal::Full => "the catalog has reached its limit on the number of names",
         Refusal::UnknownSession => "the client's session has expired",
         Refusal::AlreadySuperseded => "a later command of the same session was already applied",
     };

@@ -93,7 +93,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
         // `muster pool` holds it for a moment to learn whether anyone keeps the pools.
         match create_private(&parent.pools).map(|()| DirLock::acquire(&parent.pools)) {
             Ok(Ok(lock)) => break lock,
-            Ok(Err(error)) => tracing::debug!(%error, "the pools are kept by another process"),
+            Ok(Err(error)) => tracing::debug!(%error, "the pools are managed by another process"),
             Err(error) => tracing::warn!(%error, "pools are not kept"),
         }
         if is_over() {

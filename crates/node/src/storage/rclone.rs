@@ -142,7 +142,7 @@ impl Backend for Remote {
             )?;
             if received != bytes {
                 return Err(io::Error::other(
-                    "the object has another length than expected",
+                    "the object does not have the expected size",
                 ));
             }
             let (digest, bytes) = writer.finish(expected.map(|file| file.digest))?;

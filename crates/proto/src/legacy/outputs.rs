@@ -331,7 +331,7 @@ impl<'de> Deserialize<'de> for ReturnedFile {
 /// Returns the name under which a limit is listed. Earlier releases show it to the user.
 pub(crate) fn limit_name(limit: &ProcessLimit) -> &str {
     match limit {
-        ProcessLimit::CpuSeconds => "seconds of processor time",
+        ProcessLimit::CpuSeconds => "seconds of CPU time",
         ProcessLimit::FileBytes => "bytes of a file",
         ProcessLimit::DataBytes => "bytes of data",
         ProcessLimit::StackBytes => "bytes of the stack",

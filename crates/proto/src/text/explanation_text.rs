@@ -88,7 +88,7 @@ fn describe_state(task: TaskId, state: &CurrentState) -> String {
             name_of(child)
         ),
         CurrentState::Unconfirmed { child, predecessor } => format!(
-            "{task} has run at {}; its result counts after that of {predecessor}",
+            "{task} has run at {}; its result is accepted after the result of {predecessor}",
             name_of(child)
         ),
         CurrentState::Storing(place, None) => {
@@ -147,11 +147,11 @@ impl Display for TaskEvent<Option<Peer>> {
             }
             TaskEvent::Discarded(no) => write!(
                 f,
-                "attempt {no} discarded: it followed a run of a predecessor that does not count"
+                "attempt {no} discarded: it depended on a predecessor's attempt that was not accepted"
             ),
             TaskEvent::SpeculativeRun(no, child) => write!(
                 f,
-                "attempt {no} is slow, so a speculative copy runs at {}; the first result counts",
+                "attempt {no} is slow, so a speculative copy runs at {}; the first result is accepted",
                 name_of(child)
             ),
             TaskEvent::Adopted(no, child) => {
@@ -162,31 +162,31 @@ impl Display for TaskEvent<Option<Peer>> {
             TaskEvent::Retried(no) => write!(f, "attempt {no} failed; the task is tried again"),
             TaskEvent::NeedsMore(no, resource) => write!(
                 f,
-                "attempt {no} exceeded its limit of {}; the next gets more",
+                "attempt {no} exceeded its limit of {}; the next attempt gets more",
                 name_of_resource(*resource)
             ),
             TaskEvent::NeedsProcessor(no, level) => write!(
                 f,
-                "attempt {no} met an instruction that {PROCESSOR}{level} lacks; the next runs on a higher level"
+                "attempt {no} used a CPU instruction that {PROCESSOR}{level} lacks; the next attempt runs on a newer CPU"
             ),
             TaskEvent::Interrupted(no) => write!(
                 f,
-                "attempt {no} was interrupted; the next continues from its checkpoint"
+                "attempt {no} was interrupted; the next attempt continues from its checkpoint"
             ),
             TaskEvent::SavedNothing(no) => write!(
                 f,
-                "attempt {no} was interrupted without a new checkpoint; the next repeats its work"
+                "attempt {no} was interrupted without a new checkpoint; the next attempt repeats its work"
             ),
             TaskEvent::Overtaken(no) => write!(
                 f,
-                "attempt {no} is back and has run longer than its replacement, which is cancelled"
+                "attempt {no} has reconnected and has run longer than its replacement, which is cancelled"
             ),
             TaskEvent::Arriving(no) => write!(f, "attempt {no} ended; receiving its files"),
             TaskEvent::Succeeded(wall) => write!(f, "ended: done in {wall}"),
             TaskEvent::Ended(end) => write!(f, "ended: {end}"),
             TaskEvent::Moved(no, child, failure) => write!(
                 f,
-                "attempt {no} {} at {}, which may be at fault; the next runs elsewhere",
+                "attempt {no} {} at {}, which may be at fault; the next attempt runs elsewhere",
                 describe_cause(failure),
                 name_of(child)
             ),
@@ -229,7 +229,7 @@ pub fn describe_loss(loss: Loss) -> &'static str {
         Loss::NotStaged => "an input file did not arrive at the worker",
         Loss::NotServed => "a worker or site could not run the task, and returned it",
         Loss::HostFault => {
-            "the worker's host could not start any task, as at its limit of processes (ulimit -u)"
+            "the worker's host could not start any task, for example because of its process limit (ulimit -u)"
         }
     }
 }
@@ -248,7 +248,7 @@ fn describe_job_end(cause: JobEndCause) -> &'static str {
 pub fn describe_named_loss(name: &str) -> &str {
     match name {
         "failed" => "the task failed and was retried (--retries)",
-        "too_little" => "the task needed more memory or disk, or another processor",
+        "too_little" => "the task needed more memory or disk space, or a newer CPU",
         "interrupted" => "the task was interrupted and resumed from its checkpoint",
         MOVED => "the task failed at once on a host that may be at fault, and moved to another",
         _ => {

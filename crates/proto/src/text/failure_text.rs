@@ -85,7 +85,7 @@ pub fn describe_cause(failure: &Failure) -> String {
         }
         Failure::InputMissing(name) => format!("could not get its input {}", shown(name)),
         Failure::Dependency(task) => {
-            format!("did not run, because its predecessor {task} did not end as required")
+            format!("did not run, because its predecessor {task} did not have the required outcome")
         }
         Failure::OutputGone(task, name) => format!(
             "did not run: it needs the output {} of {task}, which the master does not have",
@@ -101,7 +101,7 @@ pub fn describe_cause(failure: &Failure) -> String {
             shown(name)
         ),
         Failure::NoInterpreter(line) if has_windows_line_end(line) => format!(
-            "could not start: the script has the line ends of Windows, so its #! line names the \
+            "could not start: the script has Windows line endings (CRLF), so its #! line names the \
              interpreter {line}"
         ),
         Failure::NoInterpreter(line) => format!(
@@ -136,7 +136,7 @@ pub fn describe_cause(failure: &Failure) -> String {
         Failure::NotStored(place, why) => {
             format!("ran, but its output could not be written to {place}: {why}")
         }
-        Failure::LostTooOften => "was given up, because its worker was lost too often".to_owned(),
+        Failure::LostTooOften => "was abandoned, because its worker was lost too often".to_owned(),
     }
 }
 

@@ -43,7 +43,7 @@ impl Display for NoteKind {
             }
             NoteKind::ListsNoWorkers { foreman } => write!(
                 f,
-                "{foreman} is of an earlier release, which lists no workers; upgrade that foreman"
+                "{foreman} runs an earlier release, which lists no workers; upgrade that foreman"
             ),
             NoteKind::LinkSilent { peer, time } => write!(
                 f,
@@ -92,10 +92,10 @@ impl Display for NoteKind {
                 "the rules of the site of {foreman} exclude the submitter of waiting tasks, so its pools start no workers for them"
             ),
             NoteKind::MasterDiskFull => f.write_str(
-                "the disk is full or fails: results wait until the master has space; run `muster disk` on its host",
+                "the disk is full or failing: results wait until the master has space; run `muster disk` on its host",
             ),
             NoteKind::ForemanDiskFull => f.write_str(
-                "the disk is full or fails: files wait until the foreman has space; run `muster disk` on its host",
+                "the disk is full or failing: files wait until the foreman has space; run `muster disk` on its host",
             ),
             NoteKind::DiskShort {
                 dir,

@@ -32,7 +32,7 @@ impl Display for WaitCause {
             }
             WaitCause::Restart(restart) => write!(f, "the master has {restart}"),
             WaitCause::CheckpointUnchanged => f.write_str(
-                "the task ended with code 85, and its checkpoint has not changed; it continues in a moment",
+                "the task exited with code 85, and its checkpoint has not changed; it continues in a moment",
             ),
             WaitCause::HeldBack => f.write_str(
                 "workers were lost while they ran the task, and such tasks run one at a time",
@@ -76,7 +76,7 @@ impl Display for WaitCause {
             ),
             WaitCause::EarlierRelease { missing } => write!(
                 f,
-                "all large enough workers or their foremen are of an earlier release, which cannot run tasks with {missing}; upgrade them"
+                "all large enough workers or their foremen run an earlier release, which cannot run tasks with {missing}; upgrade them"
             ),
             WaitCause::NoDirectory => f.write_str(
                 "no worker sees the directory in which the task runs; start a worker that does, or submit without --in-place",
@@ -93,7 +93,7 @@ impl Display for WaitCause {
             ),
             WaitCause::NotServed { is_call } => write!(
                 f,
-                "all sites with large enough workers have refused the task: none runs tasks of its submitter, or their workers are drained, or their time ends before the task would; {}",
+                "all sites with large enough workers have refused the task: none runs tasks of its submitter, or their workers are drained, or reach their time limit before the task would finish; {}",
                 if *is_call {
                     SERVER_REFUSED
                 } else {
@@ -108,15 +108,15 @@ impl Display for WaitCause {
                 "every host with a large enough worker is drained; `muster drain` lists the drains",
             ),
             WaitCause::NoTime => f.write_str(
-                "all large enough workers end before the task would; start a worker with more time, or lower the task's --time-limit",
+                "all large enough workers reach their time limit before the task would finish; start a worker with more time, or lower the task's --time-limit",
             ),
             WaitCause::AtLimit { most } => write!(
                 f,
-                "its submit has reached its limit of {} at once (--jobs)",
+                "its run has reached its limit of {} at once (--jobs)",
                 counted(most, "task")
             ),
             WaitCause::Paced => {
-                f.write_str("the tasks of its submit start one after the other (--delay)")
+                f.write_str("the tasks of its run start one after the other (--delay)")
             }
             WaitCause::Behind { tasks } => {
                 write!(f, "it is queued behind {}", counted(tasks, "other task"))

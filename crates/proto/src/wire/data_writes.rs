@@ -109,7 +109,7 @@ pub enum StorageKind {
 )]
 #[expect(missing_docs, reason = "each has its message")]
 pub enum WriteFailure {
-    #[error("no foreman of that site is linked to the master")]
+    #[error("no foreman of that site is connected to the master")]
     NoSite,
     #[error("that site has no writable data of this name; start its foreman with --writable-data")]
     NotWritable,
@@ -131,7 +131,7 @@ pub enum WriteFailure {
     NoRoom,
     #[error("the storage fails or refuses access; the log of the site's foreman has the cause")]
     Storage,
-    #[error("the cache of a foreman on the way has no room for the file")]
+    #[error("the cache of a foreman on the route has no space for the file")]
     CacheFull,
 }
 

@@ -47,7 +47,7 @@ pub struct DataPaths {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum DataUnavailable {
     /// No foreman of this site is linked.
-    #[error("no foreman of that site is linked to the master")]
+    #[error("no foreman of that site is connected to the master")]
     NoSite,
     /// The foreman offers no such directory.
     #[error("that site offers no directory of this name; start its foreman with --data NAME=DIR")]
@@ -56,7 +56,7 @@ pub enum DataUnavailable {
     #[error("that site's directory has no such file, or the foreman cannot read the file")]
     NoFile,
     /// The site has no free space for a copy.
-    #[error("that site has no room for a copy")]
+    #[error("that site has no space for a copy")]
     NoRoom,
     /// The object store fails. Since version 10.
     #[error(

@@ -265,7 +265,7 @@ impl StandbyStatus {
             StandbyState::Blocking => format!(
                 "no answer, {lag}; nothing is acknowledged until the standby or the catalog answers"
             ),
-            StandbyState::Lost => "lost; the primary goes on alone".to_owned(),
+            StandbyState::Lost => "lost; the primary continues without a standby".to_owned(),
         };
         format!("{}: {state}", self.host)
     }

@@ -53,7 +53,7 @@ proptest! {
 #[test]
 fn limits_are_listed_under_the_names_that_earlier_releases_show() {
     let names = [
-        (ProcessLimit::CpuSeconds, "seconds of processor time"),
+        (ProcessLimit::CpuSeconds, "seconds of CPU time"),
         (ProcessLimit::FileBytes, "bytes of a file"),
         (ProcessLimit::DataBytes, "bytes of data"),
         (ProcessLimit::StackBytes, "bytes of the stack"),

@@ -15,7 +15,7 @@ class Unsupported(NotImplementedError):
 
 def refuse(what: str, why: str | None = None) -> Unsupported:
     """Returns the error for a part that Muster does not have."""
-    return Unsupported(f"{what} is not offered by Muster: {why or limitation(what)}")
+    return Unsupported(f"{what} is not supported by Muster: {why or limitation(what)}")
 
 
 _told: set[str] = set()

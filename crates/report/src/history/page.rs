@@ -56,7 +56,7 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&Predictio
         section("Run times", [run_times.draw("run-times").html()]),
         section("Attempts", [tables::attempts(history).html()]),
         tables_or_note("Failures", &[tables::failures(history)]),
-        tables_or_note("Longest runs", &[tables::slowest(history)]),
+        tables_or_note("Slowest tasks", &[tables::slowest(history)]),
         tables_or_note("Files", &[tables::files(history)]),
     ];
     page(title, &lead, sections)

@@ -190,7 +190,7 @@ pub fn failures(history: &History) -> Table {
 /// The tasks that ran longest.
 pub fn slowest(history: &History) -> Table {
     let mut table = Table::new(
-        "The longest runs",
+        "Tasks with the longest run times",
         ["task", "run time", "worker and command"],
     );
     for slow in history.slowest() {

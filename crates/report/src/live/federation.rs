@@ -127,7 +127,7 @@ impl<'a> Federation<'a> {
             for (name, _) in catalog.replicas.iter().filter(|(_, role)| role.is_none()) {
                 warn(
                     Subject::Catalog,
-                    format!("Replica {name} of the catalog is not reached."),
+                    format!("Replica {name} of the catalog is unreachable."),
                 );
             }
             for site in catalog

@@ -125,16 +125,16 @@ impl Comparison {
         let makespan = self.bars(&metrics::makespan(), unit_s, unit);
         let messages = self.bars(&metrics::top_messages(), 1e3, "thousands of messages");
         let bytes = self.bars(&metrics::top_bytes(), 1e6, "MB");
-        let processor_time = self.bars(&metrics::master_load(), 0.01, "% of a processor");
+        let processor_time = self.bars(&metrics::master_load(), 0.01, "% of a CPU core");
         page(
             &title,
             if self.has_seeds() {
-                "Each column is the mean of several runs, with its 95 % interval; beside it is its ratio to the first."
+                "Each column is the mean of several simulations, with its 95 % interval; beside it is its ratio to the first."
             } else {
-                "Each column is a run; beside it is its ratio to the first."
+                "Each column is a simulation; beside it is its ratio to the first."
             },
             [
-                section("Figures", [self.table().html(), self.bottlenecks().html()]),
+                section("Results", [self.table().html(), self.bottlenecks().html()]),
                 section(
                     "Results over time",
                     [self.progress().draw("progress").html()],
@@ -245,7 +245,7 @@ impl Comparison {
         });
         StackedBarChart {
             title: format!("{}.", metric.label),
-            description: "A bar for each run.".to_owned(),
+            description: "One bar for each simulation.".to_owned(),
             x_title: unit.to_owned(),
             segments: vec![metric.label.clone()],
             rows: rows.collect(),
@@ -266,8 +266,7 @@ impl Comparison {
         });
         StackedBarChart {
             title: "Core time of workers.".to_owned(),
-            description: "In runs whose results count (busy), in runs whose results do not \
-                (lost), in no run (idle)."
+            description: "Time in accepted attempts (busy), in other attempts (lost), and without a task (idle)."
                 .to_owned(),
             x_title: "core days".to_owned(),
             segments: ["busy", "lost", "idle"].map(str::to_owned).to_vec(),
@@ -308,7 +307,7 @@ impl Comparison {
         }
         Panels {
             title: "Results received so far.".to_owned(),
-            description: "A line for each run; the steeper, the more results in a given time."
+            description: "One line for each simulation; a steeper line means a higher throughput."
                 .to_owned(),
             x_title: format!("{unit} since the start"),
             panels: vec![Panel {

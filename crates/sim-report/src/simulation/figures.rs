@@ -83,7 +83,7 @@ pub fn tasks(report: &RunReport) -> Panels {
     Panels {
         title: "Running and finished tasks over time.".to_owned(),
         description: format!(
-            "Above: runs under way. Below: attempts assigned and results received so far; in the end {} and {}.{}",
+            "Above: running attempts. Below: attempts assigned and results received so far; in the end {} and {}.{}",
             amounts::count(report.assigned),
             amounts::count(report.received),
             letters_note(report),
@@ -91,7 +91,7 @@ pub fn tasks(report: &RunReport) -> Panels {
         x_title: format!("{unit} since the start"),
         panels: vec![
             panel(
-                "runs under way",
+                "running attempts",
                 vec![series("running", |point| point.running)],
             ),
             panel(
@@ -133,14 +133,14 @@ pub fn run_times(report: &RunReport) -> Panels {
         .map(|(category, line_s)| format!(" Off the figure: {}.", abort_line(category, **line_s)))
         .collect();
     let letters = match (near.is_empty(), far.is_empty()) {
-        (false, _) => " A letter marks where a run is given up as a straggler.",
+        (false, _) => " A letter marks where an attempt is aborted as a straggler.",
         (true, false) => "",
-        (true, true) => " No run is given up as a straggler: nothing asks for fast abort.",
+        (true, true) => " No attempt is aborted as a straggler, because fast abort is off.",
     };
     Panels {
         title: "Run times of received results.".to_owned(),
         description: format!(
-            "How many runs took how long; average {} min, standard deviation {} min.{letters}{far}",
+            "Number of attempts by run time; average {} min, standard deviation {} min.{letters}{far}",
             amounts::number(report.execution_minutes.mean),
             amounts::number(report.execution_minutes.sd),
         ),
@@ -186,8 +186,7 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
     StackedBarChart {
         title: "Core time of workers.".to_owned(),
         description: format!(
-            "In runs whose results count (busy), in runs whose results do not (lost), in no run (idle). Goodput, the \
-             share of busy in busy and lost, is {}.",
+            "Time in accepted attempts (busy), in other attempts (lost), and without a task (idle). Goodput, which is busy / (busy + lost), is {}.",
             amounts::percent(report.goodput)
         ),
         x_title: "core days".to_owned(),
@@ -228,9 +227,10 @@ pub fn links(report: &RunReport) -> StackedBarChart {
     let names = ["files down", "files up", "messages down", "messages up"];
     StackedBarChart {
         title: "Bytes per link.".to_owned(),
-        description: "Down is away from the master. All links of one kind together; the \
+        description:
+            "Down is the direction away from the master. Links of the same kind are added up; the \
             table has the numbers."
-            .to_owned(),
+                .to_owned(),
         x_title: unit.to_owned(),
         segments: names.map(str::to_owned).to_vec(),
         rows: rows.collect(),
@@ -250,8 +250,7 @@ pub fn caches(report: &RunReport) -> StackedBarChart {
     });
     StackedBarChart {
         title: "Cache hits.".to_owned(),
-        description: "Files that were there when an attempt needed them, and files that \
-            were not or were on their way."
+        description: "A hit is a file that was cached when an attempt needed it. A miss is a file that was absent or still being downloaded."
             .to_owned(),
         x_title: "share of the files needed".to_owned(),
         segments: vec!["hits".to_owned(), "misses".to_owned()],
@@ -269,8 +268,7 @@ pub fn latency(report: &RunReport) -> PercentileChart {
     PercentileChart {
         limits: Vec::new(),
         title: "Latency by hop.".to_owned(),
-        description: "From one moment of an attempt to the next. Each line across is ten \
-            times the one to its left."
+        description: "Time between the stages of an attempt. The scale is logarithmic: each grid line is a factor of ten."
             .to_owned(),
         x_title: "seconds".to_owned(),
         names: names.map(str::to_owned).to_vec(),
@@ -458,11 +456,7 @@ mod tests {
             figure.description
         );
         report.abort_lines.clear();
-        assert!(
-            run_times(&report)
-                .description
-                .contains("nothing asks for fast abort")
-        );
+        assert!(run_times(&report).description.contains("fast abort is off"));
     }
 
     #[test]

@@ -86,11 +86,11 @@ fn checks(report: &RunReport, ledger: &Ledger) -> Vec<(CheckResult, String)> {
     let sums = match ledger.excess {
         0 => (
             CheckResult::Ok,
-            "results, losses and what is open sum to the attempts assigned".to_owned(),
+            "results, losses and open attempts sum to the attempts assigned".to_owned(),
         ),
         excess => (
             CheckResult::NotOk,
-            format!("results, losses and what is open are {excess} off the attempts assigned"),
+            format!("results, losses and open attempts are {excess} off the attempts assigned"),
         ),
     };
     vec![(complete, text::completion(report)), sums]

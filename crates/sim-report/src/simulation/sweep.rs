@@ -129,7 +129,7 @@ impl Sweep {
             &text::first_sentence(about),
             [
                 section("Bottlenecks", notes.chain([self.scaling_table().html()])),
-                section("Figures", figures),
+                section("Charts", figures),
                 section("Runs", [self.table().html()]),
                 section("Parameters", [tag("ul").holding(runs)]),
             ],

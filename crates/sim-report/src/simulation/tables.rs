@@ -15,7 +15,7 @@ pub(super) fn loss_label(cause: &str) -> String {
 
 /// The key figures, beside published ones if the scenario has any.
 pub fn key_figures(report: &RunReport) -> Table {
-    let caption = "Key figures";
+    let caption = "Key results";
     let mut rows: Vec<(String, &str)> = KEY_FIGURES
         .iter()
         .map(|(name, words)| ((*words).to_owned(), *name))
@@ -143,9 +143,9 @@ pub fn core_days(report: &RunReport) -> Table {
     let whole = days.busy + days.lost + days.idle;
     let mut table = Table::new("Core time of workers", ["what", "core days", "share"]);
     for (what, amount) in [
-        ("busy: runs whose results count", days.busy),
-        ("lost: runs whose results do not", days.lost),
-        ("idle: no run", days.idle),
+        ("busy: accepted attempts", days.busy),
+        ("lost: other attempts", days.lost),
+        ("idle: no task", days.idle),
     ] {
         let share = amounts::percent(amounts::share(amount, whole));
         table.push([what.to_owned(), amounts::number(amount), share]);
@@ -172,7 +172,7 @@ pub fn groups(report: &RunReport) -> Table {
         "name",
         "results",
         "failed",
-        "runs lost",
+        "attempts lost",
         "goodput",
         "wait, median",
         "19 of 20 within",
@@ -391,7 +391,7 @@ mod tests {
     fn published_figures_stand_beside_simulated_ones() {
         let mut report = fixture::report();
         let wanted = "\
-Key figures
+Key results
   what                             simulated  published  ratio
   Tasks assigned                     283 830    283 830  1.000
   Results received                   122 141    122 141  1.000

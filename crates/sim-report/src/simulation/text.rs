@@ -64,8 +64,9 @@ pub fn completion(report: &RunReport) -> String {
     }
     for (pool, ended_s) in &report.ended_pools {
         let ended = amounts::seconds(*ended_s);
-        text +=
-            &format!("; pool {pool} had no workers after {ended} (`stays` makes them come back)");
+        text += &format!(
+            "; pool {pool} had no workers after {ended} (set `stays` to replace evicted workers)"
+        );
     }
     text
 }

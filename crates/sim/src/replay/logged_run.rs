@@ -174,7 +174,7 @@ impl LoggedRun {
                 jobs.iter()
                     .filter(|it| it.job.at > Span::millis(REACTION_MS))
                     .count() as u64,
-                "Tasks that are submitted as late as they were, however many workers there are",
+                "Tasks that keep their recorded submission time, regardless of the number of workers",
             ),
             (
                 self.submitted_count.saturating_sub(self.tasks.len() as u64),
@@ -194,13 +194,13 @@ impl LoggedRun {
             ),
             (
                 tasks().filter(|it| it.lacks_files()).count() as u64,
-                "Tasks of an earlier release, which share the least input of their category and wait for no other",
+                "Tasks of an earlier release, which share the smallest input of their category and have no dependencies",
             ),
             (
                 tasks()
                     .filter(|it| it.record.cores_milli % 1_000 > 0)
                     .count() as u64,
-                "Tasks whose part of a core is rounded up",
+                "Tasks whose fraction of a core is rounded up",
             ),
         ];
         counted

@@ -141,7 +141,7 @@ impl Platform {
             text += &gpus_toml(tasks, &group.site);
             text += &arrivals_toml(&name, &counts);
         }
-        assumptions.extend((task_bytes > 1).then(|| "Tasks have asked for memory, and here it limits none. Set the pool's real `memory`.".to_owned()));
+        assumptions.extend((task_bytes > 1).then(|| "Tasks requested memory, but this scenario does not limit memory. Set the pool's real `memory`.".to_owned()));
         assumptions.extend(ASSUMPTIONS.map(str::to_owned));
         text
     }
@@ -226,8 +226,8 @@ fn arrivals_toml(pool: &str, counts: &[(Span, u32)]) -> String {
 }
 
 const ASSUMPTIONS: [&str; 3] = [
-    "Workers come when they came, and never leave.",
-    "A worker has as many GPUs as tasks used at once on one worker of its site. Licences limit no task.",
+    "Workers connect at their recorded times, and never leave.",
+    "A worker has as many GPUs as tasks used at once on one worker of its site. Licence limits are not simulated.",
     "The log does not describe links. They have 1 ms and 10 Gbit/s; set link.latency and link.bandwidth.",
 ];
 const MASTER: &str = "replayed-master";

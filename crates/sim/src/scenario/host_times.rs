@@ -28,8 +28,8 @@ impl HostTimes {
             found.ok_or(InvalidJobs::NoColumn { wanted, example })
         };
         let host = column("the names of hosts", "host")?;
-        let from = column("the begins of their free times", "from")?;
-        let to = column("the ends of their free times", "to")?;
+        let from = column("the start times of their availability", "from")?;
+        let to = column("the end times of their availability", "to")?;
         let mut hosts: BTreeMap<String, Vec<(Span, Span)>> = BTreeMap::new();
         for (row, cells) in rows {
             let time = |column: usize| {

@@ -132,7 +132,7 @@ impl Bytes {
 
 impl Duration {
     /// An example for error messages.
-    pub(super) const EXAMPLE: &str = "a length of time such as \"90s\" or \"1.5h\"";
+    pub(super) const EXAMPLE: &str = "a duration such as \"90s\" or \"1.5h\"";
 }
 
 impl Bytes {
@@ -254,7 +254,7 @@ mod tests {
         );
         assert_eq!(
             said("soon"),
-            "must be a length of time such as \"90s\" or \"1.5h\", not \"soon\""
+            "must be a duration such as \"90s\" or \"1.5h\", not \"soon\""
         );
     }
 

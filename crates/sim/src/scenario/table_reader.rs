@@ -82,7 +82,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         self.get(key, |value| match value.as_str() {
             Some(text) => Ok(text.to_owned()),
             None => Err(format!(
-                "must be a text in quotes, not {}",
+                "must be a quoted string, not {}",
                 describe_value(value)
             )),
         })
@@ -326,7 +326,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             Err(why) => Err(format!("cannot be read: {why}")),
         };
         let jobs = jobs.map_err(|why| {
-            let complaint = format!("wants the jobs of `{file}`, which {why}");
+            let complaint = format!("needs the jobs from `{file}`, which {why}");
             self.error(self.location, key, &complaint)
         });
         jobs.map(Some)
@@ -342,7 +342,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             Err(why) => Err(format!("cannot be read: {why}")),
         };
         let hosts = hosts.map_err(|why| {
-            let complaint = format!("wants the hosts of `{file}`, which {why}");
+            let complaint = format!("needs the hosts from `{file}`, which {why}");
             self.error(self.location, key, &complaint)
         });
         hosts.map(Some)
@@ -483,7 +483,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
 
     /// Makes the error that no table `[[key]]` exists.
     pub fn lacking_list(&self, key: &'static str) -> InvalidScenario {
-        self.missing(key, &format!("wants at least one [[{key}]]"))
+        self.missing(key, &format!("needs at least one [[{key}]]"))
     }
 
     /// Accepts a key that is read elsewhere.

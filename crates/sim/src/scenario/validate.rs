@@ -191,7 +191,7 @@ impl Validator<'_, '_> {
         for (at, site) in self.scenario.sites.iter().enumerate() {
             if self.root_masters(site).is_none() {
                 let what = format!(
-                    "site `{}` stands under itself, by way of `under`",
+                    "site `{}` is its own ancestor: the `under` keys form a cycle",
                     site.name
                 );
                 return Err(self.error_at("site", at, what));
@@ -221,7 +221,7 @@ impl Validator<'_, '_> {
         for (at, pool) in self.scenario.pools.iter().enumerate() {
             if let (Some(site), Some(_)) = (&pool.site, &pool.link) {
                 let what = format!(
-                    "pool `{}` has no `link` of its own: its workers use those of site `{site}`",
+                    "pool `{}` has no `link` of its own: its workers use the links of site `{site}`",
                     pool.name
                 );
                 return Err(self.error_at("pool", at, what));
@@ -237,7 +237,7 @@ impl Validator<'_, '_> {
                 && !is_added
             {
                 let what = format!(
-                    "pool `{}` never has a worker: it wants `at_once`, `every`, `max_workers`, `hosts` or an event that adds some",
+                    "pool `{}` never has a worker: it needs `at_once`, `every`, `max_workers`, `hosts` or an event that adds some",
                     pool.name
                 );
                 return Err(self.error_at("pool", at, what));
@@ -302,7 +302,7 @@ impl Validator<'_, '_> {
                     .any(|it| it.site.is_none() && it.name == **name || is_host(it))
         };
         work.preferred.iter().find(|it| !is_known(it)).map_or(Ok(()), |name| {
-            Err(format!("`prefer` of work `{category}` has `{name}`, which is no site, no pool without a site, and no machine such as `{}-m1`", pools[0].name))
+            Err(format!("`prefer` of work `{category}` has `{name}`, which is not a site, a pool without a site, or a machine such as `{}-m1`", pools[0].name))
         })
     }
 
@@ -341,7 +341,7 @@ impl Validator<'_, '_> {
         ] {
             if asked > most {
                 return Err(format!(
-                    "a task of work `{category}` wants {asked} {of}, and no worker that master `{}` can reach has more \
+                    "a task of work `{category}` needs {asked} {of}, and no worker that master `{}` can reach has more \
                      than {most}",
                     master.name
                 ));
@@ -357,7 +357,7 @@ impl Validator<'_, '_> {
             Ok(())
         } else {
             Err(format!(
-                "a task of work `{category}` wants cores, GPUs, memory and disk that no one pool has together"
+                "a task of work `{category}` needs a combination of cores, GPUs, memory and disk that no pool has"
             ))
         }
     }

@@ -174,12 +174,13 @@ pub(super) fn notes(all: &[WorkSpec]) -> BTreeSet<String> {
             && files.clone().any(|it| it.bytes.is_some())
         {
             notes.insert(
-                "listed files keep their sizes; `own_input` and `output` are for those without one",
+                "listed files keep their sizes; `own_input` and `output` apply to files without a size",
             );
         }
         if files.any(|it| it.bytes.is_none()) {
-            notes
-                .insert("files of unknown size have that of `own_input` or `output`, by default 0");
+            notes.insert(
+                "files of unknown size get the size of `own_input` or `output`, by default 0",
+            );
         }
     }
     notes.into_iter().map(str::to_owned).collect()

@@ -11,7 +11,7 @@ use crate::disk;
 #[derive(Debug, thiserror::Error)]
 pub enum ContentError {
     /// The bytes do not match the digest: fetch them elsewhere.
-    #[error("contents have digest {found}, wanted {wanted}")]
+    #[error("the file has digest {found}, expected {wanted}")]
     WrongDigest {
         /// The requested digest.
         wanted: Digest,
@@ -19,7 +19,7 @@ pub enum ContentError {
         found: Digest,
     },
     /// There are more bytes than announced or allowed.
-    #[error("contents have more than {bytes_max} bytes")]
+    #[error("the file has more than {bytes_max} bytes")]
     TooLong {
         /// The limit.
         bytes_max: u64,
@@ -37,28 +37,28 @@ pub enum ContentError {
         path: PathBuf,
     },
     /// The store does not have these contents.
-    #[error("contents {digest} are not in the store")]
+    #[error("the file {digest} is not in the store")]
     Absent {
         /// Their digest.
         digest: Digest,
     },
     /// A part does not belong to these contents, or is missing: fetch it elsewhere.
-    #[error("a part of contents {digest} is missing or corrupt")]
+    #[error("a part of the file {digest} is missing or corrupt")]
     NotProved {
         /// Their digest.
         digest: Digest,
     },
     /// Another process is receiving these contents.
-    #[error("contents {digest} are being received by another process")]
+    #[error("the file {digest} is being received by another process")]
     Busy {
         /// Their digest.
         digest: Digest,
     },
     /// The disk is full: remove something and try again.
-    #[error("no room for contents: {0}")]
+    #[error("no space for the file: {0}")]
     Full(#[source] io::Error),
     /// The disk failed, or a path cannot be used.
-    #[error("contents cannot be read or written: {0}")]
+    #[error("a stored file cannot be read or written: {0}")]
     Disk(#[source] io::Error),
 }
 

@@ -62,7 +62,7 @@ pub enum JournalError {
         file: PathBuf,
     },
     /// A later release wrote this file: use that release.
-    #[error("{} has format version {version}, which this program does not know", file.display())]
+    #[error("{} has format version {version}, which this release does not know", file.display())]
     Newer {
         /// The file.
         file: PathBuf,
@@ -70,7 +70,7 @@ pub enum JournalError {
         version: u16,
     },
     /// The disk is full. Nothing was acknowledged: free space and commit again.
-    #[error("no room for the journal: {0}")]
+    #[error("no space for the journal: {0}")]
     Full(#[source] io::Error),
     /// The disk failed. Nothing was acknowledged: the next commit tries a new file.
     #[error("the journal's disk failed: {0}")]

@@ -398,7 +398,7 @@ pub enum CloseReason {
     #[error("the peer has restarted")]
     Restarted,
     /// The peer's QUIC implementation failed.
-    #[error("the peer's transport failed with code {0:#x}")]
+    #[error("the peer refused or closed the connection (QUIC error {0:#x})")]
     Failed(u64),
     /// This side's TLS or QUIC refused what the peer sent.
     #[error("{0}")]

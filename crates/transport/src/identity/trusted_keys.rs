@@ -136,7 +136,7 @@ impl TrustedKeys {
         }
         *known = Arc::new(newer);
         drop(known);
-        tracing::debug!(number, "took over a newer list of trusted and revoked keys");
+        tracing::debug!(number, "received a newer list of trusted and revoked keys");
         for dir in &*self.dirs.lock().unwrap_or_else(PoisonError::into_inner) {
             if let Err(error) = save_if_newer(dir, signed) {
                 tracing::warn!(%error,

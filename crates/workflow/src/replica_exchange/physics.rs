@@ -40,7 +40,7 @@ fn fall(
     (rise <= errors_wanted * error).then(|| {
         format!(
             "the mean energy does not rise from temperature {:.4} to {:.4}: {:.3} \
-             to {:.3}, each difference good to {error:.3}",
+             to {:.3}, each difference accurate to {error:.3}",
             temperatures[cold],
             temperatures[hot],
             energies[cold].mean(),

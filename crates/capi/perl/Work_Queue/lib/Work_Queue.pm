@@ -126,7 +126,7 @@ for my $method (map { "specify_$_" } qw(max_resources min_resources category_max
 }
 
 for my $method (qw(set_debug_flag set_debug_config_file set_debug_log enable_monitoring_snapshots initialize_categories)) {
-    *$method = sub { carp "$method is not offered by Muster: see specify_transactions_log and resources_measured"; return 0 };
+    *$method = sub { carp "$method is not supported by Muster: see specify_transactions_log and resources_measured"; return 0 };
 }
 
 1;

@@ -73,7 +73,7 @@ pub enum ClientError {
     },
     /// The master's release cannot run the tasks correctly.
     #[error(
-        "the master at {address} is of an earlier release, which cannot run tasks with {missing}: upgrade it"
+        "the master at {address} runs an earlier release, which cannot run tasks with {missing}: upgrade it"
     )]
     EarlierRelease {
         /// The master's address.
@@ -108,14 +108,14 @@ pub enum ClientError {
         source: Arc<std::io::Error>,
     },
     /// A file changed after it was hashed (X4).
-    #[error("{} changed while it was sent; submit again when nothing writes to it", path.display())]
+    #[error("{} changed during the upload; submit again when nothing writes to the file", path.display())]
     InputChanged {
         /// The file.
         path: PathBuf,
     },
     /// The master cannot store an input.
     #[error(
-        "the master has no room for {}: its disk or quota is full, or has failed; free some \
+        "the master has no space for {}: its disk or quota is full, or has failed; free some \
          space there, or start a master with MUSTER_SCRATCH on a larger disk",
         path.display()
     )]

@@ -35,7 +35,7 @@ pub fn check_limits(template: &Template, body: &TaskBody) -> Result<(), Exceeded
         )?;
     }
     let inputs = template.files().count().max(body.submitted_files().count());
-    let advice = "Put them into a directory, and name that";
+    let advice = "Put the files into a directory, and use the directory as the input";
     check(
         "inputs that cannot be packed",
         inputs,

@@ -64,8 +64,8 @@ pub enum InvalidArguments {
     },
     /// Braces have a position that no argument has.
     #[error(
-        "{written} stands for no argument, because each task has only {arguments}; add a source \
-         with :::, or divide entries with --colsep",
+        "{written} does not match an argument, because each task has only {arguments}; add a source \
+         with :::, or split entries with --colsep",
         arguments = counted(width, "argument")
     )]
     NoPosition {
@@ -76,14 +76,14 @@ pub enum InvalidArguments {
     },
     /// `{= =}` has Perl that Muster does not run.
     #[error(
-        "{0} cannot be filled: the only Perl that Muster supports is s/PATTERN/TEXT/ with the \
+        "{0} cannot be expanded: the only Perl that Muster supports is s/PATTERN/TEXT/ with the \
          flags g and i, without variables or look-around; compute the value in the command line \
          instead"
     )]
     Perl(String),
     /// Braces have a form of `--plus` that Muster lacks.
     #[error(
-        "{0} cannot be filled: Muster does not support this form of --plus, or its pattern is not \
+        "{0} cannot be expanded: Muster does not support this form of --plus, or its pattern is not \
          a regular expression"
     )]
     UnsupportedForm(String),

@@ -68,23 +68,23 @@ impl Check<'_> {
                     return Err(InvalidArguments::NoPosition { written, width });
                 }
                 Doubt::Position => self.warn(format!(
-                    "{braces} stays text, because a task has only {arguments}",
+                    "{braces} is not replaced, because a task has only {arguments}",
                     arguments = counted(width, "argument")
                 )),
                 // A suffix such as `{%.fq}` or `{%_R1.fq}` is no format and no template of another language.
                 Doubt::NeedsPlus if is_whole_word || is_file_suffix(braces) => self.warn(format!(
-                    "{braces} stays text; with --plus it is a placeholder"
+                    "{braces} is not replaced; with --plus it is a placeholder"
                 )),
                 Doubt::NeedsPlus => {}
                 Doubt::Name(name) => self.check_name(braces, name, words)?,
                 Doubt::Repetition => self.warn(format!(
-                    "{braces} follows a class of a regular expression and stays text; \
+                    "{braces} follows a character class in a regular expression, so it is not replaced; \
                      write {{={}=}} for the argument",
                     braces.trim_matches(['{', '}'])
                 )),
                 Doubt::Variable(at) => self.check_variable(*at, words),
                 Doubt::Format => self.warn(format!(
-                    "{braces} stays text: only Python formats the values of columns"
+                    "{braces} is not replaced: only Python formats the values of columns"
                 )),
             }
         }
@@ -117,7 +117,7 @@ impl Check<'_> {
         };
         if words.iter().any(is_path) {
             self.warn(format!(
-                "{braces} is not a column and stays text; {columns}"
+                "{braces} is not a column, so it is not replaced; {columns}"
             ));
         }
         Ok(())
@@ -132,7 +132,7 @@ impl Check<'_> {
             .any(|it| it.starts_with(&assignment) || it == name)
         {
             self.warn(format!(
-                "${{{name}}} is a variable of the shell and stays text; {{{name}}} is the column"
+                "${{{name}}} is a shell variable, so it is not replaced; {{{name}}} is the column"
             ));
         }
     }
@@ -155,8 +155,7 @@ impl Check<'_> {
             && (0..pieces.len()).filter(is_several).any(is_inside);
         if is_joined {
             self.warn(
-                "{} stands for several arguments inside a longer word, which GNU parallel would \
-                 divide or repeat; write {1}, {2} and so on"
+                "{} expands to several values inside a longer argument, which GNU parallel would split or repeat; write {1}, {2} and so on"
                     .to_owned(),
             );
         }
@@ -179,8 +178,7 @@ impl Check<'_> {
                 ));
             } else if word.len() > 2 && word.starts_with('\'') && word.ends_with('\'') {
                 self.warn(format!(
-                    "{} gets {word} with these quotes, because no shell reads a command \
-                     of several words",
+                    "{} gets {word} with these quotes, because only a command in one quoted string runs in a shell",
                     words[0]
                 ));
             }

@@ -257,9 +257,9 @@ fn braces_that_cannot_be_obeyed_are_refused_or_warned_of() {
         ("e {= s/a/$x/ =}", true, "the only Perl"),
         ("e {= s/a/b/e =}", true, "the only Perl"),
         (r"e {= s/(a)/\U$1/ =}", true, "the only Perl"),
-        ("e {3}", true, "{3} stands for no argument"),
-        ("e {n} > '{3/.}'", true, "{3/.} stands for no argument"),
-        ("e x{=3 s/a/b/ =}", true, "stands for no argument"),
+        ("e {3}", true, "{3} does not match an argument"),
+        ("e {n} > '{3/.}'", true, "{3/.} does not match an argument"),
+        ("e x{=3 s/a/b/ =}", true, "does not match an argument"),
         (
             "e out/{file}.txt {#}",
             true,
@@ -269,13 +269,13 @@ fn braces_that_cannot_be_obeyed_are_refused_or_warned_of() {
         (
             "e {n} --in={file}",
             false,
-            "{file} is not a column and stays text",
+            "{file} is not a column, so it is not replaced",
         ),
-        ("e {n} {3}.out", false, "{3} stays text"),
+        ("e {n} {3}.out", false, "{3} is not replaced"),
         ("e {n} {%.fq}", false, "with --plus"),
         ("e {n} '[0-9]{2}'", false, "write {=2=}"),
-        ("e ${n} {sample}", false, "${n} is a variable"),
-        ("e {sample} {n:.2f}", false, "{n:.2f} stays text"),
+        ("e ${n} {sample}", false, "${n} is a shell variable"),
+        ("e {sample} {n:.2f}", false, "{n:.2f} is not replaced"),
     ] {
         let line = CommandPattern::shell_line(text, Shell::default(), &sources);
         let checked = check_notation(&line, &[], &sources);

@@ -59,7 +59,7 @@ impl ParsedCommand {
             renamed_files: Vec::new(),
             unsent_program: None,
             warning: has_unused_shell.then(|| {
-                "--shell has no effect on a command of several words; put the whole command in \
+                "--shell has no effect on a command with separate arguments; put the whole command in \
                  one pair of quotes"
                     .to_owned()
             }),

@@ -29,7 +29,7 @@ impl Ensemble {
             let value = place.fill(row);
             if !(place.has_placeholders() || value.ends_with('/') && name.has_placeholders()) {
                 let reason =
-                    "all tasks would write to this place; put a placeholder into it, such as {#}";
+                    "all tasks would write to this path; put a placeholder into it, such as {#}";
                 return Err(InvalidOption::Value {
                     name: "output_to".to_owned(),
                     value,
@@ -56,7 +56,10 @@ impl Ensemble {
                     return Err(InvalidOption::Value {
                         name: "output_to".to_owned(),
                         value: place.to_string(),
-                        reason: format!("tasks {first} and {} would both write to this place; put {{#}} into it", row.number),
+                        reason: format!(
+                            "tasks {first} and {} would both write to this path; put {{#}} into it",
+                            row.number
+                        ),
                     }
                     .into());
                 }

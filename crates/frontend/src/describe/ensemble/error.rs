@@ -34,7 +34,7 @@ pub enum EnsembleError {
         reason: String,
     },
     /// No row can fill the braces of an option for resources or time.
-    #[error("{option} cannot be filled: {reason}")]
+    #[error("the placeholder in {option} cannot be expanded: {reason}")]
     Unfilled {
         /// The option with its text.
         option: String,
@@ -119,7 +119,7 @@ pub enum EnsembleError {
         predecessors: u64,
     },
     /// Results cannot be written to a directory.
-    #[error("cannot write results to {}: {source}; name another place with --output-dir", path.display())]
+    #[error("cannot write results to {}: {source}; choose another directory with --output-dir", path.display())]
     Place {
         /// The directory, or what is in its way.
         path: PathBuf,

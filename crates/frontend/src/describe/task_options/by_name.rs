@@ -160,12 +160,12 @@ impl OptionValue {
     }
 
     fn bytes(&self) -> Result<u64, Refusal> {
-        let text = self.with_unit("B", "a number of bytes, or a text such as \"4G\"")?;
+        let text = self.with_unit("B", "a number of bytes, or a string such as \"4G\"")?;
         Ok(parse_memory(&text)?)
     }
 
     fn time(&self, parse: fn(&str) -> Result<Span, String>) -> Result<Span, Refusal> {
-        let text = self.with_unit("s", "a number of seconds, or a text such as \"1h30m\"")?;
+        let text = self.with_unit("s", "a number of seconds, or a string such as \"1h30m\"")?;
         Ok(parse(&text)?)
     }
 

@@ -23,7 +23,7 @@ pub fn split_output_to(text: &str) -> Result<(String, String), String> {
     });
     match splits.next() {
         Some((name, _)) if is_pattern(name) => {
-            Err("name a file or a directory, and no pattern".to_owned())
+            Err("name a file or a directory, not a pattern".to_owned())
         }
         Some((name, place)) => Ok((name.to_owned(), place.to_owned())),
         None => Err(FORM.to_owned()),
@@ -66,7 +66,9 @@ pub(crate) fn parse_destinations(
             )));
         }
         if destinations.iter().any(|it| it.place == place) {
-            return Err(invalid("another output of the task has the same place"));
+            return Err(invalid(
+                "another output of the task has the same destination",
+            ));
         }
         destinations.push(SiteDestination { name, place });
     }

@@ -117,7 +117,7 @@ fn expand_numbers(ranges: &str) -> Result<Vec<String>, String> {
         let ends = first.parse::<u64>().ok().zip(last.parse().ok());
         let (low, high) = ends
             .filter(|(low, high)| low <= high)
-            .ok_or_else(|| format!("[{range}] is no range of numbers such as [01-04]"))?;
+            .ok_or_else(|| format!("[{range}] is not a range of numbers such as [01-04]"))?;
         let all = (low..=high).take(HOSTS_MAX + 1 - numbers.len());
         numbers.extend(all.map(|number| format!("{number:0width$}", width = first.len().min(20))));
     }

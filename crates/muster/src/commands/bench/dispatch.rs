@@ -172,7 +172,7 @@ fn print(measured: &Measured, json: bool) {
     let costs: Vec<String> = costs
         .map(|(role, us)| format!("{role} {us:.0} us"))
         .collect();
-    println!("processor time of each task: {}", costs.join(", "));
+    println!("CPU time per task: {}", costs.join(", "));
     println!(
         "resident in the master: {} MiB",
         measured.master_rss_bytes >> 20

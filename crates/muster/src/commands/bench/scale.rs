@@ -114,7 +114,7 @@ fn describe(it: &Measured) -> String {
                 [&it.master, &it.foreman, &it.worker].map(|role| amounts::number(of(role))),
             ));
         };
-    row("processor time during these tasks (s)", |it| it.seconds);
+    row("CPU time during these tasks (s)", |it| it.seconds);
     row("  for a new worker (us)", |it| it.handshake_us);
     row("  for an idle worker in a second (us)", |it| {
         it.connection_us

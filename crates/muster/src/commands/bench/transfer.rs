@@ -201,7 +201,7 @@ fn print(measured: &Measured) {
     let line = |name: &str, speed: Speed| {
         let megabytes = speed.bytes_per_s / 1e6;
         let processor = speed.processor_s_per_gb;
-        println!("{name:<22} {megabytes:>8.1} MB/s {processor:>6.2} processor s/GB");
+        println!("{name:<22} {megabytes:>8.1} MB/s {processor:>6.2} CPU s/GB");
     };
     line("store to store", measured.contents);
     let second_half = measured.contents.second_half_bytes_per_s / 1e6;
@@ -225,7 +225,7 @@ fn print(measured: &Measured) {
     );
     if let Some(of_parts) = measured.of_parts {
         println!(
-            "and takes {of_parts:.2} of the processor time of the bare connection plus reading, \
+            "and takes {of_parts:.2} of the CPU time of the bare connection plus reading, \
              hashing and writing"
         );
     }

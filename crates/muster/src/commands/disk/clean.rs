@@ -39,8 +39,7 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
         .filter(|request| fs::remove_file(request).is_ok())
     {
         let error = io::Error::other(
-            "the daemon that uses this directory does not answer; it may be of an earlier \
-             release. Stop the daemon, and clean again",
+            "the daemon that uses this directory does not answer; it may run an earlier release. Stop the daemon, and clean again",
         );
         errors.push(FileError::new(request.parent().unwrap_or(request), error));
     }

@@ -56,7 +56,7 @@ impl DiskPurpose {
             DiskPurpose::Runs => "running or killed commands",
             DiskPurpose::KeptRuns => "runs kept by --keep",
             DiskPurpose::FailedTasks => "sandboxes kept by --keep-failed",
-            DiskPurpose::UnplacedResults => "results that could not be placed",
+            DiskPurpose::UnplacedResults => "results that could not be saved",
             DiskPurpose::UnclaimedFiles => "files of a moved or deleted daemon",
             DiskPurpose::Records => "records and settings",
         }

@@ -184,7 +184,7 @@ async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
         tokio::time::sleep(LOOK_INTERVAL).await;
     }
     eprintln!(
-        "muster: warning: the foreman has not applied the change; one of an earlier release needs a restart"
+        "muster: warning: the foreman has not applied the change; restart the foreman if it runs an earlier release"
     );
 }
 

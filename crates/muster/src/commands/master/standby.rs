@@ -101,7 +101,7 @@ fn change_hosts(
         Vec::new()
     };
     let mut text =
-        "These hosts may be the standby:\nthose with the same keys as the primary\n".to_owned();
+        "These hosts may be the standby:\nhosts with the same keys as the primary\n".to_owned();
     for key in keys {
         let member = members.iter().find(|member| member.key == key);
         let name = member.map_or_else(String::new, |member| {

@@ -148,7 +148,7 @@ async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &m
     }
     if members.len() < 3 {
         let text = format!(
-            "it has {} of the three replicas with which it survives the loss of a host; `muster site add --replica` adds one",
+            "it has {} of the three replicas that it needs to survive the loss of a host; `muster site add --replica` adds one",
             members.len()
         );
         steps.warn("catalog", text);
@@ -247,7 +247,7 @@ async fn check_allowed_standbys(
     }
     if is_expected {
         let text = format!(
-            "{project} allows a host as its standby, and has none: start its other master, or use `muster master deny-standby`"
+            "{project} allows a host as its standby, but no standby is connected: start its other master, or use `muster master deny-standby`"
         );
         steps.add("standby", false, text);
     } else {
@@ -395,7 +395,7 @@ fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
             ": start a daemon on the host of the key, which renews it"
         };
         let text = format!(
-            "the first one of {project} and its sites expires in {}{remedy}",
+            "the next certificate of {project} or its sites expires in {}{remedy}",
             format_minutes(left_ms)
         );
         steps.add("certificate", is_right, text);

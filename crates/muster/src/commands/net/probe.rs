@@ -46,7 +46,7 @@ impl ProbeFailure {
                 "{who} refuses this account ({why}): ask the federation's owner for a new invitation, and run `muster join`"
             ),
             ProbeFailure::NotReached(why) => format!(
-                "{who} is not reached at {} ({why}): {remedy}",
+                "{who} is unreachable at {} ({why}): {remedy}",
                 addresses.join(", ")
             ),
         }
@@ -137,7 +137,7 @@ impl Probe {
     pub fn judge(&self, who: &str, steps: &mut Steps) {
         if self.version < VERSIONS.1 {
             let text = format!(
-                "{who} speaks wire version {}, and this program {}: upgrade it",
+                "{who} speaks wire version {}, and this executable {}: upgrade it",
                 self.version, VERSIONS.1
             );
             steps.warn("version", text);

@@ -119,7 +119,8 @@ impl AddArgs {
             },
             (None, "command") => {
                 let given = |option: &Option<String>| {
-                    let refusal = "a pool of another system needs --submit, --list and --cancel";
+                    let refusal =
+                        "a pool for another batch system needs --submit, --list and --cancel";
                     let missing = || PoolError::BadOption(refusal.to_owned());
                     option.clone().ok_or_else(missing)
                 };
@@ -131,7 +132,7 @@ impl AddArgs {
             }
             (None, other) => {
                 return Err(PoolError::BadOption(format!(
-                    "{other:?} is none of slurm, pbs, gridengine, htcondor, ec2, ssh, \
+                    "{other:?} is not one of slurm, pbs, gridengine, htcondor, ec2, ssh, \
                      local and command"
                 ))
                 .into());

@@ -45,8 +45,7 @@ impl Ec2Args {
     pub fn settings(&self) -> Result<Ec2Settings, CommandError> {
         let missing = || {
             PoolError::BadOption(
-                "instances share no disk with this host: put a copy of this program \
-                 on a web server or in a bucket, and give --program-url"
+                "instances share no disk with this host: put a copy of the muster executable on a web server or in a bucket, and give --program-url"
                     .to_owned(),
             )
         };

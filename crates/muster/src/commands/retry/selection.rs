@@ -191,8 +191,7 @@ fn leave_out_superseded(
             .keys()
             .copied()
             .filter(|it| records.submitted.place_in_run(client, *it).is_none()),
-        "submitted by a program or on another computer, so a later success is not noticed; `wait` \
-         puts the new outputs into its current directory, and replaces no file by them",
+        "submitted through a library or from another computer, so Muster cannot tell whether a later run has succeeded; `wait` downloads the new outputs to its current directory, and does not overwrite files",
     );
     Ok(())
 }

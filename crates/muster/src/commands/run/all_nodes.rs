@@ -208,12 +208,12 @@ pub enum NodesError {
     #[error("cannot start workers on the job's nodes: {program}: {source}")]
     Launcher { program: String, source: io::Error },
     #[error(
-        "no worker has started on the job's nodes. They must see this program and {}, and reach this node. {log}",
+        "no worker has started on the job's nodes. They must be able to read the muster executable and {}, and reach this node. {log}",
         dir.display()
     )]
     NoWorker { dir: PathBuf, log: String },
     #[error(
-        "the workers on all nodes have ended, as they do shortly before the job's time limit; \
+        "the workers on all nodes have exited, which they do shortly before the job's time limit; \
          --resume continues in another job. {0}"
     )]
     AllLeft(String),

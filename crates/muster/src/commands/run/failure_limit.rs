@@ -60,7 +60,7 @@ pub enum AtFailureLimit {
 pub fn parse_halt(text: &str) -> Result<HaltCondition, String> {
     let wrong = || {
         "expected now,fail=N or now,fail=P%, which tells running tasks to exit, or soon,fail=N, \
-         which lets them end"
+         which lets them finish"
             .to_owned()
     };
     let (running_tasks, condition) = match text.split_once(',') {

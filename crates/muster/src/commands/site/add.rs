@@ -223,7 +223,7 @@ fn wait_until_complete(
     };
     primary::wait_for_site(&location, site).map_err(|_| {
         failed(&match primary::status(&location) {
-Some(_) => "the foreman has not connected yet; if a firewall admits only ssh, add --tunnel".to_owned(),
+Some(_) => "the foreman has not connected yet; if a firewall allows only ssh, add --tunnel".to_owned(),
 None => format!("the project {} does not answer: start it with `muster up`, or choose another with --project", location.name().unwrap_or_default()),
 })
     })?;

@@ -34,11 +34,11 @@ pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
                     "is not known to this project; `muster status` lists the sites",
                 ));
             }
-            Some(false) => return Ok(Some("is linked, or its tasks may still return")),
+            Some(false) => return Ok(Some("is connected, or its results may still arrive")),
             Some(true) => client.forget_site(name.clone()).await?,
         }
         Ok(is_lost(client.status().await?)
-            .map(|_| "is still known: the master may be of an earlier release"))
+            .map(|_| "is still known: the master may run an earlier release"))
     })?;
     if let Some(refusal) = refusal {
         eprintln!("muster: the site {name} {refusal}");

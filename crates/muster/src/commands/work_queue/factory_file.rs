@@ -52,7 +52,7 @@ fn set(args: &mut WorkQueueFactoryArgs, name: &str, value: &Value) -> Result<(),
         whole.map(Some)
     };
     let (text, sizes) = (
-        value.as_str().map(str::to_owned).ok_or("a text in quotes"),
+        value.as_str().map(str::to_owned).ok_or("a quoted string"),
         &mut args.sizes,
     );
     match name {

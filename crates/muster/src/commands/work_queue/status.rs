@@ -56,7 +56,7 @@ pub struct WorkQueueStatusArgs {
 /// Prints how managers stand: the one that is meant, or all of this host.
 pub fn status(args: &WorkQueueStatusArgs) -> Result<ExitCode, CommandError> {
     if args.tasks {
-        exit_with_usage("the tasks of a master are shown by: muster status --tasks");
+        exit_with_usage("list a master's tasks with: muster status --tasks");
     }
     let mut managers = Vec::new();
     for location in locations(args)? {

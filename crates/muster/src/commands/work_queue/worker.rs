@@ -119,7 +119,7 @@ pub(super) struct WorkerOffer {
 /// Becomes `muster worker`. Returns only if that fails.
 pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     if args.foreman.is_some() {
-        exit_with_usage("a foreman is started by: muster foreman --parent HOST:PORT --site NAME");
+        exit_with_usage("start a foreman with: muster foreman --parent HOST:PORT --site NAME");
     }
     let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
     // By its own name this program would run this command again.
@@ -197,7 +197,7 @@ fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
     }
     if !muster_proto::peer::is_name(name) {
         exit_with_usage(
-            "a pattern as the manager's name needs a catalog of Muster: give -C, or the exact name",
+            "a pattern as the manager's name needs a Muster catalog: pass -C, or the exact name",
         );
     }
     vec![format!("--manager-name={name}")]
@@ -224,7 +224,7 @@ fn skip_foreign_catalog(address: &str) -> bool {
     let is_foreign = answers.any(|head| head.contains("Server: catalog_server"));
     if is_foreign {
         eprintln!(
-            "muster: warning: {address} is a catalog of Work Queue, which does not list Muster's managers; looking for the manager in this home directory instead. For other hosts, run `muster catalog`"
+            "muster: warning: {address} is a Work Queue catalog, which does not list Muster's managers; looking for the manager in this home directory instead. For other hosts, run `muster catalog`"
         );
     }
     is_foreign

@@ -480,7 +480,7 @@ impl PrimaryDriver {
                 )
             }
             StandbyState::Lost => {
-                tracing::warn!(%host, "the standby is lost; the primary goes on alone")
+                tracing::warn!(%host, "the standby is lost; the primary continues without a standby")
             }
         }
     }

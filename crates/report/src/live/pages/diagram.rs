@@ -78,7 +78,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         id: "federation",
         title: "The federation.".to_owned(),
         description: format!(
-            "A line is a link, and grows with the tasks that run at its end. The bar of a site shows its cores, in the colour of the project that uses them.{cut}"
+            "Each line is a connection; a thicker line means more running tasks. The bar of a site shows its cores, in the colour of the project that uses them.{cut}"
         ),
         width: 2.0 * MARGIN_PX + 2.0 * COLUMN_PX + BOX_WIDTH_PX,
         height: bottom + BOX_HEIGHT_PX + MARGIN_PX,

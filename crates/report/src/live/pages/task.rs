@@ -61,7 +61,7 @@ fn facts(record: &TaskRecord) -> Table {
         ("why", record.failure.as_ref().map(describe_failure)),
         ("run time", Some(run_time_of(record))),
         (
-            "processor time",
+            "CPU time",
             has_ended.then(|| seconds(record.cpu.as_secs_f64())),
         ),
         (

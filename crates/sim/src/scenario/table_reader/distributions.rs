@@ -17,10 +17,7 @@ impl<'d> TableReader<'_, 'd> {
             return Ok(None);
         };
         let DeValue::Table(table) = found.value else {
-            let fixed = parse_quantity(
-                found.value,
-                "a length of time such as \"90s\" or a distribution",
-            );
+            let fixed = parse_quantity(found.value, "a duration such as \"90s\" or a distribution");
             return fixed
                 .map(|always| Some(Dist::Fixed(always)))
                 .map_err(|complaint| self.error(found.location, key, &complaint));
@@ -39,7 +36,10 @@ impl<'d> TableReader<'_, 'd> {
             .find(|known| known == kind.get_ref())
         else {
             let advice = suggest(kind.get_ref(), DISTRIBUTIONS.into_iter());
-            let complaint = format!("knows no distribution `{}`; {advice}", kind.get_ref());
+            let complaint = format!(
+                "names the unknown distribution `{}`; {advice}",
+                kind.get_ref()
+            );
             return Err(self.error(location, key, &complaint));
         };
         let inner = FoundValue {
@@ -138,7 +138,7 @@ impl<'d> TableReader<'_, 'd> {
             self.error(
                 place,
                 key,
-                &format!("wants the trace `{file}`, which {why}"),
+                &format!("needs the trace `{file}`, which {why}"),
             )
         })
     }

@@ -187,5 +187,5 @@ impl<'s> Month<'s> {
     }
 }
 
-/// The time after which a worker that vanished is missed: 20 s of silence, 15 s of grace.
+/// An upper bound on the time until the master notices a vanished worker.
 const NOTICED: Span = Span::secs(35);
