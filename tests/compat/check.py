@@ -88,6 +88,8 @@ def check_federation(first: str, second: str) -> None:
         daemon(second, f"{MASTER} --catalog {catalog}"),
         site(first, second, f"--catalog {catalog} --projects lab"),
     ):
+        os.environ["MUSTER_CATALOG"] = str(catalog)
+        wait_until("the master registers", lambda: "lab" in call(first, "projects"))
         submit_copies(first, "mixed")
         call(first, "wait all")
     compare_copies("mixed")
