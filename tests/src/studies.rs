@@ -252,3 +252,67 @@ fn a_submit_names_failed_predecessors_and_the_project_that_was_probably_meant() 
     assert!(!handler.stderr.contains("warning"), "{handler:?}");
     assert!(typo.stderr.contains("projects on this host: p"), "{typo:?}");
 }
+
+#[test]
+fn a_step_warns_until_the_new_result_of_a_submitted_task_is_downloaded() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    let warns_after = |line: &str| {
+        fixture.run(line, SOON).ended_with(0);
+        let step = fixture
+            .run("run --resume-changed cat out", SOON)
+            .ended_with(0);
+        step.stderr.contains("may be incomplete or outdated")
+    };
+
+    let warned = [
+        "run --output out 'echo 1 > out'",
+        "submit --output out 'echo 2 > out'",
+        "wait all",
+    ]
+    .map(warns_after);
+
+    assert_eq!(warned, [false, true, false]);
+}
+
+#[test]
+fn a_retry_warns_if_the_other_tasks_had_another_version_of_a_shared_input() {
+    for front_end in ["submit --wait", "run --on p"] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture);
+        fixture.write("model", "a");
+        fixture
+            .run(format!("{front_end} grep {{}} model ::: a b"), SOON)
+            .ended_with(1);
+
+        let warned = [("a", 1), ("a b", 0)].map(|(model, status)| {
+            fixture.write("model", model);
+            let retry = fixture.run("retry", SOON).ended_with(0);
+            fixture.run("wait last", SOON).ended_with(status);
+            retry.stderr.contains("\"model\" has changed")
+        });
+
+        assert_eq!(warned, [false, true], "{front_end}");
+    }
+}
+
+#[test]
+fn explain_points_to_a_failed_local_run_while_a_project_is_running() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+
+    let noted = [
+        ("submit --wait false", 1),
+        ("run false", 1),
+        ("run true", 0),
+    ]
+    .map(|(line, status)| {
+        fixture.run(line, SOON).ended_with(status);
+        fixture
+            .run("explain t1", SOON)
+            .stderr
+            .contains("add --run last")
+    });
+
+    assert_eq!(noted, [false, true, false]);
+}

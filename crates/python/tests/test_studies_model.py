@@ -125,7 +125,7 @@ class Study:
         print(said, end="")
         if self.has_cases and not self.in_place and has_partial_result:
             # The next task is sent that file with its case directory, and Muster says so.
-            said = re.sub(r" warning: failed tasks should have written .*\n", "", said)
+            said = re.sub(r" warning: failed or unfinished tasks should have written .*\n", "", said)
         return command.returncode, said
 
     def line(self, front_end, resume, jobs=4):

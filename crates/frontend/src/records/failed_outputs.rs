@@ -1,7 +1,7 @@
-//! Warns when a later step reads outputs of failed tasks. Such a file is either incomplete, or left
-//! over from an earlier run.
+//! Warns when a later step reads outputs of failed or unfinished tasks. Such a file is either
+//! incomplete, or left over from an earlier run.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -12,72 +12,114 @@ use crate::FileError;
 use crate::describe::ensemble::{Ensemble, TaskVersions};
 use crate::receive::result_places::is_after;
 
+/// An output of a task that has not succeeded.
+struct DoubtfulFile {
+    name: String,
+    run: u64,
+    /// A file that was written after this time comes from another task or from the user.
+    until_ms: u64,
+}
+
 /// Returns a warning if the run that begins with `start` reads such files.
 pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<String> {
-    // A command whose records cannot be read says so when it writes its own.
-    let mut failed = read(&super::dirs::state().ok()?, &start.directory).ok()?;
-    failed.retain(|_, (name, _)| !ensemble.may_return(name));
     // Predecessors pass their own files.
-    if failed.is_empty() || !ensemble.predecessors().is_empty() {
+    if !ensemble.predecessors().is_empty() {
+        return None;
+    }
+    // A command whose records cannot be read says so when it writes its own.
+    let mut doubtful = read(&super::dirs::state().ok()?, &start.directory).ok()?;
+    doubtful.retain(|_, file| !ensemble.may_return(&file.name));
+    if doubtful.is_empty() {
         return None;
     }
     let mut used = BTreeMap::new();
     for input in TaskVersions::new(start).input_paths(ensemble) {
         let input = start.locate(&input);
         used.extend(
-            failed
+            doubtful
                 .range(input.clone()..)
                 .take_while(|(path, _)| path.starts_with(&input)),
         );
     }
-    let (name, run) = used.values().next()?;
+    used.retain(|path, file| {
+        path.metadata().is_ok_and(|found| {
+            found.is_file() && !is_after((found.ctime(), found.ctime_nsec()), file.until_ms)
+        })
+    });
+    let DoubtfulFile { name, run, .. } = used.values().next()?;
     Some(format!(
-        "failed tasks should have written {} of this command, such as {name:?} (muster runs {run}); \
-         these files may be incomplete or outdated",
+        "failed or unfinished tasks should have written {} of this command, such as {name:?} \
+         (muster runs {run}); these files may be incomplete or outdated",
         counted(used.len(), "input")
     ))
 }
 
-/// Returns the name and the run of each such file that has not changed since, by its absolute path.
-fn read(state: &Path, directory: &str) -> Result<BTreeMap<PathBuf, (String, u64)>, FileError> {
-    let mut failed = BTreeMap::new();
+/// Returns the doubtful files of the latest runs in `directory`, by their absolute paths.
+fn read(state: &Path, directory: &str) -> Result<BTreeMap<PathBuf, DoubtfulFile>, FileError> {
+    let (mut doubtful, mut resumed_commands) = (BTreeMap::new(), HashSet::new());
     for number in run_numbers(state).into_iter().rev().take(RUNS_MAX) {
-        let is_wanted = |it: &RunRecord| it.start.directory == directory && !it.has_ended_well();
-        let Some(mut record) = RunRecord::open(state, number)?.filter(is_wanted) else {
+        let is_here = |record: &RunRecord| record.start.directory == directory;
+        let Some(mut record) = RunRecord::open(state, number)?.filter(is_here) else {
             continue;
         };
-        let start = record.start.clone();
-        let mut declared = HashMap::new();
-        record.read_entries(&mut |entry| {
-            if let RunEntry::Planned(planned) = entry {
-                declared.insert(planned.number, (planned.place, planned.outputs));
-            } else if let RunEntry::Task(task) = entry {
-                let (place, outputs) = declared.remove(&task.number).unwrap_or_default();
-                if task.failure.is_none() {
-                    return;
-                }
-                let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
-                let mut names = Vec::from_iter(returned.map(|(name, _)| name));
-                if !task.is_cancelled {
-                    names.extend(
-                        outputs
-                            .iter()
-                            .map(|name| Path::new(&place).join(name).display().to_string()),
-                    );
-                }
-                for name in names {
-                    let path = start.locate(&name);
-                    if path.metadata().is_ok_and(|it| {
-                        it.is_file() && !is_after((it.ctime(), it.ctime_nsec()), task.delivered_ms)
-                    }) {
-                        failed.insert(path, (name, number));
-                    }
+        if !record.has_ended_well() {
+            let (mut files, unfinished) = read_run(&mut record)?;
+            // A later resume has either repeated the unfinished tasks, or found them up to date.
+            if !resumed_commands.contains(&record.start.command) && doubtful.len() < UNFINISHED_MAX
+            {
+                files.extend(unfinished);
+            }
+            for file in files {
+                let path = record.start.locate(&file.name);
+                if doubtful
+                    .get(&path)
+                    .is_none_or(|known: &DoubtfulFile| known.until_ms < file.until_ms)
+                {
+                    doubtful.insert(path, file);
                 }
             }
-        })?;
+        }
+        if record.start.is_resume {
+            resumed_commands.insert(record.start.command);
+        }
     }
-    Ok(failed)
+    Ok(doubtful)
+}
+
+/// Returns the outputs of a run's failed tasks, and the outputs of its tasks that have no result.
+fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFile>), FileError> {
+    let run = record.number;
+    let at = |until_ms| {
+        move |name| DoubtfulFile {
+            name,
+            run,
+            until_ms,
+        }
+    };
+    let (mut failed, mut declared) = (Vec::new(), HashMap::new());
+    record.read_entries(&mut |entry| {
+        if let RunEntry::Planned(planned) = entry {
+            let place = Path::new(&planned.place);
+            let names = planned
+                .outputs
+                .iter()
+                .map(|name| place.join(name).display().to_string());
+            declared.insert(planned.number, Vec::from_iter(names));
+        } else if let RunEntry::Task(task) = entry {
+            let outputs = declared.remove(&task.number).unwrap_or_default();
+            if task.failure.is_some() {
+                let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
+                let names = returned.map(|(name, _)| name).chain(outputs);
+                failed.extend(names.map(at(task.delivered_ms)));
+            }
+        }
+    })?;
+    let started_ms = record.start.by_file_clock(record.start.started_ms);
+    let unfinished = declared.into_values().flatten().map(at(started_ms));
+    Ok((failed, unfinished.collect()))
 }
 
 /// The latest runs that are searched. It bounds the delay of each command's start.
 const RUNS_MAX: usize = 100;
+/// With this many files, the unfinished tasks of older runs are ignored. It bounds the memory.
+const UNFINISHED_MAX: usize = 100_000;

@@ -65,6 +65,7 @@ impl PlanningArgs {
         after: &AfterArgs,
         logged: &LoggedEnds,
     ) -> Result<KeptTasks, CommandError> {
+        print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
         let kept = match self.resumed() {
             Resumed::Nothing => KeptTasks::default(),
             Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {
@@ -93,7 +94,6 @@ impl PlanningArgs {
                 plan.ensemble_mut().find_passed_files(client, &mut records)
             })?;
         }
-        print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
         Ok(kept)
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::Args;
 use muster_frontend::records::dirs;
 use muster_frontend::records::recorded_tasks::RecordedRun;
-use muster_frontend::records::run_record::{TaskEntry, run_numbers};
+use muster_frontend::records::run_record::{RunRecord, TaskEntry, run_numbers, text_of};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 
 use super::MasterAddressArgs;
@@ -63,6 +63,11 @@ impl RecordedRunArgs {
         master: &MasterAddressArgs,
     ) -> Result<Option<(u64, TaskEntry)>, CommandError> {
         if self.run.is_none() && master.name().is_ok() {
+            if master.project.is_none() && has_local_run_just_failed() {
+                eprintln!(
+                    " note: this is the project's task; add --run last for the task of your last local run"
+                );
+            }
             return Ok(None);
         }
         let state = dirs::state()?;
@@ -79,6 +84,20 @@ impl RecordedRunArgs {
         })?;
         Ok(Some((run.number, end.clone())))
     }
+}
+
+/// Returns whether the newest run was a local one in this directory that did not succeed.
+fn has_local_run_just_failed() -> bool {
+    let newest = || {
+        let state = dirs::state().ok()?;
+        RunRecord::open(&state, run_numbers(&state).pop()?).ok()?
+    };
+    newest().is_some_and(|record| {
+        record.start.master.is_empty()
+            && record.start.directory == text_of(std::env::current_dir().unwrap_or_default())
+            && !record.is_running
+            && !record.has_ended_well()
+    })
 }
 
 /// Finds task `2` by its position in the run's arguments, and `t2` by the name that a local run's

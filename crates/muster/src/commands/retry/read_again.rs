@@ -1,15 +1,16 @@
 //! Reads the files of a submit again, in its directory, for some of its tasks.
 
-use muster_frontend::describe::ensemble::EnsembleSpec;
-use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use std::env;
 use std::io;
+use std::path::Path;
 
 use muster_frontend::FileError;
-use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDependency};
+use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, InputFiles, TaskDependency};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::records::recorded_tasks::RecordedRun;
 use muster_frontend::records::remembered_submits::{RememberedSubmit, SubmitContext};
+use muster_frontend::records::submitted_tasks::{RunPart, SubmittedTasks};
 use muster_frontend::run::{Repeat, RunEvent, RunObserver, RunPlan};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
@@ -21,6 +22,7 @@ use muster_report::escape::escape_control;
 use super::predecessors::redirect;
 use super::{NewNumbers, Retry};
 use crate::args::SubmitArgs;
+use crate::output::print_warnings;
 use crate::receive::Waiter;
 
 /// What is sent again of a submit's tasks.
@@ -120,6 +122,9 @@ impl Retry<'_> {
         let sent = self
             .runtime
             .block_on(self.send(&args, plan, &again, is_amendment))?;
+        if let Some(part) = run {
+            print_warnings(warn_of_mixed_inputs(records.state(), part, again.len()));
+        }
         if !self.client.keeps_submits() {
             records.submitted.note_retried(self.client, &again)?;
         }
@@ -182,6 +187,30 @@ impl Retry<'_> {
             .filter(|_| pairs.is_empty())
             .map_or(Ok(pairs), Err)
     }
+}
+
+/// Returns a warning if the `retried` tasks get another version of a shared input than the rest of
+/// their run (U2).
+fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried: usize) -> Option<String> {
+    let run = RecordedRun::read(state, part.run).ok()??;
+    // A resume has skipped tasks that its record does not list.
+    if run.planned.len() <= retried && !run.start.is_resume {
+        return None;
+    }
+    let ((before, _), (now, _)) = (run.shared.get(&None)?, run.shared.get(&part.read_at)?);
+    let (_, changed) = before.inputs.iter().find(|(name, old)| {
+        // The tasks' own results may have changed a directory.
+        !run.directories.contains_key(&old.fingerprint)
+            && now
+                .inputs
+                .get(*name)
+                .is_some_and(|new| new.fingerprint != old.fingerprint)
+    })?;
+    Some(format!(
+        "{:?} has changed since run {} was submitted, and only the retried tasks run again; if the change \
+         affects the other results, repeat that command with --resume-changed",
+        changed.path, run.number
+    ))
 }
 
 /// Finds the repeated tasks whose inputs can be read, and names the others by their old numbers.
