@@ -151,7 +151,7 @@ pub struct LinkArgs {
     /// Links from a foreman to its workers are not limited [default: none]
     #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
     link_rate: Option<LinkRate>,
-    /// Directory that a site's processes on this host use to find each other and share files;
+    /// Directory through which Muster processes on this host share their cached files;
     /// `none` disables sharing [default: a per-user temporary directory]
     #[arg(long, value_name = "DIR")]
     share: Option<PathBuf>,

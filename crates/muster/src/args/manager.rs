@@ -8,19 +8,18 @@ use muster_proto::task::{Algorithm, Policy};
 
 /// Where workers connect, and how their jobs are scheduled.
 #[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Workers that connect to this command")]
 pub struct ManagerListenArgs {
     /// Port on which this command listens
-    #[arg(short, long, value_name = "PORT", default_value_t = 9123)]
+    #[arg(short, long, value_name = "PORT", default_value_t = 9123, help_heading = HEADING)]
     pub port: u16,
     /// Listen on any port, and write it to this file
-    #[arg(short = 'Z', long, alias = "random-port", value_name = "FILE")]
+    #[arg(short = 'Z', long, alias = "random-port", value_name = "FILE", help_heading = HEADING)]
     pub port_file: Option<PathBuf>,
     /// Project name under which workers find this command
-    #[arg(short = 'N', long = "project-name", value_name = "NAME", value_parser = crate::args::values::parse_name)]
+    #[arg(short = 'N', long = "project-name", value_name = "NAME", value_parser = crate::args::values::parse_name, help_heading = HEADING)]
     pub name: Option<String>,
     /// File containing a password that workers must also have
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = HEADING)]
     pub password: Option<PathBuf>,
     /// Comma-separated HOST:PORT addresses of the catalog replicas [default for --on:
     /// MUSTER_CATALOG, or the addresses in this host's invitation token]
@@ -28,7 +27,8 @@ pub struct ManagerListenArgs {
         short = 'C',
         long = "catalog-server",
         alias = "catalog",
-        value_name = "ADDRESS"
+        value_name = "ADDRESS",
+        help_heading = HEADING
     )]
     pub catalog: Option<String>,
     /// Abort a job that takes this many times longer than other jobs, and run it elsewhere
@@ -36,7 +36,8 @@ pub struct ManagerListenArgs {
         short = 'F',
         long = "wq-fast-abort",
         alias = "fast-abort",
-        value_name = "FACTOR"
+        value_name = "FACTOR",
+        help_heading = HEADING
     )]
     pub fast_abort: Option<f64>,
     /// How to choose a worker: fcfs (first available), files (most input data cached) or time
@@ -45,7 +46,8 @@ pub struct ManagerListenArgs {
         short = 'W',
         long = "wq-schedule",
         alias = "schedule",
-        value_name = "NAME"
+        value_name = "NAME",
+        help_heading = HEADING
     )]
     pub schedule: Option<String>,
     /// Priority of the jobs; higher numbers run first
@@ -54,10 +56,14 @@ pub struct ManagerListenArgs {
         long,
         value_name = "N",
         default_value_t = 0,
-        allow_hyphen_values = true
+        allow_hyphen_values = true,
+        help_heading = HEADING
     )]
     pub priority: i32,
 }
+
+/// Set for each option, because `next_help_heading` would also cover the options of the command.
+const HEADING: &str = "Workers that connect to this command";
 
 impl ManagerListenArgs {
     /// Returns how the command's own master listens.

@@ -9,8 +9,8 @@ use muster_proto::Span;
 #[derive(Args, Clone, Debug)]
 pub struct SiteGraceArgs {
     /// How long to wait for a disconnected site before running its tasks elsewhere. Applies to all
-    /// sites unless you name one; may be repeated [default: for each task, its run time since its
-    /// start or last checkpoint, but at least 46s and at most 1h]
+    /// sites unless you name one; may be repeated. By default, Muster waits as long as it would take
+    /// to redo a task's unsaved work, but at least 46s and at most 1h
     #[arg(long, value_name = "[SITE=]TIME", value_parser = parse_site_grace)]
     site_grace: Vec<(Option<String>, Span)>,
 }

@@ -26,7 +26,7 @@ use crate::runtime::runtime;
 #[derive(Args, Debug)]
 pub struct PlaceArgs {
     /// Apply the command to all projects at this site. You must run the site's foreman on this
-    /// host. Optional if you joined the federation only as a foreman and have one site
+    /// host. If your only role is foreman and you have one site, that site is the default
     #[arg(long, value_name = "NAME", value_parser = parse_name, conflicts_with = "master")]
     site: Option<String>,
     #[command(flatten)]

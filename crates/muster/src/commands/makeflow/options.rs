@@ -40,10 +40,10 @@ pub struct MakeflowArgs {
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
     pub clean: Option<CleanArg>,
     /// Whether to delete intermediate files: `ref_cnt` deletes a file when no remaining rule needs
-    /// it, and `none` keeps all files
+    /// it, and `none` keeps all files. `on_demand` and `all` mean the same as `ref_cnt`
     #[arg(short = 'g', long, value_name = "TYPE", value_parser = ["none", "ref_cnt", "on_demand", "all"])]
     pub gc: Option<String>,
-    /// Remove unneeded files as soon as there are this many
+    /// With --gc, wait until N intermediate files are no longer needed, and then delete them
     #[arg(short = 'G', long, value_name = "N")]
     pub gc_count: Option<u32>,
     /// Maximum bytes that the workflow's files may occupy at once; declare file sizes with
