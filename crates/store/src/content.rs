@@ -36,6 +36,7 @@ mod full_disk;
 mod hash_cache;
 mod interleave;
 mod list;
+mod open_watch;
 mod parallel_hash;
 mod partial;
 mod proof;

@@ -22,6 +22,7 @@ use muster_proto::Digest;
 use muster_proto::wire::bulk::GROUP_BYTES;
 use rustix::fs::OFlags;
 
+use super::open_watch::OpenWatch;
 use super::proof::{GROUP_CHUNKS_LOG, HashTree, PAIR_BYTES, PROOF_MODE};
 use super::verified_write::VerifiedWriter;
 use super::writer::{move_into, open_or_create, try_lock};
@@ -42,6 +43,8 @@ pub struct Partial {
     /// The stamp after the last write, while no other process has written. Writers take turns by this
     /// lock, because they would spin on the file's.
     own_stamp: Mutex<Option<Stamp>>,
+    /// Without a watch, the complete file is hashed again.
+    watch: Option<OpenWatch>,
     reservation: SpaceReservation,
 }
 
@@ -121,7 +124,11 @@ impl Partial {
             offset += count as u64;
             io::IoSlice::advance_slices(&mut slices, count);
         }
-        *own_stamp = is_own.then(|| stamp_of(&self.contents)).flatten();
+        // `truncate` needs no open file, so only the size can reveal it.
+        *own_stamp = is_own
+            .then(|| stamp_of(&self.contents))
+            .flatten()
+            .filter(|stamp| stamp.size == self.tree.bytes);
         Ok(())
     }
 
@@ -131,7 +138,9 @@ impl Partial {
             .own_stamp
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        own_stamp.is_some() && own_stamp == stamp_of(&self.contents)
+        own_stamp.is_some()
+            && own_stamp == stamp_of(&self.contents)
+            && self.watch.as_ref().is_some_and(OpenWatch::is_quiet)
     }
 
     /// Returns whether the group that begins with chunk `start` is present.
@@ -244,8 +253,10 @@ impl ContentStore {
         }
         let reservation = self.reserve_space(&contents, tree.bytes)?;
         // A file server would have to get all writes before each stamp.
-        let is_watched = !is_old && !self.file_system().is_remote();
+        let is_watched =
+            !is_old && !self.file_system().is_remote() && tree.bytes >= WATCHED_BYTES_MIN;
         let partial = Partial {
+            watch: is_watched.then(|| OpenWatch::start(&contents)).flatten(),
             own_stamp: Mutex::new(is_watched.then(|| stamp_of(&contents)).flatten()),
             is_new: !is_old,
             reservation,
@@ -405,6 +416,9 @@ pub(super) fn leaf_hash(start: ChunkNum, bytes: &[u8], is_root: bool) -> Hash {
     Hash::from_bytes(hasher.finalize_non_root())
 }
 
+/// Smaller files are simply hashed again, because a user has few inotify instances and closing one
+/// takes milliseconds.
+const WATCHED_BYTES_MIN: u64 = 32 << 20;
 /// Space that arriving contents leave to others, such as the few lines that a task prints.
 const SPACE_LEFT_BYTES: u64 = 1 << 20;
 /// The unit in which the system counts the space of a file.

@@ -1,0 +1,48 @@
+//! Notices when a file is opened a second time.
+//!
+//! Timestamps cannot reveal a foreign write that coincides with one of our own writes. The other
+//! writer has to open the file, however, and inotify reports that.
+
+use std::fs::File;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+
+/// An inotify watch on one open file.
+#[derive(Debug)]
+pub(super) struct OpenWatch(OwnedFd);
+
+impl OpenWatch {
+    /// Starts watching. Returns `None` if inotify is unavailable or its limits are reached.
+    pub fn start(file: &File) -> Option<OpenWatch> {
+        let events = inotify::init(CreateFlags::CLOEXEC).ok()?;
+        let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+        inotify::add_watch(&events, path, WatchFlags::OPEN).ok()?;
+        Some(OpenWatch(events))
+    }
+
+    /// Returns whether no process has opened the file since the watch started.
+    pub fn is_quiet(&self) -> bool {
+        rustix::io::ioctl_fionread(&self.0) == Ok(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[test]
+    fn another_writer_is_noticed_but_own_writes_are_not() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        let watch = OpenWatch::start(file.as_file()).unwrap();
+
+        file.write_all(b"own").unwrap();
+        assert!(watch.is_quiet());
+
+        std::fs::write(file.path(), "bad").unwrap();
+        file.write_all(b"own").unwrap();
+        assert!(!watch.is_quiet());
+    }
+}
