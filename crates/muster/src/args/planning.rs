@@ -104,7 +104,7 @@ impl PlanningArgs {
     ) -> Result<Resume, CommandError> {
         let mut resume = Resume::read(plan, self.resumed())?;
         if !plan.start.master.is_empty() {
-            // The master tells the numbers of the kept tasks, for `last` and `here`. But a `muster run`
+            // `last` and `here` need the master's numbers of the skipped tasks. But a `muster run`
             // that has nothing to do also succeeds while the project is down.
             let is_optional = !resume.needs_master(plan) && !plan.start.job_log.is_empty();
             let ask = async |client: &Client| {

@@ -5,10 +5,11 @@ use std::path::Path;
 use clap::Args;
 use muster_frontend::records::dirs;
 use muster_frontend::records::recorded_tasks::RecordedRun;
-use muster_frontend::records::run_record::{RunRecord, TaskEntry, run_numbers, text_of};
+use muster_frontend::records::run_record::{RunRecord, TaskEntry, run_numbers};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 
 use super::MasterAddressArgs;
+use super::task_selector::current_directory;
 
 /// A run of this computer.
 #[derive(Clone, Copy, Debug)]
@@ -86,7 +87,7 @@ impl RecordedRunArgs {
     }
 }
 
-/// Returns whether the newest run was a local one in this directory that did not succeed.
+/// Returns whether the newest run was a local run in this directory that did not succeed.
 fn has_local_run_just_failed() -> bool {
     let newest = || {
         let state = dirs::state().ok()?;
@@ -94,7 +95,7 @@ fn has_local_run_just_failed() -> bool {
     };
     newest().is_some_and(|record| {
         record.start.master.is_empty()
-            && record.start.directory == text_of(std::env::current_dir().unwrap_or_default())
+            && record.start.directory == current_directory()
             && !record.is_running
             && !record.has_ended_well()
     })

@@ -156,7 +156,8 @@ impl TaskSelector {
     }
 }
 
-fn current_directory() -> String {
+/// Returns the working directory in the form that records use.
+pub(super) fn current_directory() -> String {
     text_of(std::env::current_dir().unwrap_or_default())
 }
 

@@ -61,7 +61,6 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
         Subject::Tasks => {
             if let Some((run, end)) = args.run.find(&args.subject, &master)? {
                 let outcome = end.failure.as_deref().unwrap_or("done");
-                let outcome = outcome.replace(&format!(" (on {})", end.worker), "");
                 let outcome = format!(
                     "{outcome} at {} after {}",
                     end.worker,
