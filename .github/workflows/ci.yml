@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.95.0-bookworm
       # The tests create network namespaces and mount file systems.
       options: --privileged --init
     steps:
@@ -25,7 +25,13 @@ jobs:
         run: |
           apt-get update
           apt-get install --yes python3-dev python3-venv
+          rustup component add clippy rustfmt
           git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Let the unprivileged user who runs the tests create namespaces
+        run: |
+          setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+          [ ! -e $setting ] || echo 0 > $setting
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run
-      - run: cargo xtask compat f7881cc2
+      - run: cargo xtask compat 145ab5c7
+        if: ${{ !cancelled() }}

@@ -18,6 +18,7 @@ jobs:
         run: |
           sudo apt-get update
           sudo apt-get install --yes libperl-dev lua5.4 liblua5.4-dev
+      - run: rustup default 1.95.0
       - run: cargo xtask release
       - uses: actions/upload-artifact@v4
         with:
