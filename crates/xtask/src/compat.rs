@@ -30,7 +30,7 @@ pub fn run(revision: &str) -> Result<ExitCode> {
     let mut steps = StepRunner::default();
     let result = run_steps(&mut steps, &commit, &sources);
     steps.print_times();
-    result.map_or_else(EarlyEnd::ended, |()| Ok(ExitCode::SUCCESS))
+    steps.finish(result)
 }
 
 fn run_steps(steps: &mut StepRunner, commit: &str, sources: &Path) -> Result<(), EarlyEnd> {

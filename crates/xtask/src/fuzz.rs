@@ -6,7 +6,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Result, ensure};
 
-use crate::steps::{EarlyEnd, StepRunner};
+use crate::steps::StepRunner;
 use crate::{cargo, numbers};
 
 /// Runs the named targets, or all, for some seconds each.
@@ -30,7 +30,7 @@ pub fn run(words: &[&str]) -> Result<ExitCode> {
         .filter(|(name, _)| named.is_empty() || named.contains(name))
         .try_for_each(|(name, crates)| steps.run(name, &mut command(name, crates, seconds)?));
     steps.print_times();
-    ended.map_or_else(EarlyEnd::ended, |()| Ok(ExitCode::SUCCESS))
+    steps.finish(ended)
 }
 
 fn command(name: &str, crates: &[&str], seconds: u64) -> Result<Command> {

@@ -1,6 +1,6 @@
 //! `cargo xtask lint`: the checks that read the sources without running them, quickest first.
 
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
 
@@ -11,7 +11,7 @@ use crate::{cargo, suite};
 /// The Python linters, and NumPy for the types of the examples.
 const PYTHON_PACKAGES: [&str; 3] = ["mypy", "numpy", "ruff"];
 
-/// Runs rustfmt, `tidy`, ruff, mypy and Clippy, and stops at the first that fails.
+/// Runs rustfmt, `tidy`, ruff, mypy and Clippy, and lists the checks that have failed.
 pub fn run() -> Result<ExitCode> {
     for (component, subcommand) in [("rustfmt", "fmt"), ("clippy", "clippy")] {
         ensure!(
@@ -23,30 +23,34 @@ pub fn run() -> Result<ExitCode> {
     let mut steps = StepRunner::default();
     let result = run_steps(&mut steps);
     steps.print_times();
-    result.map_or_else(EarlyEnd::ended, |()| Ok(ExitCode::SUCCESS))
+    steps.finish(result)
 }
 
 fn run_steps(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
-    steps.run("rustfmt", &mut cargo::command(&["fmt", "--all", "--check"]))?;
-    steps.run("tidy", Command::new("/proc/self/exe").arg("tidy"))?;
-
-    let environment = Environment::open("lint")?;
-    environment.install_pinned(steps, &PYTHON_PACKAGES)?;
-    steps.run(
-        "ruff",
-        environment
-            .python()
-            .args(["-m", "ruff", "check", "--quiet"]),
-    )?;
-    let mut mypy = environment.python();
-    mypy.current_dir(cargo::root().join("crates/python"));
-    steps.run("mypy: packages", mypy.args(["-m", "mypy", "python"]))?;
-    let arguments = ["-m", "mypy", "--config-file", "integrations/mypy.ini"];
-    steps.run("mypy: plug-ins", environment.python().args(arguments))?;
+    steps.check("rustfmt", &mut cargo::command(&["fmt", "--all", "--check"]));
+    steps.check("tidy", &mut cargo::command(&["xtask", "tidy"]));
+    let python = lint_python(steps);
+    steps.continue_after(python);
 
     let mut clippy = cargo::command(&["clippy", "--workspace", "--all-targets"]);
     steps.run(
         "clippy",
         clippy.args(["--keep-going", "--", "-D", "warnings"]),
     )
+}
+
+fn lint_python(steps: &mut StepRunner) -> Result<(), EarlyEnd> {
+    let environment = Environment::open("lint")?;
+    steps.run(
+        "pip: linters",
+        &mut environment.pip_install_pinned(&PYTHON_PACKAGES),
+    )?;
+    let arguments = ["-m", "ruff", "check", "--quiet"];
+    steps.check("ruff", environment.python().args(arguments));
+    let mut mypy = environment.python();
+    mypy.current_dir(cargo::root().join("crates/python"));
+    steps.check("mypy: packages", mypy.args(["-m", "mypy", "python"]));
+    let arguments = ["-m", "mypy", "--config-file", "integrations/mypy.ini"];
+    steps.check("mypy: plug-ins", environment.python().args(arguments));
+    Ok(())
 }

@@ -10,6 +10,7 @@ mod cargo;
 mod clock;
 mod compare;
 mod compat;
+mod failures;
 mod fuzz;
 mod guest;
 mod lint;

@@ -6,13 +6,13 @@ mod requirements;
 use std::path::Path;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 
 pub use self::environment::Environment;
-use crate::cargo;
 use crate::runner::Runner;
 use crate::slow_tests::TestSelection;
 use crate::steps::{EarlyEnd, ReportStream, StepRunner, exit_code};
+use crate::{cargo, failures};
 
 /// The packages of this workspace, from its root.
 const PACKAGES: [&str; 2] = ["./crates/python", "./crates/python/compat"];
@@ -72,13 +72,9 @@ pub fn test_suites(
         .filter_map(|suite| Some((suite, selection.python_arguments(suite.path)?)))
         .collect();
     let arguments = Vec::from_iter(selected.iter().flat_map(|(_, tests)| tests).copied());
-    let environment = match install_dependencies(steps, "test", &arguments) {
+    let environment = match install_dependencies("test", &arguments) {
         Ok(environment) => environment,
-        Err(error) => {
-            let reason = match error {
-                EarlyEnd::Broken(reason) => reason,
-                EarlyEnd::Failed(_) => anyhow!("pip cannot install the packages that they need"),
-            };
+        Err(reason) => {
             for (suite, _) in selected {
                 runner.record_skip(suite.path, "all Python tests", &reason)?;
             }
@@ -89,13 +85,8 @@ pub fn test_suites(
     let mut summaries = Vec::new();
     for (suite, tests) in selected {
         let arguments = [&["--numprocesses", suite.processes], &tests[..]].concat();
-        summaries.push(run_pytest(
-            steps,
-            suite.name,
-            &environment,
-            runner,
-            &arguments,
-        )?);
+        let summary = run_pytest(steps, suite.name, &environment, runner, &arguments);
+        summaries.extend(steps.continue_after(summary));
     }
     Ok(summaries.join("\n"))
 }
@@ -106,15 +97,14 @@ pub fn test_selection(
     runner: &Runner,
     selection: &[&str],
 ) -> Result<String, EarlyEnd> {
-    let environment = install_dependencies(steps, "test", selection)?;
+    let environment = install_dependencies("test", selection)?;
     install_muster(steps, runner, &environment)?;
     run_pytest(steps, "pytest", &environment, runner, selection)
 }
 
 /// Runs the campaign Folding@Work on real batch systems.
 pub fn run_folding(steps: &mut StepRunner, runner: &Runner) -> Result<(), EarlyEnd> {
-    let environment =
-        install_dependencies(steps, "test", &["crates/python/tests/test_folding.py"])?;
+    let environment = install_dependencies("test", &["crates/python/tests/test_folding.py"])?;
     install_muster(steps, runner, &environment)?;
     let mut script = environment.python();
     script.args(["-u", "tests/batch/folding.py"]);
@@ -131,7 +121,7 @@ pub fn test_integrations(
     options: &[&str],
 ) -> Result<String, EarlyEnd> {
     let arguments = [&["integrations/tests"], options].concat();
-    let environment = install_dependencies(steps, "integrations", &arguments)?;
+    let environment = install_dependencies("integrations", &arguments)?;
     install_muster(steps, runner, &environment)?;
     let requirements = ["--requirement", "integrations/tests/requirements.txt"];
     steps.run(
@@ -142,13 +132,14 @@ pub fn test_integrations(
 }
 
 /// Opens the environment `name`, and installs the packages from PyPI that `tests` need.
-fn install_dependencies(
-    steps: &mut StepRunner,
-    name: &str,
-    tests: &[&str],
-) -> Result<Environment, EarlyEnd> {
+fn install_dependencies(name: &str, tests: &[&str]) -> Result<Environment> {
+    println!("== pip: dependencies");
     let environment = Environment::open(name)?;
-    environment.install_pinned(steps, &requirements::needed_by(tests))?;
+    let mut pip = environment.pip_install_pinned(&requirements::needed_by(tests));
+    ensure!(
+        pip.status()?.success(),
+        "pip cannot install the packages that the tests need"
+    );
     Ok(environment)
 }
 
@@ -176,14 +167,20 @@ fn run_pytest(
     let plugins = cargo::root().join("tests/pytest");
     let mut pytest = runner.command(&environment.interpreter());
     pytest
-        .args(["-m", "pytest", "-q", "--rootdir=."])
+        .args(["-m", "pytest", "-q", "--rootdir=.", "--color=no"])
+        .arg("--continue-on-collection-errors")
         // The user who runs the tests may be unable to write to the workspace.
         .args(["-p", "no:cacheprovider"])
         .args(["-p", "skip_log", "-o"])
         .arg(format!("pythonpath=\"{}\"", plugins.display()))
         .args(arguments);
     environment.activate(&mut pytest);
-    let lines = steps.read(name, &mut pytest, ReportStream::Stdout)?;
+    let lines = steps.run_tests(
+        name,
+        &mut pytest,
+        ReportStream::Stdout,
+        failures::find_python_tests,
+    )?;
     Ok(summary(name, &lines))
 }
 

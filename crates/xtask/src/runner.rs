@@ -91,12 +91,12 @@ impl Runner {
         Ok(writeln!(log, "skipped\t{tests}\t{case}\t{reason}")?)
     }
 
-    /// Prints the skipped cases. Returns whether they are acceptable.
-    pub fn report_skips(&self) -> Result<bool> {
+    /// Prints the skipped cases. Returns the cases that must not be skipped.
+    pub fn report_skips(&self) -> Result<Vec<String>> {
         let log = SkipLog::parse(&fs::read_to_string(self.log())?)?;
         let report = log.report(&skips::SkipPolicy::from_environment()?);
         print!("\n{}", report.text);
-        Ok(report.is_acceptable)
+        Ok(report.rejected)
     }
 
     /// Tells a test program of the program under test, and of the log of skips.

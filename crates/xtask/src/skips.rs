@@ -37,8 +37,8 @@ pub enum SkipPolicy {
 pub struct SkipReport {
     /// The lines to print.
     pub text: String,
-    /// Whether the policy accepts all skips.
-    pub is_acceptable: bool,
+    /// The skipped cases that the policy does not accept.
+    pub rejected: Vec<String>,
 }
 
 impl SkipLog {
@@ -84,16 +84,18 @@ impl SkipLog {
             let mark = if policy.accepts(name) { "SKIP" } else { "FAIL" };
             text += &format!("  {mark} {name}: {reason}\n");
         }
-        let is_acceptable = self.reasons.keys().all(|name| policy.accepts(name));
-        if !is_acceptable {
+        let rejected = Vec::from_iter(
+            self.reasons
+                .keys()
+                .filter(|name| !policy.accepts(name))
+                .cloned(),
+        );
+        if !rejected.is_empty() {
             text += &format!(
                 "With CI=true a skip is a failure. Provide what the test needs (.ci/install-packages), or list it in {ALLOWED_FILE}.\n"
             );
         }
-        SkipReport {
-            text,
-            is_acceptable,
-        }
+        SkipReport { text, rejected }
     }
 }
 
@@ -143,7 +145,7 @@ mod tests {
             report.text,
             "skipped test cases: 2\n  SKIP b (one): no root\n  SKIP c (one): no mounts\n"
         );
-        assert!(report.is_acceptable);
+        assert!(report.rejected.is_empty());
     }
 
     #[test]
@@ -157,7 +159,7 @@ mod tests {
             ("needs-root\tc\tone\twhy", false),
         ] {
             let report = SkipLog::parse(line).unwrap().report(&policy);
-            assert_eq!(report.is_acceptable, wanted, "{line}");
+            assert_eq!(report.rejected.is_empty(), wanted, "{line}");
             assert_eq!(report.text.contains("FAIL"), !wanted, "{line}");
         }
     }

@@ -17,7 +17,7 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     let ended = run_steps(&mut steps, &runner, seeds, rounds);
     let summary =
         format!("soaked: {seeds} seeds and {rounds} rounds of process tests without a failure");
-    suite::finish(&steps, &runner, ended.map(|()| summary))
+    suite::finish(steps, &runner, ended.map(|()| summary))
 }
 
 /// Runs the long form `name` of one test of real processes. Root stays root, because the story in
@@ -28,7 +28,7 @@ pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCod
     let mut command = cargo::command(&["test", "--workspace", "--lib", test, "--", "--nocapture"]);
     runner.set_variables(command.env("MUSTER_SOAK", name));
     let ended = suite::build_binary(&mut steps).and_then(|()| steps.run(name, &mut command));
-    suite::finish(&steps, &runner, ended.map(|()| summary.to_owned()))
+    suite::finish(steps, &runner, ended.map(|()| summary.to_owned()))
 }
 
 /// Runs 500 sequences of each model of the user's side: resumes, waits and retries, keys, studies.
@@ -45,7 +45,7 @@ pub fn run_models() -> Result<ExitCode> {
     let ended = suite::build_artifacts(&mut steps)
         .and_then(|()| steps.run("resume", &mut command))
         .and_then(|()| python::test_selection(&mut steps, &runner, &keys));
-    suite::finish(&steps, &runner, ended)
+    suite::finish(steps, &runner, ended)
 }
 
 /// Runs Folding@Work on real batch systems, with faults. Root starts these, and gives each host a user.
@@ -55,7 +55,7 @@ pub fn run_folding() -> Result<ExitCode> {
     let ended =
         suite::build_artifacts(&mut steps).and_then(|()| python::run_folding(&mut steps, &runner));
     suite::finish(
-        &steps,
+        steps,
         &runner,
         ended.map(|()| "both campaigns are right".to_owned()),
     )

@@ -1,4 +1,4 @@
-//! Runs one program after another, shows how long each took, and stops at the first that fails.
+//! Runs one program after another, shows how long each took, and collects the failures.
 
 use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Command, ExitCode, ExitStatus, Stdio};
@@ -7,34 +7,26 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use crate::clock::Stopwatch;
+use crate::failures::{self, Failure};
 
-/// A run of named steps. Each is announced, timed, and must succeed for the next to begin.
+/// A run of named steps. Each step is announced and timed, and any failure fails the run.
 #[derive(Default)]
 pub struct StepRunner {
     times: Vec<(String, Duration)>,
+    failures: Vec<Failure>,
 }
 
 /// The reason why a run of steps ended early.
 pub enum EarlyEnd {
-    /// A step ended with this exit code.
-    Failed(ExitCode),
-    /// A step could not be run at all.
+    /// A step has failed, and the runner has recorded that.
+    Failed,
+    /// A step could not be prepared.
     Broken(anyhow::Error),
 }
 
 impl From<anyhow::Error> for EarlyEnd {
     fn from(why: anyhow::Error) -> Self {
         Self::Broken(why)
-    }
-}
-
-impl EarlyEnd {
-    /// Turns the stop into what `main` returns.
-    pub fn ended(self) -> Result<ExitCode> {
-        match self {
-            Self::Failed(code) => Ok(code),
-            Self::Broken(why) => Err(why),
-        }
     }
 }
 
@@ -48,42 +40,77 @@ pub enum ReportStream {
 }
 
 impl StepRunner {
-    /// Runs `command` as the step `name`.
+    /// Runs a step that later steps depend on, for example a build.
     pub fn run(&mut self, name: &str, command: &mut Command) -> Result<(), EarlyEnd> {
-        self.timed(name, || {
-            command
-                .status()
-                .with_context(|| format!("{name} cannot be started"))
-        })
+        if self.timed(name, || command.status().context("it cannot be started")) {
+            return Ok(());
+        }
+        self.add_failure(Failure::of_step(name, command));
+        Err(EarlyEnd::Failed)
     }
 
-    /// Runs `command` as the step `name`, and returns the lines of its report as well as showing them.
-    pub fn read(
+    /// Runs a step that no other step depends on, for example a linter.
+    pub fn check(&mut self, name: &str, command: &mut Command) {
+        let result = self.run(name, command);
+        self.continue_after(result);
+    }
+
+    /// Runs tests, and returns the lines of their report as well as showing them. If the step
+    /// fails, `find_failures` picks the failed tests from the report.
+    pub fn run_tests(
         &mut self,
         name: &str,
         command: &mut Command,
         report: ReportStream,
+        find_failures: impl FnOnce(&[String]) -> Vec<Failure>,
     ) -> Result<Vec<String>, EarlyEnd> {
         let mut lines = Vec::new();
-        self.timed(name, || {
+        let has_passed = self.timed(name, || {
             match report {
                 ReportStream::Stdout => command.stdout(Stdio::piped()),
                 ReportStream::Stderr => command.stderr(Stdio::piped()),
             };
-            let mut child = command
-                .spawn()
-                .with_context(|| format!("{name} cannot be started"))?;
+            let mut child = command.spawn().context("it cannot be started")?;
             if let Some(stream) = child.stdout.take() {
                 lines = shown(stream)?;
             }
             if let Some(stream) = child.stderr.take() {
                 lines = shown(stream)?;
             }
-            child
-                .wait()
-                .with_context(|| format!("{name} cannot be waited for"))
-        })?;
-        Ok(lines)
+            Ok(child.wait()?)
+        });
+        if has_passed {
+            return Ok(lines);
+        }
+        let failed_tests = find_failures(&lines);
+        if failed_tests.is_empty() {
+            self.add_failure(Failure::of_this_command(name));
+        }
+        self.failures.extend(failed_tests);
+        Err(EarlyEnd::Failed)
+    }
+
+    /// Lets the run continue whatever the `result` of some steps is. An error still fails the run.
+    pub fn continue_after<T>(&mut self, result: Result<T, EarlyEnd>) -> Option<T> {
+        if let Err(EarlyEnd::Broken(error)) = &result {
+            self.add_failure(Failure::of_this_command(&format!("{error:#}")));
+        }
+        result.ok()
+    }
+
+    /// Records a failure for the list at the end.
+    pub fn add_failure(&mut self, failure: Failure) {
+        self.failures.push(failure);
+    }
+
+    /// Lists the failures, including that of the last `result`, and returns the run's exit code.
+    pub fn finish(mut self, result: Result<(), EarlyEnd>) -> Result<ExitCode> {
+        self.continue_after(result);
+        if self.failures.is_empty() {
+            return Ok(ExitCode::SUCCESS);
+        }
+        failures::report(&self.failures)?;
+        Ok(ExitCode::FAILURE)
     }
 
     /// Prints the wall time of every step and of all.
@@ -96,22 +123,21 @@ impl StepRunner {
         println!("  {:>7.1} s  all steps", all.as_secs_f64());
     }
 
-    fn timed(
-        &mut self,
-        name: &str,
-        run: impl FnOnce() -> Result<ExitStatus>,
-    ) -> Result<(), EarlyEnd> {
+    /// Announces and times a step. Returns whether the step has succeeded.
+    fn timed(&mut self, name: &str, run: impl FnOnce() -> Result<ExitStatus>) -> bool {
         println!("== {name}");
         let watch = Stopwatch::start();
-        let status = run()?;
+        let status = run();
         let took = watch.elapsed();
         println!("== {name}: {:.1} s", took.as_secs_f64());
         self.times.push((name.to_owned(), took));
-        if status.success() {
-            return Ok(());
-        }
-        eprintln!("xtask: the step \"{name}\" failed ({status}).");
-        Err(EarlyEnd::Failed(exit_code(status)))
+        let reason = match status {
+            Ok(status) if status.success() => return true,
+            Ok(status) => status.to_string(),
+            Err(error) => format!("{error:#}"),
+        };
+        eprintln!("xtask: the step \"{name}\" failed ({reason}).");
+        false
     }
 }
 
@@ -143,26 +169,30 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_step_stops_the_run_with_its_own_code() {
+    fn every_kind_of_failure_is_recorded_once() {
         let mut steps = StepRunner::default();
-        assert!(steps.run("passes", &mut shell("exit 0")).is_ok());
-        match steps.run("fails", &mut shell("exit 7")) {
-            Err(EarlyEnd::Failed(code)) => assert_eq!(code, ExitCode::from(7)),
-            Err(EarlyEnd::Broken(why)) => panic!("the step ran, yet: {why}"),
-            Ok(()) => panic!("a failed step must stop the run"),
-        }
+
+        steps.check("fails", &mut shell("exit 7"));
+        steps.check("passes", &mut shell("exit 0"));
+        steps.check("missing", &mut Command::new("/no/such/program"));
+        let mut crash = shell("kill -9 $$");
+        let result = steps.run_tests("crashes", &mut crash, ReportStream::Stdout, |_| Vec::new());
+        steps.continue_after(result);
+        steps.continue_after::<()>(Err(anyhow::anyhow!("unprepared").into()));
+
+        let names = Vec::from_iter(steps.failures.iter().map(|failure| &failure.name));
+        assert_eq!(names, ["fails", "missing", "crashes", "unprepared"]);
     }
 
     #[test]
     fn a_step_is_read_while_it_is_shown() {
-        let mut steps = StepRunner::default();
-        let out = steps.read(
-            "out",
-            &mut shell("echo one; echo two"),
-            ReportStream::Stdout,
-        );
-        assert!(out.is_ok_and(|lines| lines == ["one", "two"]));
-        let err = steps.read("err", &mut shell("echo three >&2"), ReportStream::Stderr);
-        assert!(err.is_ok_and(|lines| lines == ["three"]));
+        for (script, stream) in [
+            ("echo one; echo two", ReportStream::Stdout),
+            ("(echo one; echo two) >&2", ReportStream::Stderr),
+        ] {
+            let mut steps = StepRunner::default();
+            let report = steps.run_tests("tests", &mut shell(script), stream, |_| Vec::new());
+            assert!(report.is_ok_and(|lines| lines == ["one", "two"]));
+        }
     }
 }

@@ -6,9 +6,10 @@
 
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 
 use crate::cargo;
+use crate::failures::{self, Failure};
 use crate::python;
 use crate::runner::Runner;
 use crate::slow_tests::TestSelection;
@@ -41,8 +42,14 @@ pub fn run(names: &[&str]) -> Result<ExitCode> {
 /// Runs the Rust tests that cargo's options and names of tests select.
 pub fn run_rust_tests(selection: &[&str]) -> Result<ExitCode> {
     run_steps(|steps, runner| {
-        build_binary(steps)?;
-        let selection = [&["--package", EXTENSION], selection].concat();
+        let mut selection = selection.to_vec();
+        // Only the simulator uses the optimised profile, and its tests start no program.
+        if !selection.contains(&OPTIMISED_PROFILE) {
+            build_binary(steps)?;
+            if !selection.contains(&"--workspace") && !selection.contains(&EXTENSION) {
+                selection.splice(..0, ["--package", EXTENSION]);
+            }
+        }
         run_tests(steps, &selection, runner, Faults::Short)
     })
 }
@@ -69,28 +76,21 @@ fn run_steps(
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
     let ended = run(&mut steps, &runner);
-    finish(&steps, &runner, ended)
+    finish(steps, &runner, ended)
 }
 
-/// Prints the times of the steps, the skipped cases and the summary. Returns the exit code.
+/// Prints the times of the steps, the skipped cases, the summary and the failures. Returns the exit
+/// code.
 pub fn finish(
-    steps: &StepRunner,
+    mut steps: StepRunner,
     runner: &Runner,
     ended: Result<String, EarlyEnd>,
 ) -> Result<ExitCode> {
     steps.print_times();
-    let are_skips_acceptable = runner.report_skips()?;
-    match ended {
-        Ok(summary) => {
-            println!("\n{summary}");
-            ensure!(
-                are_skips_acceptable,
-                "tests were skipped that must run with CI=true"
-            );
-            Ok(ExitCode::SUCCESS)
-        }
-        Err(stop) => stop.ended(),
+    for case in runner.report_skips()? {
+        steps.add_failure(Failure::of_this_command(&format!("skipped: {case}")));
     }
+    steps.finish(ended.map(|summary| println!("\n{summary}")))
 }
 
 /// The time that the tests of faults take.
@@ -124,7 +124,7 @@ pub fn run_tests(
 ) -> Result<String, EarlyEnd> {
     let nextest = cargo::has_nextest();
     let mut command = runner.cargo(if nextest {
-        &["nextest", "run", "--tests"]
+        &["nextest", "run", "--color=never", "--tests"]
     } else {
         &["test", "--no-fail-fast", "--tests"]
     });
@@ -133,11 +133,12 @@ pub fn run_tests(
         Faults::Short => command.env_remove("MUSTER_SOAK"),
         Faults::Long => command.env("MUSTER_SOAK", "1"),
     };
+    let find_failures = |report: &[String]| failures::find_rust_tests(selection, report);
     if nextest {
-        let lines = steps.read("tests", &mut command, ReportStream::Stderr)?;
+        let lines = steps.run_tests("tests", &mut command, ReportStream::Stderr, find_failures)?;
         Ok(nextest_summary(&lines))
     } else {
-        let lines = steps.read("tests", &mut command, ReportStream::Stdout)?;
+        let lines = steps.run_tests("tests", &mut command, ReportStream::Stdout, find_failures)?;
         Ok(harness_summary(&lines))
     }
 }
@@ -150,19 +151,17 @@ fn test_quickly(steps: &mut StepRunner, runner: &Runner) -> Result<String, Early
 }
 
 fn test_slowly(steps: &mut StepRunner, runner: &Runner) -> Result<String, EarlyEnd> {
-    let simulations = test_simulator(steps, runner, TestSelection::Slow)?;
-    let summary = test_workspace(
-        steps,
-        runner,
-        &["--exclude", SIMULATOR],
-        TestSelection::Slow,
-    )?;
-    let words = ["test", "--workspace", "--doc", "--quiet"];
-    steps.run("doc tests", &mut cargo::command(&words))?;
-    let mut doc = cargo::command(&["doc", "--workspace", "--no-deps"]);
-    steps.run("cargo doc", doc.env("RUSTDOCFLAGS", "-D warnings"))?;
+    let simulations = test_simulator(steps, runner, TestSelection::Slow);
+    let simulations = steps.continue_after(simulations).unwrap_or_default();
+    let options = ["--exclude", SIMULATOR];
+    let summary = test_workspace(steps, runner, &options, TestSelection::Slow);
+    let summary = steps.continue_after(summary).unwrap_or_default();
+    let words = ["test", "--workspace", "--doc", "--quiet", "--no-fail-fast"];
+    steps.check("doc tests", &mut cargo::command(&words));
+    let mut doc = cargo::command(&["doc", "--workspace", "--no-deps", "--keep-going"]);
+    steps.check("cargo doc", doc.env("RUSTDOCFLAGS", "-D warnings"));
     let mut book = Command::new("mdbook");
-    steps.run("mdbook", book.arg("build").current_dir(cargo::root()))?;
+    steps.check("mdbook", book.arg("build").current_dir(cargo::root()));
     Ok(format!("{summary}\n{simulations}"))
 }
 
@@ -173,9 +172,10 @@ fn test_workspace(
     selection: TestSelection,
 ) -> Result<String, EarlyEnd> {
     let words = ["build", "--workspace", "--lib", "--bins", "--tests"];
-    steps.run("build", &mut cargo::command(&words))?;
+    steps.run("build", cargo::command(&words).arg("--keep-going"))?;
     let words = [&["--workspace"], cargo_options, &selection.rust_arguments()].concat();
-    let rust = run_tests(steps, &words, runner, Faults::Short)?;
+    let rust = run_tests(steps, &words, runner, Faults::Short);
+    let rust = steps.continue_after(rust).unwrap_or_default();
     let python = python::test_suites(steps, runner, &python::SUITES, selection)?;
     Ok(format!("{python}\n{rust}"))
 }

@@ -7,7 +7,6 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 
 use crate::cargo;
-use crate::steps::{EarlyEnd, StepRunner};
 
 /// A virtual environment that has pip.
 pub struct Environment {
@@ -32,15 +31,12 @@ impl Environment {
         Ok(Environment { directory })
     }
 
-    /// Installs packages from PyPI, in the versions that `tests/requirements.txt` pins.
-    pub fn install_pinned(
-        &self,
-        steps: &mut StepRunner,
-        packages: &[&str],
-    ) -> Result<(), EarlyEnd> {
+    /// Returns the command that installs packages in the versions of `tests/requirements.txt`.
+    pub fn pip_install_pinned(&self, packages: &[&str]) -> Command {
         let mut pip = self.pip_install();
-        pip.args(["--constraint", "tests/requirements.txt"]);
-        steps.run("pip: dependencies", pip.args(packages))
+        pip.args(["--constraint", "tests/requirements.txt"])
+            .args(packages);
+        pip
     }
 
     /// Returns `pip install`, without arguments.

@@ -1,0 +1,204 @@
+//! Lists what has failed in a run, with the command that repeats each failure.
+
+use std::env;
+use std::fs::OpenOptions;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result};
+
+use crate::cargo;
+
+/// Names the file in which `.ci/run` collects the failures of all its stages. Each line has a name
+/// and a command, separated by a tab.
+const LOG_VARIABLE: &str = "XTASK_FAILURE_LOG";
+
+/// A step or a test that has failed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Failure {
+    pub name: String,
+    /// The shell command that repeats the step or test, in the root of the workspace.
+    pub command: String,
+}
+
+impl Failure {
+    /// Returns the failure of a step that has run `command`.
+    pub fn of_step(name: &str, command: &Command) -> Failure {
+        let root = cargo::root();
+        let relative = |path: &Path| {
+            let path = path.strip_prefix(&root).unwrap_or(path);
+            path.display().to_string()
+        };
+        let directory = command.get_current_dir().filter(|path| *path != root);
+        let mut words = Vec::from_iter(directory.map(|path| format!("--chdir={}", relative(path))));
+        for (variable, value) in command.get_envs() {
+            // The interpreter of a virtual environment finds its packages without these variables.
+            if let Some(value) = value
+                && variable != "PATH"
+                && variable != "VIRTUAL_ENV"
+            {
+                words.push(format!("{}={}", variable.display(), value.display()));
+            }
+        }
+        if !words.is_empty() {
+            words.insert(0, "env".to_owned());
+        }
+        let program = Path::new(command.get_program());
+        words.push(if program.ends_with("cargo") {
+            "cargo".to_owned()
+        } else {
+            program.display().to_string()
+        });
+        words.extend(command.get_args().map(|word| word.display().to_string()));
+        Failure::new(name, words.iter().map(String::as_str))
+    }
+
+    /// Returns a failure that only the whole `cargo xtask` command of this process repeats.
+    pub fn of_this_command(name: &str) -> Failure {
+        let arguments = Vec::from_iter(env::args().skip(1));
+        Failure::of_xtask(name, &Vec::from_iter(arguments.iter().map(String::as_str)))
+    }
+
+    fn of_xtask(name: &str, arguments: &[&str]) -> Failure {
+        Failure::new(name, ["cargo", "xtask"].iter().chain(arguments).copied())
+    }
+
+    fn new<'a>(name: &str, words: impl IntoIterator<Item = &'a str>) -> Failure {
+        Failure {
+            name: name.replace(['\t', '\n'], " "),
+            command: shlex::try_join(words).expect("arguments contain no NUL"),
+        }
+    }
+}
+
+/// Finds the failed tests in the report of nextest or `cargo test`, which ran with `selection`.
+pub fn find_rust_tests(selection: &[&str], report: &[String]) -> Vec<Failure> {
+    let is_summary = |line: &String| line.trim_start().starts_with("Summary [");
+    let names: Vec<&str> = match report.iter().rposition(is_summary) {
+        Some(summary) => report[summary + 1..]
+            .iter()
+            .filter_map(|line| parse_nextest_failure(line))
+            .collect(),
+        None => report
+            .iter()
+            .filter_map(|line| line.strip_prefix("---- ")?.strip_suffix(" stdout ----"))
+            .collect(),
+    };
+    let options = selection.split(|word| *word == "--").next();
+    let options = options.unwrap_or_default();
+    let failure = |name| {
+        let arguments = [&["rust-tests"], options, &["--", "--exact", name]].concat();
+        Failure::of_xtask(name, &arguments)
+    };
+    names.into_iter().map(failure).collect()
+}
+
+/// Returns the test's name in a line such as `FAIL [ 0.1s] (3/9) muster-node::driver links::closes`.
+fn parse_nextest_failure(line: &str) -> Option<&str> {
+    let (status, rest) = line.trim().split_once(" [")?;
+    let is_failure = ["FAIL", "TIMEOUT", "SIG", "ABORT", "XFAIL"]
+        .iter()
+        .any(|word| status.starts_with(word));
+    let name = rest.split_once("s] ")?.1.rsplit(' ').next()?;
+    is_failure.then_some(name)
+}
+
+/// Finds the failed tests, and the files that cannot be imported, in the report of pytest.
+pub fn find_python_tests(report: &[String]) -> Vec<Failure> {
+    let summary = report
+        .iter()
+        .skip_while(|line| !line.contains("= short test summary info ="));
+    let failure = |line: &String| {
+        let entry = line
+            .strip_prefix("FAILED ")
+            .or(line.strip_prefix("ERROR "))?;
+        // The message follows " - ", which may also occur in the parameters of the test.
+        let mut name = entry.split(" - ").next()?;
+        if name.contains('[') {
+            name = entry.find("] - ").map_or(entry, |end| &entry[..=end]);
+        }
+        Some(Failure::of_xtask(name, &["pytest", name]))
+    };
+    summary.filter_map(failure).collect()
+}
+
+/// Prints the failures, and passes them on to `.ci/run` if that has started this process.
+pub fn report(failures: &[Failure]) -> Result<()> {
+    println!("\nfailures, and the commands that repeat them:");
+    for Failure { name, command } in failures {
+        println!("  {name}\n      {command}");
+    }
+    if let Some(path) = env::var_os(LOG_VARIABLE) {
+        let log = OpenOptions::new().append(true).open(path);
+        let mut log = log.context(LOG_VARIABLE)?;
+        for Failure { name, command } in failures {
+            writeln!(log, "{name}\t{command}")?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_rust_tests_are_repeated_one_by_one() {
+        let nextest = "        FAIL [   0.010s] (1/4) muster-node::driver a::fails
+     Summary [   3.000s] 4 tests run: 1 passed, 2 failed, 1 timed out
+        SLOW [ 130.000s] (2/4) muster-node::driver a::slow
+        FAIL [   0.010s] (1/4) muster-node::driver a::fails
+    test a::fails ... FAILED
+     SIGSEGV [   0.010s] muster-store crashes
+     TIMEOUT [1200.000s] (4/4) muster-tests hangs";
+        let cargo = "test a::slow ... ok\n---- a::fails stdout ----\n\
+                     ---- crashes stdout ----\n---- hangs stdout ----";
+
+        for report in [nextest, cargo] {
+            let found = find_rust_tests(&["--workspace", "--", "--skip", "b"], &lines(report));
+
+            assert_eq!(
+                commands(found),
+                ["a::fails", "crashes", "hangs"]
+                    .map(|name| format!("cargo xtask rust-tests --workspace -- --exact {name}"))
+            );
+        }
+    }
+
+    #[test]
+    fn failed_python_tests_keep_their_parameters() {
+        let report = "ERROR in a log\n=== short test summary info ===\n\
+                      FAILED a.py::plain - assert [1] - [2]\n\
+                      FAILED a.py::sum[1 - 2] - assert 0\nERROR b.py\n2 failed";
+
+        assert_eq!(
+            commands(find_python_tests(&lines(report))),
+            ["a.py::plain", "'a.py::sum[1 - 2]'", "b.py"]
+                .map(|name| format!("cargo xtask pytest {name}"))
+        );
+    }
+
+    #[test]
+    fn the_command_of_a_step_has_its_directory_variables_and_arguments() {
+        let mut step = Command::new("sh");
+        step.args(["-c", "echo $FLAGS; pwd -P"])
+            .env("FLAGS", "-D 'warnings'")
+            .current_dir(cargo::root().join("crates"));
+
+        let mut repeated = Command::new("sh");
+        repeated
+            .args(["-c", &Failure::of_step("step", &step).command])
+            .current_dir(cargo::root());
+
+        assert_eq!(repeated.output().unwrap(), step.output().unwrap());
+    }
+
+    fn lines(text: &str) -> Vec<String> {
+        text.lines().map(str::to_owned).collect()
+    }
+
+    fn commands(failures: Vec<Failure>) -> Vec<String> {
+        Vec::from_iter(failures.into_iter().map(|failure| failure.command))
+    }
+}

@@ -1,0 +1,57 @@
+"""Runs the scripts of ``.ci`` with stand-ins for cargo and the installers."""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+SCRIPTS = Path(__file__).parents[2] / ".ci"
+STAGES = ["deny --log-level error check licenses bans", "xtask lint", "xtask test", "xtask test --slow"]
+
+
+def test_all_stages_run_and_a_missing_nextest_is_installed(checkout):
+    write_script(checkout / "bin/cargo", 'echo "$*" >> calls; cargo-nextest')
+
+    assert run(checkout, ".ci/run").returncode == 0
+    assert (checkout / "calls").read_text().splitlines() == STAGES
+
+
+def test_every_failure_is_listed_with_a_command_that_repeats_it(checkout):
+    write_script(
+        checkout / "bin/cargo",
+        r"""echo "$*" >> calls
+        case "$*" in
+        deny* | "xtask pytest "*) exit 7 ;;
+        "xtask test") printf 'a\tcargo xtask pytest a\nb\tcargo xtask pytest b\n' >> "$XTASK_FAILURE_LOG"; exit 1 ;;
+        esac""",
+    )
+
+    result = run(checkout, ".ci/run")
+
+    assert result.returncode == 1
+    commands = [line for line in result.stdout.splitlines() if ".ci/run " in line]
+    assert [run(checkout, command).returncode for command in commands] == [7, 7, 7]
+    assert (checkout / "calls").read_text().splitlines() == [*STAGES, STAGES[0], "xtask pytest a", "xtask pytest b"]
+
+
+@pytest.fixture
+def checkout(tmp_path):
+    shutil.copytree(SCRIPTS, tmp_path / ".ci")
+    write_script(tmp_path / ".ci/install-packages", "")
+    (tmp_path / "bin").mkdir()
+    for name in ["awk", "bash", "dirname", "ln", "mkdir", "mktemp", "rm", "touch", "wc"]:
+        (tmp_path / "bin" / name).symlink_to(shutil.which(name))
+    write_script(tmp_path / "bin/stat", "echo ext2/ext3")
+    write_script(tmp_path / "bin/mountpoint", "exit 1")
+    write_script(tmp_path / "bin/micromamba", 'mkdir -p "$5/bin" && ln -s /bin/true "$5/bin/${5##*/}"')
+    return tmp_path
+
+
+def write_script(path, text):
+    path.write_text(f"#!/bin/sh\n{text}\n")
+    path.chmod(0o755)
+
+
+def run(checkout, command):
+    return subprocess.run(command, shell=True, cwd=checkout, env={"PATH": str(checkout / "bin")}, capture_output=True, text=True, check=False)
