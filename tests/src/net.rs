@@ -111,7 +111,8 @@ impl Drop for Net {
 
 /// Returns the words before a command that runs on a host with nothing but a loopback interface.
 pub fn loopback_only_or_skip() -> Option<Vec<String>> {
-    let line = if rustix::process::geteuid().is_root() {
+    let is_root = rustix::process::geteuid().is_root();
+    let line = if is_root {
         r#"unshare --net sh -c 'ip link set lo up && exec "$@"' sh"#
     } else {
         // The command keeps its user id, and none of the capabilities of the user namespace.
@@ -124,11 +125,10 @@ pub fn loopback_only_or_skip() -> Option<Vec<String>> {
         .arg("true")
         .output();
     let is_possible = tried.is_ok_and(|tried| tried.status.success());
-    if !is_possible {
-        skip(
-            "a host of its own",
-            "it needs user and network namespaces, and iproute2",
-        );
+    // Some hosts, for example with Ubuntu 24.04, deny user namespaces. Root then repeats the test.
+    let case = "a host of its own";
+    if (is_root || !is_possible) && require_root(case) && !is_possible {
+        skip(case, "it needs network namespaces and iproute2");
     }
     is_possible.then_some(words)
 }

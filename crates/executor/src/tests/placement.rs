@@ -296,7 +296,7 @@ fn a_large_input_is_the_stores_own_file_until_a_task_writes_to_it() {
     let mut run = outputs(
         sh(
             "stat -c '%a %Y %s' data/large; echo more >> data/large; mv data/large new; tail -c 5 new; \
-            grep -c ' overlay ' /proc/self/mounts",
+            grep -c '^muster .* overlay ' /proc/self/mounts",
         ),
         &["*"],
     );
