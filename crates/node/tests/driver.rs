@@ -12,6 +12,8 @@ mod driver {
     mod bulk;
     mod carriers;
     mod client;
+    mod closing;
+    mod interruptions;
     mod lies;
     mod links;
     mod parts;

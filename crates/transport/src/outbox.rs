@@ -7,10 +7,10 @@ use std::time::Duration;
 use muster_proto::limits::LINK_QUEUE_BYTES_MAX;
 use muster_proto::wire::{CloseCode, Frame};
 use quinn::SendStream;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-use crate::endpoint::Link;
+use crate::endpoint::{CloseReason, Link};
 use crate::frames::trust_for;
 
 /// The bytes that wait on one link. The event loop appends; the link's writer takes them all at once.
@@ -18,6 +18,7 @@ use crate::frames::trust_for;
 pub struct LinkOutbox {
     state: Mutex<State>,
     wake: Notify,
+    closing: watch::Sender<Option<CloseCode>>,
     /// The version of the protocol that the peer understands.
     version: u16,
 }
@@ -27,7 +28,6 @@ struct State {
     waiting: Vec<u8>,
     /// Bytes that the writer has taken and not yet passed to the transport.
     in_flight: usize,
-    closing: Option<CloseCode>,
 }
 
 /// The queue of the link is full: its peer reads too slowly.
@@ -45,6 +45,7 @@ impl LinkOutbox {
         LinkOutbox {
             state: Mutex::default(),
             wake: Notify::default(),
+            closing: watch::Sender::default(),
             version,
         }
     }
@@ -69,10 +70,31 @@ impl LinkOutbox {
         self.wake.notify_one();
     }
 
-    /// Makes the writer send the queued frames and then close the link with `code`.
+    /// Makes the writer send the queued frames and then close the link with `code`. If this is
+    /// called several times, the first code is used.
     pub fn close(&self, code: CloseCode) {
-        self.with(|state| state.closing = Some(code));
+        self.closing
+            .send_modify(|closing| *closing = closing.or(Some(code)));
         self.flush();
+    }
+
+    /// Waits for the end of a link whose peer has ended its stream. Such a peer usually closes the
+    /// link itself. Otherwise the writer closes it, after the peer has received the queued frames.
+    pub async fn close_after_peer(&self, link: &Link) -> CloseReason {
+        if timeout(PEER_CLOSE_TIMEOUT, link.closed()).await.is_err() {
+            self.close(CloseCode::Done);
+        }
+        link.closed().await
+    }
+
+    async fn wait_for_close(&self) -> CloseCode {
+        let mut closing = self.closing.subscribe();
+        let code = closing
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|code| *code);
+        code.expect("the outbox owns the sender")
     }
 
     /// Returns whether everything has been passed to the transport.
@@ -93,12 +115,14 @@ impl LinkOutbox {
     fn next_step(&self, bytes: &mut Vec<u8>) -> WriterStep {
         bytes.clear();
         bytes.shrink_to(BUFFER_BYTES_KEPT);
+        // Read first, so that all frames from before the close are taken below.
+        let closing = *self.closing.borrow();
         self.with(|state| {
             mem::swap(&mut state.waiting, bytes);
             state.in_flight = bytes.len();
-            match state.closing {
+            match closing {
                 _ if !bytes.is_empty() => WriterStep::Send,
-                Some(code) => WriterStep::Close(code),
+                Some(_) => WriterStep::Finish,
                 None => WriterStep::Wait,
             }
         })
@@ -113,13 +137,30 @@ impl LinkOutbox {
 enum WriterStep {
     Send,
     Wait,
-    Close(CloseCode),
+    Finish,
 }
 
-/// Sends the frames of `outbox` until the link has ended or is to be closed.
+/// Sends the frames of `outbox`, and closes the link after [`LinkOutbox::close`].
+///
+/// Closing a connection discards the data that the peer has not acknowledged. The writer therefore
+/// waits for as long as the peer keeps receiving.
 pub async fn run_writer(outbox: &LinkOutbox, stream: SendStream, link: Link) {
+    let stalled = async {
+        outbox.wait_for_close().await;
+        link.wait_until_stalled(STALL_TIMEOUT).await;
+    };
+    let flushed = async {
+        tokio::select! {
+            () = write_frames(outbox, stream, &link) => {}
+            () = stalled => tracing::debug!(peer = %link.peer(), "the peer does not read the last frames"),
+        }
+        outbox.wait_for_close().await
+    };
     tokio::select! {
-        () = write_frames(outbox, stream, &link) => {}
+        // A second close would replace the peer's reason.
+        code = flushed => if !link.is_closed() {
+            link.close(code);
+        },
         () = link.close_when_revoked() => {}
     }
 }
@@ -152,19 +193,21 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
                     }
                 }
             },
-            WriterStep::Close(code) => {
-                // Closing discards what the peer has not acknowledged, so the writer waits briefly.
+            WriterStep::Finish => {
                 if stream.finish().is_ok() {
-                    timeout(FLUSH_TIMEOUT, stream.stopped()).await.ok();
+                    stream.stopped().await.ok();
                 }
-                link.close(code);
                 return;
             }
         }
     }
 }
 
-/// The time that a closing link waits for the peer to acknowledge everything.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a closing link waits for a peer that receives nothing. File transfers wait as long.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same limit for a process that is about to exit, because a user or a batch system waits.
+pub const EXIT_STALL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a peer that has ended its stream gets to close the link with its own code.
+const PEER_CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
 /// Memory that an idle link keeps for its next frames.
 const BUFFER_BYTES_KEPT: usize = 16 << 10;

@@ -438,7 +438,7 @@ impl LinkContext {
             client,
             peer,
             address: link.remote_address(),
-            outbox,
+            outbox: Arc::clone(&outbox),
         };
         if self.events.send(came).await.is_err() {
             return;
@@ -463,8 +463,7 @@ impl LinkContext {
             .send(CatalogLinkEvent::ClientLinkLost { client })
             .await
             .ok();
-        // The client ends its stream first; responses may still be in flight.
-        timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
+        outbox.close_after_peer(&link).await;
     }
 }
 
@@ -480,5 +479,5 @@ const CROSSED_DIALS_WITHIN: Span = Span::secs(2);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest pause between dials: a returning replica must vote soon (C2).
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The time that a client that has ended its stream may take to close the link.
+/// How long a peer gets to close a link itself.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -98,6 +98,7 @@ struct Shutdown<M> {
     deadline: Option<Time>,
     /// Tells the link tasks to open no more links.
     shutting_down: watch::Sender<bool>,
+    open_links: watch::Sender<()>,
 }
 
 /// The reason why the loop woke up.
@@ -139,7 +140,9 @@ where
             next_link_id: Arc::new(AtomicU32::new(1)),
             bulk_rate: setup.link_rate,
             shutting_down,
+            open_links: watch::Sender::default(),
         };
+        let open_links = context.open_links.clone();
         let connections = Arc::clone(&context.connections);
         let (credentials, addresses) =
             (Arc::clone(&context.credentials), context.addresses.clone());
@@ -179,6 +182,7 @@ where
                 drain_timeout: setup.drain_timeout,
                 deadline: None,
                 shutting_down: shutdown_sender,
+                open_links,
             },
             observer: setup.observer,
             next_observation: Time(0),
@@ -741,14 +745,24 @@ where
         self.shutdown.shutting_down.send_replace(true);
         // Events are still received, so that no reader waits for the loop when it should be closing.
         let drain = async { while self.inputs.events.recv().await.is_some() {} };
-        timeout(CLOSE_TIMEOUT, async {
-            tokio::select! {
-                () = drain => {}
-                () = self.link_tasks.join() => {}
-            }
-        })
-        .await
-        .ok();
+        let close = async {
+            // Peers that are still receiving their last frames get the rest of the drain time.
+            let rest = self
+                .shutdown
+                .deadline
+                .map_or(0, |end| end.since(self.clock.now()).0);
+            timeout(
+                Duration::from_micros(rest),
+                self.shutdown.open_links.closed(),
+            )
+            .await
+            .ok();
+            timeout(CLOSE_TIMEOUT, self.link_tasks.join()).await.ok();
+        };
+        tokio::select! {
+            () = drain => {}
+            () = close => {}
+        }
         self.connections.close(CloseCode::Leaving);
         self.link_tasks.stop().await;
         self.transfers.stop().await;

@@ -80,6 +80,8 @@ pub(super) struct LinkContext {
     pub(super) bulk_rate: Option<LinkRate>,
     /// Whether the process is shutting down.
     pub(super) shutting_down: watch::Receiver<bool>,
+    /// Each open control link holds a receiver, so that a shutdown can wait for the last link.
+    pub(super) open_links: watch::Sender<()>,
 }
 
 /// Accepts connections until the process shuts down, and starts a task for each.
@@ -126,7 +128,8 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             }
         }
     }
-    // Links send their last frames by themselves. Tasks that take longer are aborted.
+    // Links send their last frames by themselves. Connections without a `Hello` are aborted.
+    context.open_links.closed().await;
     timeout(CLOSE_TIMEOUT, controls.join()).await.ok();
     let close_timeout = if acceptor.listener.local_address().ip().is_loopback() {
         LOOPBACK_CLOSE_TIMEOUT
@@ -136,6 +139,23 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
     timeout(close_timeout, acceptor.listener.close(CloseCode::Leaving))
         .await
         .ok();
+}
+
+/// Runs the writer of a link. During a shutdown, it soon gives up on a peer that receives nothing.
+async fn write_until_exit(
+    outbox: Arc<LinkOutbox>,
+    stream: quinn::SendStream,
+    link: Link,
+    mut shutting_down: watch::Receiver<bool>,
+) {
+    let stalled = async {
+        drop(shutting_down.wait_for(|is_set| *is_set).await);
+        link.wait_until_stalled(outbox::EXIT_STALL_TIMEOUT).await;
+    };
+    tokio::select! {
+        () = outbox::run_writer(&outbox, stream, link.clone()) => {}
+        () = stalled => link.close(CloseCode::Leaving),
+    }
 }
 
 /// Gives a submitter the rights of an owner in a project of their own.
@@ -182,6 +202,7 @@ impl LinkContext {
             self.events.send(LinkEvent::NameTaken).await.ok();
         }
         let (sending, frames) = greeted?;
+        let _open_link = self.open_links.subscribe();
         let id = LinkId(self.next_link_id.fetch_add(1, Ordering::Relaxed));
         let outbox = Arc::new(LinkOutbox::new(frames.version()));
         let new_link = NewLink {
@@ -199,10 +220,11 @@ impl LinkContext {
             return Ok(());
         }
         let mut tasks = Tasks::new();
-        let (writers, writing) = (Arc::clone(&outbox), link.clone());
-        tasks.spawn("link writer", async move {
-            outbox::run_writer(&writers, sending, writing).await
-        });
+        let shutting_down = self.shutting_down.clone();
+        tasks.spawn(
+            "link writer",
+            write_until_exit(Arc::clone(&outbox), sending, link.clone(), shutting_down),
+        );
         tokio::select! {
             () = self.read_frames(id, frames, &link, relation) => {}
             () = self.addresses.tell(&link, &outbox), if side == LinkSide::Listener => {}
@@ -216,11 +238,8 @@ impl LinkContext {
         {
             return Ok(());
         }
-        // The peer ends its stream before its connection, and our last frames may still be in flight.
-        if timeout(CLOSE_TIMEOUT, link.closed()).await.is_err() {
-            link.close(CloseCode::Done);
-        }
-        self.report_end(&peer, relation, &link.closed().await).await;
+        let reason = outbox.close_after_peer(&link).await;
+        self.report_end(&peer, relation, &reason).await;
         if side == LinkSide::Dialer && *self.shutting_down.borrow() {
             timeout(CLOSE_TIMEOUT, link.finish(CloseCode::Leaving))
                 .await
@@ -359,7 +378,7 @@ impl LinkContext {
     }
 }
 
-/// The time to wait until a peer that has ended its stream closes the connection, and for link tasks at shutdown.
+/// How long a shutdown waits for link tasks that have no frames left to send.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
 /// The time to wait until all peers know that the listener is closed. Its address is free again then.
 const LISTENER_CLOSE_TIMEOUT: Duration = Duration::from_millis(900);

@@ -1,7 +1,8 @@
 //! Tests of large transfers through a firewall that blocks, cuts or corrupts one kind of stream.
 //!
 //! The received bytes must always equal the sent bytes. The firewall's counters show which
-//! transport carried them.
+//! transport carried them. Both ends see the firewall at `NEARBY_HOST`, so their choice of the
+//! transport does not depend on a measured round-trip time.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -17,12 +18,12 @@ use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::BulkRequest;
 use muster_proto::{RelPath, Role};
 use muster_transfer::carrier::Streams;
-use muster_transfer::netbench::UdpProxy;
+use muster_transfer::netbench::{NetworkConditions, UdpProxy};
 use muster_transfer::{RefusalReason, TransferError, stream};
-use muster_transport::endpoint::{LinkKind, RateLimiter, dial};
+use muster_transport::endpoint::{LinkKind, NEARBY_HOST, RateLimiter, dial};
 use muster_transport::tasks::Tasks;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::parts::{ask, ends};
 use super::toy::{Plan, World, digest_of, hold, pattern};
@@ -143,11 +144,8 @@ async fn check_route(route: Route) {
             Rule::CutTcp(at) | Rule::CorruptTcp(at) => at,
             _ => contents.len(),
         };
-        // On a busy host a new link may seem distant, and then it rightly uses QUIC.
-        let mut attempts = 0..30;
-        while transfer(route, rule, &contents).await < expected {
-            assert!(attempts.next().is_some(), "{rule:?}: TCP is never used");
-        }
+        let over_tcp = transfer(route, rule, &contents).await;
+        assert!(over_tcp >= expected, "{rule:?}: {over_tcp} bytes over TCP");
     }
 }
 
@@ -240,7 +238,8 @@ impl Firewall {
     fn start(target: SocketAddr, rule: Rule) -> Firewall {
         let (udp, listener) = (0..100)
             .find_map(|_| {
-                let udp = UdpProxy::start(target, 1).expect("a proxy");
+                let udp = UdpProxy::start_at(NEARBY_HOST, target, 1, NetworkConditions::GOOD)
+                    .expect("a proxy");
                 let listener = std::net::TcpListener::bind(udp.address()).ok()?;
                 Some((udp, listener))
             })
@@ -273,7 +272,9 @@ async fn relay(
     rule: Rule,
     count: &AtomicUsize,
 ) -> std::io::Result<()> {
-    let (mut far, mut hello) = (TcpStream::connect(target).await?, [0; 1024]);
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((NEARBY_HOST, 0).into())?;
+    let (mut far, mut hello) = (socket.connect(target).await?, [0; 1024]);
     far.set_nodelay(true)?;
     near.set_nodelay(true)?;
     near.peek(&mut hello).await?;

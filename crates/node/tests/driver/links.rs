@@ -1,4 +1,4 @@
-//! Tests of links: the hello exchange, frames, effects that wait for a record, and closing.
+//! Tests of links: the hello exchange, frames, effects that wait for a record, and bad peers.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
@@ -289,46 +289,19 @@ async fn a_peer_that_does_not_read_is_closed_and_others_are_not() {
     let (slow_link, ..) = master.hears_up().await;
     let mut good = world.raw(Role::Worker, "good", &master).await;
     let (good_link, ..) = master.hears_up().await;
-    for n in 0..80 {
-        master.sends(slow_link, heavy()).await;
-        master.sends(good_link, down(n)).await;
-        assert_eq!(good.frame().await, down(n));
-    }
+    let flood = async {
+        for n in 0..80 {
+            master.sends(slow_link, heavy()).await;
+            master.sends(good_link, down(n)).await;
+            assert_eq!(good.frame().await, down(n));
+        }
+    };
+    // The reason is read when it arrives, because quinn replaces it if a stateless reset follows.
+    let (reason, ()) = tokio::join!(slow.link.closed(), flood);
+    assert_eq!(reason, CloseReason::Closed(CloseCode::Slow));
     master.hears_down(slow_link).await;
-    // Under load, the peer may send something before it reads why the link was closed.
-    let reason = slow.link.closed().await;
-    let is_told = reason == CloseReason::Closed(CloseCode::Slow);
-    assert!(is_told || reason == CloseReason::Restarted, "{reason}");
     master.sends(good_link, down(80)).await;
     assert_eq!(good.frame().await, down(80));
-}
-
-#[tokio::test]
-async fn a_closed_link_still_sends_earlier_frames() {
-    let world = World::new();
-    let mut master = world.master();
-    let mut raw = world.raw(Role::User, "u", &master).await;
-    let (link, ..) = master.hears_up().await;
-    let gate = Gate::Now;
-    // The frames are small, because a closing link waits only briefly for acknowledgements.
-    let mut deeds: Vec<_> = (0..3)
-        .map(|_| Output::Send {
-            link,
-            frame: down(1),
-            gate,
-        })
-        .collect();
-    let code = CloseCode::Done;
-    deeds.push(Output::Close { link, code });
-    master.does(deeds).await;
-    master.hears_down(link).await;
-    for _ in 0..3 {
-        assert_eq!(raw.frame().await, down(1));
-    }
-    assert_eq!(
-        raw.link.closed().await,
-        CloseReason::Closed(CloseCode::Done)
-    );
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Tests of large files: interrupted transfers, disk corruption, and transfers between workers.
+//! Tests of large files: disk corruption, and transfers between workers.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -8,97 +8,9 @@ use std::time::Duration;
 use muster_proto::machine::{FetchResult, Input, Output, Urgency};
 use muster_proto::{Digest, LinkId, Role};
 use muster_transfer::netbench::{NetworkConditions, UdpProxy};
-use muster_transport::endpoint::LinkKind;
 use tokio::time::sleep;
 
 use super::toy::{Node, Plan, World, anywhere, hold, pattern};
-
-/// X3: after an interruption, only the bytes that were in flight are sent again.
-#[tokio::test]
-async fn a_transfer_that_is_cut_five_times_sends_little_again() {
-    let bytes = pattern(1, 64 << 20);
-    // QUIC adds at most 1 % to this, and the hashes 0.4 %.
-    let bound = (1 << 20) + bytes.len() as u64 * 24 / 1_000;
-    // A busy machine drops packets, which QUIC repeats. The least of several attempts is the cost of the interruptions.
-    let mut again = Vec::new();
-    while again.iter().all(|again| *again > bound) {
-        assert!(again.len() < 3, "{again:?} bytes again, at most {bound}");
-        again.push(sent_again(&bytes).await);
-    }
-}
-
-/// Interrupts a transfer five times. Returns the bytes sent in excess of the contents.
-async fn sent_again(bytes: &[u8]) -> u64 {
-    let world = World::new();
-    let mut master = world.master();
-    let proxy = proxy(&master);
-    let mut worker = behind(&world, "w", &proxy);
-    let (link, ..) = worker.hears_up().await;
-    master.hears_up().await;
-    let digest = hold(&master.store, bytes);
-    ask(&worker, link, digest, bytes.len()).await;
-    for cut in 1..=5 {
-        let until = bytes.len() as u64 * (cut * 19 - 7) / 100;
-        tokio::select! {
-            () = passes(&proxy, until) => {}
-            end = end(&mut worker, digest) => panic!("{end:?} before cut {cut}"),
-        }
-        // The older connection is closed because a newer one has the same name.
-        drop(world.dial(Role::Worker, "w", &master, LinkKind::Bulk).await);
-    }
-    ends(&mut worker, digest, FetchResult::Stored).await;
-    assert!(worker.store.verify(digest).expect("it is there"));
-    proxy.passed().down - bytes.len() as u64
-}
-
-#[tokio::test]
-async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
-    let bytes = pattern(2, 64 << 20);
-    // As above: packets that a busy machine drops are sent again, both before and after the last percent.
-    let mut after = Vec::new();
-    while after.iter().all(|after| *after >= 8 << 20) {
-        assert!(after.len() < 3, "{after:?} bytes after the last percent");
-        after.push(sent_after_a_death(&bytes).await);
-    }
-}
-
-/// Ends a receiver in the last percent of a transfer. Returns the bytes sent to the next one until it has the contents.
-async fn sent_after_a_death(bytes: &[u8]) -> u64 {
-    let world = World::new();
-    let mut master = world.master();
-    let proxy = proxy(&master);
-    let digest = hold(&master.store, bytes);
-    let mut worker = behind(&world, "w", &proxy);
-    let (link, ..) = worker.hears_up().await;
-    ask(&worker, link, digest, bytes.len()).await;
-    tokio::select! {
-        () = passes(&proxy, bytes.len() as u64 * 99 / 100) => {}
-        end = end(&mut worker, digest) => panic!("{end:?} before the last percent"),
-    }
-    drop(worker);
-    let before = proxy.passed().down;
-
-    let mut worker = behind(&world, "w", &proxy);
-    loop {
-        let (link, ..) = worker.hears_up().await;
-        ask(&worker, link, digest, bytes.len()).await;
-        match end(&mut worker, digest).await {
-            FetchResult::Stored => break,
-            // The thread of the previous receiver may still be writing.
-            FetchResult::Failed => {
-                drop(worker);
-                worker = behind(&world, "w", &proxy);
-            }
-            FetchResult::Absent | FetchResult::DiskFull => {
-                panic!("the master has it, and there is room")
-            }
-        }
-    }
-    assert!(worker.store.verify(digest).expect("it is there"));
-    let after = proxy.passed().down - before;
-    drop(master.hears().await);
-    after
-}
 
 /// X5: corrupt contents are detected by the receiver, removed by the sender, and reported to its state machine.
 #[tokio::test]
@@ -226,14 +138,6 @@ fn proxy(master: &Node) -> UdpProxy {
     UdpProxy::start(master.address.expect("it listens"), 7).expect("a relay")
 }
 
-fn behind(world: &World, name: &str, proxy: &UdpProxy) -> Node {
-    let plan = Plan {
-        parent: Some(proxy.address()),
-        ..Plan::default()
-    };
-    world.node(Role::Worker, name, plan)
-}
-
 pub async fn ask(node: &Node, link: LinkId, digest: Digest, length: usize) {
     let bytes = length as u64;
     let fetch = Output::Fetch {
@@ -258,13 +162,6 @@ async fn end(node: &mut Node, wanted: Digest) -> FetchResult {
 
 pub async fn ends(node: &mut Node, wanted: Digest, how: FetchResult) {
     assert_eq!(end(node, wanted).await, how);
-}
-
-/// Waits until this number of bytes was sent.
-async fn passes(proxy: &UdpProxy, bytes: u64) {
-    while proxy.passed().down < bytes {
-        sleep(Duration::from_millis(1)).await;
-    }
 }
 
 fn flip(path: &PathBuf, at: u64) {

@@ -227,7 +227,13 @@ impl World {
 
     /// A control connection without a driver at this end, after the hello.
     pub async fn raw(&self, role: Role, name: &str, to: &Node) -> Raw {
-        let link = self.dial(role, name, to, LinkKind::Control).await;
+        self.raw_at(role, name, to.address.expect("it listens"))
+            .await
+    }
+
+    /// Like `raw`, but dials `address`, for example that of a proxy.
+    pub async fn raw_at(&self, role: Role, name: &str, address: SocketAddr) -> Raw {
+        let link = self.dial_at(role, name, address, LinkKind::Control).await;
         let (mut sending, receiving) = link.open().await.expect("a stream");
         let hello = Hello {
             oldest: VERSIONS.0,
@@ -248,7 +254,11 @@ impl World {
     }
 
     pub async fn dial(&self, role: Role, name: &str, to: &Node, kind: LinkKind) -> Link {
-        let address = to.address.expect("it listens");
+        self.dial_at(role, name, to.address.expect("it listens"), kind)
+            .await
+    }
+
+    async fn dial_at(&self, role: Role, name: &str, address: SocketAddr, kind: LinkKind) -> Link {
         let credentials = self.credentials(role, name);
         let roles = [Role::Master, Role::Foreman];
         dial(address, &credentials, kind, &roles)

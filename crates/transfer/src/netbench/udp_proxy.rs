@@ -101,6 +101,19 @@ impl UdpProxy {
         let host = conditions
             .mtu
             .map_or(Ipv4Addr::LOCALHOST, |_| SIMULATED_HOST);
+        UdpProxy::start_at(host, target, seed, conditions)
+    }
+
+    /// Starts a proxy that both ends see at the loopback address `host`.
+    ///
+    /// # Errors
+    /// Fails if no socket or no thread is available.
+    pub fn start_at(
+        host: Ipv4Addr,
+        target: SocketAddr,
+        seed: u64,
+        conditions: NetworkConditions,
+    ) -> io::Result<UdpProxy> {
         let front = socket(host)?;
         let address = front.local_addr()?;
         let shared = Arc::new(Mutex::new(ProxyState {

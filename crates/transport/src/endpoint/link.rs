@@ -159,6 +159,7 @@ impl Link {
     /// Whether the peer is further away than a campus is wide.
     pub fn is_distant(&self) -> bool {
         self.connection.min_rtt() >= super::congestion::LONG_RTT_MIN
+            && self.remote_address().ip() != tuning::NEARBY_HOST
     }
 
     /// The windows of a bulk connection.
@@ -260,6 +261,26 @@ impl Link {
         let is_asked = stats.udp_tx.datagrams > heard.sent;
         let expected = SILENCE_MIN + 4 * self.connection.rtt();
         (is_asked && Duration::from_micros(silence.0) > expected).then_some(silence)
+    }
+
+    /// Waits until sending has made no progress for `limit` plus four round trips, which can take
+    /// twice that time.
+    ///
+    /// Progress needs both sent data and received acknowledgements. A peer that has stopped reading
+    /// still acknowledges keep-alives, and a peer that is down still causes retransmissions.
+    pub async fn wait_until_stalled(&self, limit: Duration) {
+        let count_frames = || {
+            let statistics = self.connection.stats();
+            (statistics.frame_tx.stream, statistics.frame_rx.acks)
+        };
+        loop {
+            let (sent_before, acks_before) = count_frames();
+            tokio::time::sleep(limit + 4 * self.connection.rtt()).await;
+            let (sent, acks) = count_frames();
+            if sent == sent_before || acks == acks_before {
+                return;
+            }
+        }
     }
 
     /// Closes the connection at once. Data that is not acknowledged may be lost.

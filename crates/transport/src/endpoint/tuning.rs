@@ -53,6 +53,9 @@ const PARALLEL_ACK_PACKETS: u32 = 32;
 const PARALLEL_PREFIX: &[u8] = b"parallel";
 /// An address of this host whose packets have the sizes of a network, for benchmarks and tests.
 pub const SIMULATED_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
+/// An address of this host that never counts as distant, for tests. On a busy host, the measured
+/// round-trip time of a new connection can be as long as between two campuses.
+pub const NEARBY_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 2);
 /// Requested socket buffers. The usual 208 KiB lose packets even on one host. The system may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// The number of streams per direction on a bulk connection while its window is small.

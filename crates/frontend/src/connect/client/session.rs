@@ -17,6 +17,7 @@ use muster_proto::wire::{
     SubmitRecord, SubmitRefusal, Submitted, TENTH_VERSION, VERSIONS,
 };
 use muster_proto::{Role, TaskId};
+use muster_transport::outbox::EXIT_STALL_TIMEOUT;
 use quinn::SendStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -233,7 +234,10 @@ impl Session {
                     Some(request) => self.start_request(request, &mut bytes),
                     None => {
                         if sending.finish().is_ok() {
-                            timeout(FLUSH_TIMEOUT, sending.stopped()).await.ok();
+                            tokio::select! {
+                                _ = sending.stopped() => {}
+                                () = link.wait_until_stalled(EXIT_STALL_TIMEOUT) => {}
+                            }
                         }
                         return Ok(ConnectionEnd::Closed);
                     }
@@ -259,7 +263,7 @@ impl Session {
                     },
                     Err(why) => {
                         tracing::debug!(%why, "the connection to the master was closed");
-                        if timeout(FLUSH_TIMEOUT, link.closed()).await.is_err() {
+                        if timeout(CLOSE_REASON_TIMEOUT, link.closed()).await.is_err() {
                             link.close(CloseCode::Protocol);
                         }
                         return Ok(ConnectionEnd::Lost(link.closed().await));
@@ -623,5 +627,5 @@ struct UnexpectedFrame;
 
 /// Frames of outcomes queued for the watcher; a master sends no more without an acknowledgement.
 pub(super) const OUTCOMES_WAITING_MAX: usize = OUTCOMES_OUT_MAX;
-/// Time for the master to acknowledge the last frames, or to send the reason of a close.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a master that has ended its stream gets to send the reason.
+const CLOSE_REASON_TIMEOUT: Duration = Duration::from_millis(500);

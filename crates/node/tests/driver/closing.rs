@@ -1,0 +1,130 @@
+//! A closing link delivers its queued frames to a slow peer, and gives up on a peer that is stuck.
+
+use std::time::Duration;
+
+use muster_proto::machine::{Gate, Output};
+use muster_proto::wire::CloseCode;
+use muster_proto::{LinkId, Role};
+use muster_transfer::netbench::{NetworkConditions, UdpProxy};
+use muster_transport::endpoint::CloseReason;
+use tokio::time::{sleep, timeout};
+
+use super::toy::{Node, Raw, World, down, heavy};
+
+/// Three frames of 1 MB are more than QUIC buffers, and take three seconds through the proxy.
+const FRAMES: usize = 3;
+/// Longer than all the fixed waits of a closing link.
+const PAUSE: Duration = Duration::from_secs(2);
+
+#[tokio::test]
+async fn a_closed_link_still_sends_earlier_frames() {
+    let mut pair = SlowPair::connect().await;
+    pair.queue_frames().await;
+
+    pair.close().await;
+
+    read_frames(&mut pair.user).await;
+    assert_eq!(
+        pair.user.link.closed().await,
+        CloseReason::Closed(CloseCode::Done)
+    );
+}
+
+#[tokio::test]
+async fn a_closed_link_outlasts_a_short_outage() {
+    let mut pair = SlowPair::connect().await;
+    pair.proxy.cut();
+    pair.master.sends(pair.link, down(1)).await;
+
+    pair.close().await;
+    sleep(PAUSE).await;
+    pair.proxy.restore();
+
+    assert_eq!(pair.user.frame().await, down(1));
+}
+
+#[tokio::test]
+async fn a_peer_that_has_ended_its_own_stream_gets_the_queued_frames() {
+    let mut pair = SlowPair::connect().await;
+    pair.queue_frames().await;
+
+    pair.user.sending.finish().unwrap();
+    pair.master.hears_down(pair.link).await;
+
+    read_frames(&mut pair.user).await;
+    assert_eq!(
+        pair.user.link.closed().await,
+        CloseReason::Closed(CloseCode::Done)
+    );
+}
+
+#[tokio::test]
+async fn a_process_that_shuts_down_sends_its_queued_frames() {
+    let mut pair = SlowPair::connect().await;
+    pair.queue_frames().await;
+
+    tokio::join!(pair.master.stop(), read_frames(&mut pair.user));
+}
+
+#[tokio::test]
+async fn a_closed_link_gives_up_on_a_peer_that_has_stopped_reading() {
+    let mut pair = SlowPair::connect().await;
+    pair.queue_frames().await;
+
+    pair.close().await;
+
+    let reason = timeout(Duration::from_secs(120), pair.user.link.closed()).await;
+    assert_eq!(reason, Ok(CloseReason::Closed(CloseCode::Done)));
+}
+
+/// A master and a user, connected at 1 MB/s.
+struct SlowPair {
+    master: Node,
+    link: LinkId,
+    user: Raw,
+    proxy: UdpProxy,
+    _world: World,
+}
+
+impl SlowPair {
+    async fn connect() -> SlowPair {
+        let world = World::new();
+        let mut master = world.master();
+        let conditions = NetworkConditions {
+            bytes_per_s: Some(1_000_000),
+            ..NetworkConditions::GOOD
+        };
+        let address = master.address.expect("it listens");
+        let proxy = UdpProxy::start_with(address, 1, conditions).expect("a proxy");
+        let user = world.raw_at(Role::User, "u", proxy.address()).await;
+        let (link, ..) = master.hears_up().await;
+        SlowPair {
+            master,
+            link,
+            user,
+            proxy,
+            _world: world,
+        }
+    }
+
+    /// Returns when the master has queued the frames, which the arrival of a small first frame shows.
+    async fn queue_frames(&mut self) {
+        let frames = [down(0)].into_iter().chain(vec![heavy(); FRAMES]);
+        let (link, gate) = (self.link, Gate::Now);
+        let outputs = frames.map(|frame| Output::Send { link, frame, gate });
+        self.master.does(outputs.collect()).await;
+        assert_eq!(self.user.frame().await, down(0));
+    }
+
+    async fn close(&mut self) {
+        let (link, code) = (self.link, CloseCode::Done);
+        self.master.does(vec![Output::Close { link, code }]).await;
+        self.master.hears_down(link).await;
+    }
+}
+
+async fn read_frames(user: &mut Raw) {
+    for _ in 0..FRAMES {
+        assert!(user.frame().await == heavy());
+    }
+}

@@ -1,0 +1,148 @@
+//! X3: an interrupted transfer continues where it stopped.
+//!
+//! A relay passes the receiver's requests to a real sender, and stops the replies after an exact
+//! number of bytes. It counts the bytes of streams instead of packets, so the counts do not include
+//! the packets that a busy host drops and QUIC sends again.
+
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+use muster_proto::machine::FetchResult;
+use muster_proto::wire::CloseCode;
+use muster_proto::wire::bulk::{BulkRequest, GROUP_BYTES};
+use muster_proto::{Digest, Role};
+use muster_transfer::fetch::send_request;
+use muster_transfer::stream::read_request;
+use muster_transport::endpoint::{Link, LinkKind};
+use quinn::SendStream;
+use tokio::io::AsyncReadExt as _;
+use tokio::time::sleep;
+
+use super::parts::{ask, ends};
+use super::toy::{Node, Plan, Raw, World, anywhere, hold, pattern};
+
+const FILE_BYTES: u64 = 32 << 20;
+/// The file with the hashes that prove its groups, which add 0.4 %.
+const PROVED_BYTES: u64 = FILE_BYTES + FILE_BYTES / 250;
+
+#[tokio::test]
+async fn a_transfer_that_is_cut_five_times_sends_little_again() {
+    let world = World::new();
+    let mut relay = Relay::start(&world, &pattern(1, FILE_BYTES as usize)).await;
+    let (mut receiver, _control) = start_receiver(&world, "receiver", relay.digest).await;
+
+    for percent in [12, 31, 50, 69, 88] {
+        let link = connect(&world, &receiver).await;
+        let mut reply = relay.serve_until(&link, FILE_BYTES * percent / 100).await;
+        reply.finish().unwrap();
+        reply.stopped().await.unwrap();
+        link.close(CloseCode::Done);
+    }
+    relay.serve_rest(&world, &mut receiver).await;
+
+    // Each cut loses the group that it interrupts, and the next request repeats a few hashes.
+    let bytes_max = PROVED_BYTES + 5 * 2 * GROUP_BYTES;
+    assert!(relay.sent_bytes <= bytes_max, "{}", relay.sent_bytes);
+}
+
+#[tokio::test]
+async fn a_receiver_that_dies_in_the_last_percent_resumes_there() {
+    let (world, contents) = (World::new(), pattern(2, FILE_BYTES as usize));
+    let mut relay = Relay::start(&world, &contents).await;
+    let (first, _control) = start_receiver(&world, "first", relay.digest).await;
+    let link = connect(&world, &first).await;
+    let _open_reply = relay.serve_until(&link, FILE_BYTES).await;
+    let store = world.dir.path().join("master-first");
+    let partial = store.join("partial").join(relay.digest.to_string());
+    let beginning = &contents[..contents.len() * 99 / 100];
+    while !fs::read(&partial).is_ok_and(|written| written.starts_with(beginning)) {
+        sleep(Duration::from_millis(20)).await;
+    }
+
+    // A copy of the store has exactly what SIGKILL would leave.
+    let mut copy = Command::new("cp");
+    copy.arg("-a")
+        .arg(&store)
+        .arg(store.with_file_name("master-second"));
+    assert!(copy.status().unwrap().success());
+    relay.sent_bytes = 0;
+    let (mut second, _control) = start_receiver(&world, "second", relay.digest).await;
+    relay.serve_rest(&world, &mut second).await;
+
+    let bytes_max = PROVED_BYTES / 100 + (1 << 20);
+    assert!(relay.sent_bytes <= bytes_max, "{}", relay.sent_bytes);
+}
+
+/// Starts a master that fetches the file from the worker `relay`.
+async fn start_receiver(world: &World, name: &str, digest: Digest) -> (Node, Raw) {
+    let plan = Plan {
+        listens_at: Some(anywhere()),
+        ..Plan::default()
+    };
+    let mut receiver = world.node(Role::Master, name, plan);
+    let control = world.raw(Role::Worker, "relay", &receiver).await;
+    let (link, ..) = receiver.hears_up().await;
+    ask(&receiver, link, digest, FILE_BYTES as usize).await;
+    (receiver, control)
+}
+
+async fn connect(world: &World, node: &Node) -> Link {
+    world
+        .dial(Role::Worker, "relay", node, LinkKind::Bulk)
+        .await
+}
+
+struct Relay {
+    digest: Digest,
+    sent_bytes: u64,
+    to_sender: Link,
+    _sender: Node,
+}
+
+impl Relay {
+    async fn start(world: &World, contents: &[u8]) -> Relay {
+        let sender = world.master();
+        Relay {
+            digest: hold(&sender.store, contents),
+            sent_bytes: 0,
+            to_sender: connect(world, &sender).await,
+            _sender: sender,
+        }
+    }
+
+    /// Serves requests until the receiver has stored the file, and verifies the file.
+    async fn serve_rest(&mut self, world: &World, receiver: &mut Node) {
+        let (link, digest) = (connect(world, receiver).await, self.digest);
+        tokio::select! {
+            _ = self.serve_until(&link, 2 * FILE_BYTES) => panic!("the file was sent twice"),
+            () = ends(receiver, digest, FetchResult::Stored) => {}
+        }
+        assert!(receiver.store.verify(digest).expect("the file is stored"));
+    }
+
+    /// Serves requests until `total` bytes have been sent. Returns the unfinished reply.
+    async fn serve_until(&mut self, link: &Link, total: u64) -> SendStream {
+        loop {
+            let (mut reply, mut request) = link.accept().await.expect("a stream");
+            let request = read_request(&mut request).await.expect("a request");
+            if matches!(request, BulkRequest::OverTcp) {
+                continue;
+            }
+            let (_, source) = send_request(&self.to_sender, &request)
+                .await
+                .expect("a reply");
+            let mut source = source.take(total - self.sent_bytes);
+            let mut bytes = Vec::new();
+            source
+                .read_to_end(&mut bytes)
+                .await
+                .expect("the sender sends");
+            self.sent_bytes += bytes.len() as u64;
+            reply.write_all(&bytes).await.expect("the receiver reads");
+            if self.sent_bytes == total {
+                return reply;
+            }
+        }
+    }
+}
