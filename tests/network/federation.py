@@ -82,13 +82,7 @@ class Chains(threading.Thread):
                 before, made = f"c{chain}s{step - 1}" if step else "", f"c{chain}s{step}"
                 rules += f"{made}: {before}\n\tsleep 0.5; (cat {before or '/dev/null'}; echo {name} {made}) > {made}\n"
         self.desk.must(f"mkdir {name} && printf %s '{rules}' > {name}/Makeflow")
-        for _ in range(30):
-            ran = self.desk.run(f"cd {name} && muster makeflow --on lab", seconds=400)
-            # A command that begins while no master answers says so, with exit code 3. If the catalog's leader was on
-            # the same host, the election can outlast the command's lookup, which then reports the catalog instead.
-            if ran.returncode != 3 and not ran.stderr.rstrip().endswith(("[MU0702]", "[MU0703]")):
-                break
-            say(f"{name} is started again: {ran.stderr.strip()[-200:]}")
+        ran = self.desk.run(f"cd {name} && muster makeflow --on lab", seconds=400)
         assert ran.returncode == 0, f"{name}: exit code {ran.returncode}\n{ran.stdout}{ran.stderr}"
         for chain in range(CHAINS):
             found = (self.desk.home / name / f"c{chain}s{STEPS - 1}").read_text()

@@ -220,6 +220,12 @@ impl Ran {
         self
     }
 
+    /// Checks that the command has reported the error with this code, for example `MU0703`.
+    pub fn reported(self, code: &str) -> Ran {
+        assert!(self.stderr.contains(&format!("[{code}]")), "{self:#?}");
+        self
+    }
+
     /// Parses standard output as one JSON document.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:#?}"))

@@ -40,6 +40,8 @@ mod disk_full;
 #[cfg(test)]
 mod distant_site;
 #[cfg(test)]
+mod elections;
+#[cfg(test)]
 mod ensembles;
 #[cfg(test)]
 mod exclusion;

@@ -148,9 +148,14 @@ impl MasterLocation {
         let ask = || {
             let (catalog, project) = self.catalog.clone().zip(self.project.as_ref())?;
             let credentials = Arc::new(user_credentials(self.keys.clone()).ok()?);
-            block_on(find_in_catalog(catalog, project, &credentials))
-                .ok()?
-                .ok()?
+            block_on(find_in_catalog_within(
+                catalog,
+                project,
+                &credentials,
+                CONNECT_TIMEOUT,
+            ))
+            .ok()?
+            .ok()?
         };
         ask().is_some()
     }
@@ -245,7 +250,7 @@ pub fn find_project(
     }
     let credentials = || user_credentials(Some(keys.clone())).map(Arc::new);
     if !catalog.is_empty()
-        && let Some(found) = block_on(find_in_catalog_within(
+        && let Some(found) = block_on(find_after_election(
             catalog,
             project,
             &credentials()?,
@@ -270,19 +275,38 @@ pub(crate) fn local_keys_of(project: &str, keys: Option<&Path>) -> Option<PathBu
 /// Looks up the address of a project's master in the catalog; `None` if the catalog does not know one.
 ///
 /// # Errors
-/// Fails if the catalog does not answer.
+/// Fails if no replica answers, or the replicas elect no leader in time.
 pub fn find_in_catalog<'a>(
     catalog: Vec<String>,
     project: &'a str,
     credentials: &'a Arc<Credentials>,
 ) -> BoxFuture<'a, Result<Option<SocketAddr>, CatalogError>> {
-    Box::pin(
-        async move { find_in_catalog_within(catalog, project, credentials, CONNECT_TIMEOUT).await },
-    )
+    Box::pin(find_after_election(
+        catalog,
+        project,
+        credentials,
+        CONNECT_TIMEOUT,
+    ))
 }
 
-/// As [`find_in_catalog`], for a catalog that may be away for `timeout`.
-async fn find_in_catalog_within(
+/// Looks up a project. A replica must answer within `timeout`. If it has no leader, the lookup also
+/// waits for the election.
+async fn find_after_election(
+    catalog: Vec<String>,
+    project: &str,
+    credentials: &Arc<Credentials>,
+    timeout: Duration,
+) -> Result<Option<SocketAddr>, CatalogError> {
+    match find_in_catalog_within(catalog.clone(), project, credentials, timeout).await {
+        Err(CatalogError::NoQuorum) if timeout < ELECTION_TIMEOUT => {
+            find_in_catalog_within(catalog, project, credentials, ELECTION_TIMEOUT - timeout).await
+        }
+        found => found,
+    }
+}
+
+/// Looks up a project, and gives up after `timeout` even during an election.
+pub(super) async fn find_in_catalog_within(
     catalog: Vec<String>,
     project: &str,
     credentials: &Arc<Credentials>,
@@ -562,6 +586,9 @@ pub async fn choose_address(
 
 /// Time to connect to a master.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a command waits for replicas that answer but have no leader. One round of an election
+/// takes up to ten round trips, so this allows for a split vote at a round-trip time of 1.5 s.
+pub(super) const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {

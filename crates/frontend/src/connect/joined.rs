@@ -13,7 +13,7 @@ use muster_proto::{Peer, Role};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{JoinedHost, KnownReplicas, block_on};
 
-use crate::connect::find_master::{CONNECT_TIMEOUT, find_in_catalog};
+use crate::connect::find_master::{CONNECT_TIMEOUT, ELECTION_TIMEOUT, find_in_catalog_within};
 use crate::records::dirs;
 use crate::user_credentials;
 
@@ -91,13 +91,18 @@ pub(crate) async fn find(
     let registered = if replicas.is_empty() {
         Ok(None)
     } else {
-        find_in_catalog(replicas, project, credentials).await
+        find_in_catalog_within(replicas.clone(), project, credentials, CONNECT_TIMEOUT).await
     };
     if let Ok(None) | Err(_) = registered
         && let Some((text, _)) = masters(host).into_iter().find(|(_, name)| name == project)
     {
         let all = addresses::resolve(&[text]).await;
         return Ok(addresses::first_that_answers(&all, credentials, &[Role::Master]).await);
+    }
+    // The masters come first, so that a catalog without a quorum delays only commands that need it.
+    if registered == Err(CatalogError::NoQuorum) {
+        let rest = ELECTION_TIMEOUT - CONNECT_TIMEOUT;
+        return find_in_catalog_within(replicas, project, credentials, rest).await;
     }
     registered
 }

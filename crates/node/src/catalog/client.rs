@@ -409,6 +409,7 @@ impl CatalogClient {
             let mut backoff = Backoff::default();
             let mut is_first = true;
             let mut is_open = false;
+            let mut lacks_quorum = false;
             loop {
                 let now = self.clock.now();
                 // A command takes the round trips of a connection, of a session and of itself.
@@ -426,8 +427,11 @@ impl CatalogClient {
                         CatalogError::NoQuorum
                     }
                     Ok(response) => return Ok((response, is_first)),
+                    // A replica was reached before, and the deadline came while dialling the next.
+                    Err(RequestLost::NotSent(_)) if lacks_quorum => CatalogError::NoQuorum,
                     Err(RequestLost::NotSent(why)) => CatalogError::Unreachable(why),
                 };
+                lacks_quorum = why == CatalogError::NoQuorum;
                 if is_open && !may_repeat {
                     return Err(CatalogError::OutcomeUnknown);
                 }
@@ -514,7 +518,7 @@ fn refusal_reason(refusal: Refusal) -> String {
 
 /// Requests waiting to be sent.
 const REQUESTS_MAX: usize = 4_096;
-/// The time after which a client switches to another replica: longer than an election takes.
+/// The time after which a client switches to another replica.
 const TRY_TIMEOUT: Span = Span::secs(2);
 /// The time that closing waits for the connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

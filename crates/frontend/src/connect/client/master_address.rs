@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_node::catalog::{self, find_project};
+use muster_node::catalog::{self, CatalogError, find_project};
 use muster_proto::wire::CloseCode;
 use muster_proto::{MasterId, Role};
 use muster_transport::Backoff;
@@ -14,7 +14,7 @@ use muster_transport::identity::Credentials;
 use tokio::time::sleep;
 
 use super::ClientOptions;
-use crate::connect::find_master::find_on_this_host;
+use crate::connect::find_master::{ELECTION_TIMEOUT, find_on_this_host};
 
 /// Where a client looks for a master that no longer answers at its address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,6 +56,8 @@ struct Known {
     /// The project, as it was given or as the first master has named it.
     project: Option<String>,
     has_standby: bool,
+    /// Whether the catalog has had no leader at some time since the master last answered.
+    has_met_election: bool,
     /// The id of the project. A master that was given by its address is followed only under that id.
     id: Option<MasterId>,
     /// Whether there is a control connection.
@@ -71,6 +73,7 @@ impl MasterAddress {
             address: options.address,
             project: options.project.clone(),
             has_standby: false,
+            has_met_election: false,
             id: None,
             is_connected: false,
             catalog: Vec::new(),
@@ -94,13 +97,13 @@ impl MasterAddress {
         self.relocation != Relocation::None
     }
 
-    /// Returns the time for which the master may be unreachable. Even a short command waits for a standby in sync.
+    /// Returns the time for which the master may be unreachable. Even a short command waits for an
+    /// election in the catalog, and then for a standby in sync.
     pub fn patience(&self) -> Duration {
-        if self.lock().has_standby {
-            self.reconnect_timeout.max(TAKE_OVER_TIMEOUT)
-        } else {
-            self.reconnect_timeout
-        }
+        let known = self.lock();
+        let election = ELECTION_TIMEOUT * u32::from(known.has_met_election);
+        let take_over = TAKE_OVER_TIMEOUT * u32::from(known.has_standby);
+        self.reconnect_timeout.max(election + take_over)
     }
 
     /// Notes the master that has answered. A transfer with another one is interrupted.
@@ -108,6 +111,7 @@ impl MasterAddress {
         let mut known = self.lock();
         known.project.get_or_insert_with(|| project.to_owned());
         known.is_connected = true;
+        known.has_met_election = false;
         if std::mem::replace(&mut known.address, address) != address {
             self.credentials.add_parent(address);
             known
@@ -210,12 +214,12 @@ impl MasterAddress {
             return here;
         }
         let client = catalog::CatalogClient::new(replicas, Arc::clone(&self.credentials));
+        let registered = find_project::find_project(&client, project, CATALOG_TIMEOUT).await;
+        self.lock().has_met_election |= self.is_named && registered == Err(CatalogError::NoQuorum);
         let mut found = Vec::new();
         let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
         if self.is_named || id.is_some() && id == self.lock().id {
-            found = find_project::find_project(&client, project, CATALOG_TIMEOUT)
-                .await
-                .unwrap_or_default();
+            found = registered.unwrap_or_default();
             if let Some(id) = id
                 && let Ok(Some(primary)) =
                     find_project::find_primary(&client, id, CATALOG_TIMEOUT).await
@@ -233,7 +237,7 @@ impl MasterAddress {
     }
 }
 
-/// The time that a standby needs to take over, including a leader election in the catalog.
+/// The time that a standby needs to take over.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(20);
 const LOOK_UP_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_INTERVAL: Duration = Duration::from_secs(1);

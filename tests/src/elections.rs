@@ -1,0 +1,105 @@
+//! Commands that start while the catalog has no leader.
+//!
+//! Pausing two of three replicas makes the election last as long as a test wants.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::fixture::Running;
+use crate::hosts::{Host, Hosts, Process};
+use crate::wait::{LONG, SOON, pass, until_true};
+
+/// An election between distant campuses can take this long.
+const ELECTION_TIME: Duration = Duration::from_secs(14);
+
+#[test]
+fn commands_wait_for_the_election() {
+    let hosts = Hosts::new();
+    let (owner, replicas) = start_catalog(&hosts);
+    let colleague = hosts.host("colleague");
+    // The token names only the catalog, because no master runs yet.
+    owner.invite(&colleague, "--role submitter --name colleague");
+    let master = owner.start_registered("p");
+    let _worker = owner.start("worker", format!("worker {} --cores 2", master.address));
+    colleague.write("Makeflow", "out:\n\techo made > out\n");
+
+    signal_majority(&replicas, Signal::STOP);
+    let commands = [
+        owner.muster("run --on p echo ran"),
+        colleague.muster("status --json"),
+        colleague.muster("makeflow --on p"),
+    ]
+    .map(Running::start);
+    pass(ELECTION_TIME);
+    signal_majority(&replicas, Signal::CONT);
+
+    let [run, status, _] = commands.map(|command| command.finish(LONG).ended_with(0));
+    assert_eq!(run.stdout, "ran\n");
+    assert_eq!(status.json()["epoch"], 1);
+    assert_eq!(
+        std::fs::read(colleague.home.join("out")).unwrap(),
+        b"made\n"
+    );
+}
+
+#[test]
+fn a_command_that_knows_the_lost_primary_waits_for_the_election_and_the_standby() {
+    let hosts = Hosts::new();
+    let (owner, replicas) = start_catalog(&hosts);
+    let [first, second] = ["first", "second"].map(|name| hosts.host(name));
+    owner.invite(&first, "--role owner --name first");
+    owner.invite(&second, "--role master --name second");
+    let mut primary = first.start_registered("p");
+    owner.output("master allow-standby second --project p");
+    let _standby = second.start("p", "master --project p --standby");
+    until_true("the standby is in sync", LONG, || {
+        owner
+            .status("p")
+            .is_some_and(|status| status["standby"]["state"] == "in_sync")
+    });
+
+    signal_majority(&replicas, Signal::STOP);
+    primary.kill();
+    let status = Running::start(first.muster("status --project p --json"));
+    pass(ELECTION_TIME);
+    signal_majority(&replicas, Signal::CONT);
+
+    assert_eq!(status.finish(LONG).ended_with(0).json()["epoch"], 2);
+}
+
+#[test]
+fn without_a_quorum_a_command_gives_up_unless_its_token_names_the_master() {
+    let hosts = Hosts::new();
+    let (owner, replicas) = start_catalog(&hosts);
+    let _master = owner.start_registered("p");
+    let colleague = hosts.host("colleague");
+    owner.invite(&colleague, "--role submitter --name colleague");
+
+    signal_majority(&replicas, Signal::STOP);
+
+    let status = Running::start(owner.muster("status --project p"));
+    assert!(colleague.status("p").is_some());
+    status.finish(SOON).ended_with(1).reported("MU0703");
+}
+
+fn start_catalog(hosts: &Hosts) -> (Host<'_>, [Process<'_>; 3]) {
+    let (owner, first) = hosts.owner_with_catalog();
+    let [second, third] = ["c2", "c3"].map(|name| {
+        let options = format!("--name {name} --state-dir {name} --join {}", first.address);
+        owner.start(name, format!("catalog start {options}"))
+    });
+    until_true("all replicas vote", SOON, || {
+        let status = owner.run("catalog status --json").json();
+        status["replicas"][0]["voters"]
+            .as_array()
+            .is_some_and(|voters| voters.len() == 3)
+    });
+    (owner, [first, second, third])
+}
+
+fn signal_majority(replicas: &[Process<'_>; 3], signal: Signal) {
+    for replica in &replicas[1..] {
+        replica.signal(signal);
+    }
+}
