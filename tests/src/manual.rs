@@ -105,6 +105,31 @@ fn the_readme_prints_what_it_shows() {
     check_answers_or_skip(include_str!("../../README.md"), ".", 2);
 }
 
+/// A new user types this command among all the other files of the repository.
+#[test]
+fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
+    let readme = include_str!("../../README.md");
+    let line = readme
+        .lines()
+        .find_map(|line| line.strip_prefix("cargo run -- "));
+    let (fixture, program) = (Fixture::new(), "examples/first-steps/simulate");
+    fixture.write("README.md", readme);
+    fixture.write("examples/first-steps/cold.conf", "");
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    symlink(repository.join(program), fixture.work().join(program)).unwrap();
+
+    let ran = fixture.run(line.unwrap(), LONG).ended_with(0);
+
+    assert!(
+        readme.contains(&format!("```text\n{}```", ran.stdout)),
+        "{ran:?}"
+    );
+    // A slow host adds progress lines, but nothing may name a file or recommend an option.
+    for unwanted in ["README.md", "--input", "warning"] {
+        assert!(!ran.stderr.contains(unwanted), "{ran:?}");
+    }
+}
+
 #[test]
 fn the_first_run_prints_what_its_page_shows() {
     check_answers_or_skip(
