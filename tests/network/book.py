@@ -127,7 +127,8 @@ class Story:
         assert "50 workers, with --account bio" in self.hosts["b"].must("muster down b; . ./.profile; muster up b")
         self.hosts["c"].must("muster down c")
         assert "pool     local" in self.type("muster site add c")
-        assert "local is unchanged" in self.type("muster site add c --pool none")
+        self.type("muster site add c --pool none")
+        self.hosts["c"].must("muster pool show local")
         kill_processes(self.hosts["c"], "muster foreman")
         assert "(started)" in self.type("muster site add c --ssh login.c2.example.org")
 

@@ -95,12 +95,10 @@ until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;
 
     let ran = job
         .run(&["--all-nodes", "--", "sh", "-c", task])
-        .ended_with(1);
+        .ended_with(1)
+        .reported("MU0203");
 
-    assert!(
-        ran.stderr.contains("workers on all nodes have exited"),
-        "{ran:?}"
-    );
+    assert!(ran.stderr.contains("--resume"), "{ran:?}");
     job.assert_nothing_is_left();
 }
 

@@ -9,6 +9,8 @@ use muster_testkit::SmallDisk;
 use muster_transport::clock::Clock;
 use serde_json::Value;
 
+use muster_frontend::ClientError;
+
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, finished, sh};
 use crate::wait::{LONG, SOON, until_true};
@@ -282,7 +284,10 @@ fn a_run_whose_files_together_exceed_its_disk_is_right() {
         ran.stdout,
         String::from_iter(names.iter().map(|it| fixture.sum_of(it)))
     );
-    assert!(ran.stderr.contains("no space for large"), "{ran:?}");
+    let refusal = ClientError::NoRoom {
+        path: "large".into(),
+    };
+    assert!(ran.stderr.contains(&refusal.to_string()), "{ran:?}");
 
     let line = "run --workers 2 --array 1-4 --output {}.out 'yes {} | head -c 12M > {}.out; true'";
     fixture.run(line, LONG).ended_with(0);

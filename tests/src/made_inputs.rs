@@ -1,5 +1,8 @@
 //! Inputs that come from another task's outputs or from site storage.
 
+use muster_proto::TaskId;
+use muster_proto::outcome::MixedInput;
+
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, sh};
 use crate::wait::{SOON, until_true};
@@ -193,17 +196,14 @@ fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
     let ran = fixture.run("wait 2", SOON).ended_with(0);
 
     assert_eq!(ran.stdout, "4\n");
-    assert!(
-        ran.stderr.contains("t3 has read the earlier contents"),
-        "{ran:?}"
-    );
+    let warning = MixedInput {
+        producer: TaskId(1),
+        earlier_reader: TaskId(3),
+    }
+    .to_string();
+    assert!(ran.stderr.contains(&warning), "{ran:?}");
     master.kill_and_start();
-    assert!(
-        fixture
-            .run("explain 1", SOON)
-            .stdout
-            .contains("recomputed with different contents")
-    );
+    assert!(fixture.run("explain 1", SOON).stdout.contains(&warning));
 }
 
 #[test]

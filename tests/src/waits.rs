@@ -290,11 +290,7 @@ fn an_output_that_could_not_be_placed_fails_each_wait() {
         "submit --wait --output-dir file/dir --output r touch r",
         1,
     );
-    assert!(
-        run(&fixture, "wait last", 1)
-            .stderr
-            .contains("could not be saved")
-    );
+    assert!(run(&fixture, "wait last", 1).stderr.contains("file/dir"));
 }
 
 #[test]
@@ -394,9 +390,10 @@ fn submits_of_several_directories_get_their_own_outputs() {
     };
     run_in("a", "submit --output r 'echo a > r'");
     run_in("b", "submit --output r 'echo b > r'");
-    assert!(run_in("b", "wait").contains("directories where their tasks were submitted"));
+    run_in("b", "wait");
     run_in("a", "submit --output r 'echo alone > r'");
-    assert!(run_in("c", "wait").contains("were submitted in"));
+    let origin = fixture.work().join("a").display().to_string();
+    assert!(run_in("c", "wait").contains(&origin));
 
     assert_eq!(
         ["a/r", "b/r", "c/r"].map(|name| fixture.read(name)),

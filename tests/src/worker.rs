@@ -200,18 +200,16 @@ fn a_task_that_takes_too_much_memory_ends_alone_with_both_numbers() {
     let line = format!("run --master {address} --memory 50M -- {}", sh(large));
     let ended = fixture.run(line, LONG);
     assert_eq!(ended.code, Some(1), "{ended:?}");
-    assert!(
-        ended
-            .stderr
-            .contains("of memory, more than its limit of 100 MiB"),
-        "{ended:?}"
+    assert!(ended.stderr.contains("100 MiB"), "{ended:?}");
+    let failed = fixture.run(
+        format!("status --master {address} --tasks failed --json"),
+        SOON,
     );
-    let stories = (1..=4).map(|task| {
-        let story = fixture.run(format!("explain --master {address} {task}"), SOON);
-        story.stdout
-    });
-    let stories: String = stories.collect();
-    assert!(stories.contains("the next attempt gets more"), "{stories}");
+    assert_eq!(
+        failed.json()["attempts"],
+        2,
+        "the second attempt had twice the memory"
+    );
     let others = neighbours.finish(LONG).ended_with(0);
     assert_eq!(others.stdout.lines().count(), 3);
 }
@@ -286,9 +284,15 @@ fn a_slow_task_runs_a_second_time_elsewhere() {
     );
     let ran = fixture.run(line, SOON).ended_with(0);
     assert!(ran.stdout.lines().any(|line| line == "11"), "{ran:?}");
-    let story = fixture.run(format!("explain --master {address} 11"), SOON);
-    assert!(
-        story.stdout.contains("the first result is accepted"),
-        "{story:?}"
+    let done = fixture.run(
+        format!("status --master {address} --tasks done --json"),
+        SOON,
     );
+    let slow = done
+        .json_lines()
+        .into_iter()
+        .find(|task| task["task"] == 11);
+    // A copy belongs to the same attempt, whereas an aborted straggler would get a second attempt.
+    assert_eq!(slow.expect("task 11 is done")["attempts"], 1);
+    assert!(once.exists(), "the slow run has started");
 }

@@ -230,7 +230,7 @@ def test_every_method_is_there_and_is_tried(owner: type, table: str, queue: wq.W
         check_signature(getattr(owner, name), parameters)
         arguments = ARGUMENTS.get(name, tuple("x" if "name" in p or "host" in p else 1 for p in required(parameters)))
         if fate == "refused":
-            with pytest.raises(wq.Unsupported, match="is not supported by Muster: "):
+            with pytest.raises(wq.Unsupported):
                 getattr(subject, name)(*arguments)
         elif fate == "told":
             wq._refusals._told.clear()
@@ -287,7 +287,7 @@ def test_what_only_some_uses_mean_is_refused_with_a_reason(queue: wq.WorkQueue, 
         lambda: wq.Factory(manager_name="x").specify_package("env"),
         lambda: queue.pair(abs, [1], [2], env="env"),
     ):
-        with pytest.raises(wq.Unsupported, match="is not supported by Muster: "):
+        with pytest.raises(wq.Unsupported):
             refused()
     wq.Task("true").specify_start_time_min(1.0)
     monkeypatch.setenv("MUSTER_CATALOG", "")

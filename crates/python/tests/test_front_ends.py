@@ -57,7 +57,7 @@ def test_a_task_gives_the_same_file_through_every_front_end() -> None:
 
 
 def test_a_result_that_replaces_that_of_another_open_task_is_named(federation: muster.Federation) -> None:
-    with pytest.warns(UserWarning, match="same has overwritten the output of task"):
+    with pytest.warns(UserWarning, match=r"\bsame\b.* [12]\b"):
         gate = f"until [ -e {Path('go').resolve()} ]; do sleep 0.05; done"
         federation.submit_all(muster.Task(f"{gate}; echo {n} > same", output="same") for n in range(2))
         Path("go").touch()

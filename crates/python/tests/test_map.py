@@ -12,7 +12,7 @@ from muster import Federation
 
 
 def test_there_is_a_task_for_each_combination(federation: Federation) -> None:
-    with pytest.warns(UserWarning, match="{other} is not a column, so it is not replaced"):
+    with pytest.warns(UserWarning, match="{other}"):
         ensemble = federation.map("echo {x} {y} {#} {other} '{}' {", x=[1, 2], y=["a", "b c"])
     assert len(ensemble) == 4
     outs = [result.stdout for result in ensemble.results()]

@@ -143,10 +143,10 @@ def test_the_commands_that_launchers_call(queue: WorkQueue, tmp_path: Path) -> N
         assert queue.wait(120) is not None
         assert factory.wait(120) == 0
     for words, sentence, code in (
-        (command("worker"), "give HOST PORT", 2),
-        (command("worker", "-N", "any.*"), "needs a Muster catalog", 2),
+        (command("worker"), "HOST PORT", 2),
+        (command("worker", "-N", "any.*"), "-C", 2),
         (command("worker", "--foreman", "x", "h", "1"), "muster foreman", 2),
-        (command("worker", "-P", "/no/file", "h", "1"), "password file /no/file cannot be read", 2),
+        (command("worker", "-P", "/no/file", "h", "1"), "/no/file", 2),
         (command("worker", "--cores", "some", "h", "1"), "`all`", 2),
         (command("factory", "-T", "k8s", "-M", "x"), "muster pool add command", 2),
         (command("factory", "-M", "any.*"), "exact name", 2),

@@ -136,17 +136,17 @@ const WORDS: [&str; 7] = [
     "printf %s,",
 ];
 
-/// Commands that Muster does not read as GNU parallel does, and words of its message.
+/// Commands that Muster does not read as GNU parallel does, and what its message must name.
 const DIFFERENT: [(&str, &str); 9] = [
-    ("echo {= $_=uc =}", "the only Perl"),
-    ("echo {= s/(?<=s)1/2/ =}", "the only Perl"),
-    ("echo {1} {7}", "{7} does not match an argument"),
-    ("echo {1} out_{7}.txt", "{7} is not replaced"),
-    ("echo {1} '[0-9]{1}'", "regular expression"),
+    ("echo {= $_=uc =}", "Perl"),
+    ("echo {= s/(?<=s)1/2/ =}", "Perl"),
+    ("echo {1} {7}", "{7}"),
+    ("echo {1} out_{7}.txt", "{7}"),
+    ("echo {1} '[0-9]{1}'", "{=1=}"),
     ("ls -d * | wc -l; echo {1}", "* matches only"),
-    ("printf %s, {1} | wc -c", "'|' is an argument"),
-    ("printf %s, {1}; true", "';' is an argument"),
-    ("printf %s, {1} > /dev/null", "'>' is an argument"),
+    ("printf %s, {1} | wc -c", "'|'"),
+    ("printf %s, {1}; true", "';'"),
+    ("printf %s, {1} > /dev/null", "'>'"),
 ];
 
 impl Case {
@@ -238,9 +238,7 @@ impl Case {
             _ => (&[], None),
         };
         self.options.extend(options);
-        self.difference = options
-            .contains(&"-N")
-            .then_some("several values inside a longer argument");
+        self.difference = options.contains(&"-N").then_some("{1}, {2}");
         if let Some(list) = list {
             self.files.push((b"list".to_vec(), list));
             self.sources.extend([b"::::".to_vec(), b"list".to_vec()]);

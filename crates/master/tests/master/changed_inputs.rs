@@ -68,9 +68,11 @@ fn m10_a_reader_is_told_that_other_outputs_are_those_of_the_earlier_run() {
     let again = harness.take_assigned(site)[0];
     harness.succeed(site, again);
 
-    let mixture = last_mixture(&harness).map(|it| it.to_string());
-    let text = mixture.expect("a warning");
-    assert!(text.contains("its other outputs come from"), "{text}");
+    let mixture = last_mixture(&harness).expect("a warning");
+    assert_eq!(
+        (mixture.producer, mixture.earlier_reader),
+        (TaskId(1), TaskId(1))
+    );
 }
 
 #[test]

@@ -8,6 +8,7 @@ use muster_proto::machine::{
     FetchResult, Gate, Input, Machine, Output, Record, RecordedState as _, Relation,
 };
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss, Outcome};
+use muster_proto::reason::{Explanation, Sentence, WaitCause};
 use muster_proto::task::{Dependency, DependencyKind, FileRef, Policy, TaskBody, Template};
 use muster_proto::wire::{
     Assigned, CancelTasks, CloseCode, Delivered, Explain, ExplainSubject, Frame, QueueSize,
@@ -403,13 +404,23 @@ impl Harness {
 
     /// The master's explanation of a task.
     pub fn explain(&mut self, task: u64) -> Vec<String> {
+        self.explanation(task)
+            .iter()
+            .map(ToString::to_string)
+            .collect()
+    }
+
+    /// Returns why a task waits, independently of the wording.
+    pub fn wait_cause(&mut self, task: u64) -> Option<WaitCause> {
+        Some(self.explanation(task).last()?.wait()?.1.cause.clone())
+    }
+
+    fn explanation(&mut self, task: u64) -> Vec<Sentence<Explanation>> {
         let user = self.add_user();
         let subject = ExplainSubject::Task(TaskId(task));
         self.receive(user, Explain { subject });
         match self.take_frames(user).pop() {
-            Some(Frame::ExplainReply(explained)) => {
-                explained.lines.iter().map(ToString::to_string).collect()
-            }
+            Some(Frame::ExplainReply(explained)) => explained.lines,
             other => panic!("{other:?}"),
         }
     }

@@ -1,6 +1,7 @@
 //! Limits of the tasks of one submit: how many run at once, and how fast they start.
 
 use muster_proto::machine::Input;
+use muster_proto::reason::WaitCause;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::Template;
 use muster_proto::wire::{CancelWaiting, Cancelled, Frame, Speculate};
@@ -26,10 +27,7 @@ fn tasks_of_a_submit_start_at_intervals() {
     harness.submit_tasks(spaced, 3);
     harness.submit_tasks(template(0), 1);
     assert_eq!(assigned(&mut harness, worker), [1, 4]);
-    assert_eq!(
-        harness.explain(2).last().map(String::as_str),
-        Some("t2 waits: the tasks of its run start one after the other (--delay)")
-    );
+    assert_eq!(harness.wait_cause(2), Some(WaitCause::Paced));
     // The first task waits for its files or a slot: the interval begins with its start.
     harness.advance(Span::secs(60));
     assert_eq!(assigned(&mut harness, worker), []);

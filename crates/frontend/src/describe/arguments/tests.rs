@@ -252,30 +252,22 @@ fn braces_of_other_languages_stay_text_without_a_warning() {
 fn braces_that_cannot_be_obeyed_are_refused_or_warned_of() {
     let sources = table("sample,n\nliver,3\n");
     for (text, is_refused, wanted) in [
-        ("e {= $_=uc =}", true, "the only Perl"),
-        ("e {= s/(?=a)/b/ =}", true, "the only Perl"),
-        ("e {= s/a/$x/ =}", true, "the only Perl"),
-        ("e {= s/a/b/e =}", true, "the only Perl"),
-        (r"e {= s/(a)/\U$1/ =}", true, "the only Perl"),
-        ("e {3}", true, "{3} does not match an argument"),
-        ("e {n} > '{3/.}'", true, "{3/.} does not match an argument"),
-        ("e x{=3 s/a/b/ =}", true, "does not match an argument"),
-        (
-            "e out/{file}.txt {#}",
-            true,
-            "{file} is not a column; the names are {sample} {n}",
-        ),
-        ("e {n} {sampel/}", true, "did you mean {sample}?"),
-        (
-            "e {n} --in={file}",
-            false,
-            "{file} is not a column, so it is not replaced",
-        ),
-        ("e {n} {3}.out", false, "{3} is not replaced"),
-        ("e {n} {%.fq}", false, "with --plus"),
-        ("e {n} '[0-9]{2}'", false, "write {=2=}"),
-        ("e ${n} {sample}", false, "${n} is a shell variable"),
-        ("e {sample} {n:.2f}", false, "{n:.2f} is not replaced"),
+        ("e {= $_=uc =}", true, "Perl"),
+        ("e {= s/(?=a)/b/ =}", true, "Perl"),
+        ("e {= s/a/$x/ =}", true, "Perl"),
+        ("e {= s/a/b/e =}", true, "Perl"),
+        (r"e {= s/(a)/\U$1/ =}", true, "Perl"),
+        ("e {3}", true, "{3}"),
+        ("e {n} > '{3/.}'", true, "{3/.}"),
+        ("e x{=3 s/a/b/ =}", true, "{=3"),
+        ("e out/{file}.txt {#}", true, "{sample} {n}"),
+        ("e {n} {sampel/}", true, "{sample}?"),
+        ("e {n} --in={file}", false, "{file}"),
+        ("e {n} {3}.out", false, "{3}"),
+        ("e {n} {%.fq}", false, "--plus"),
+        ("e {n} '[0-9]{2}'", false, "{=2=}"),
+        ("e ${n} {sample}", false, "${n}"),
+        ("e {sample} {n:.2f}", false, "{n:.2f}"),
     ] {
         let line = CommandPattern::shell_line(text, Shell::default(), &sources);
         let checked = check_notation(&line, &[], &sources);

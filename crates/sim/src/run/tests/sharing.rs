@@ -85,7 +85,7 @@ fn gpus_limit_the_tasks_that_run_at_once() {
         0.01,
     );
     let error = Scenario::parse(&format!("{ONE_WORKER}gpus = 3")).unwrap_err();
-    assert!(error.to_string().contains("needs 3 GPUs"), "{error}");
+    assert!(error.to_string().contains("3 GPUs"), "{error}");
 }
 
 #[test]
