@@ -43,7 +43,8 @@ impl<'a> InputTree<'a> {
         for input in run.inputs.iter().filter(|it| it.kind == InputKind::Archive) {
             archives.entry(&input.name).or_default().push(input);
         }
-        if archives.keys().any(|name| name.as_str() == HERE) {
+        let has_overlay = run.made_inputs.iter().any(|made| made.overlay.is_some());
+        if has_overlay || archives.keys().any(|name| name.as_str() == HERE) {
             return Vec::new();
         }
         let is_alone = |name: &RelPath| {

@@ -57,6 +57,7 @@ mod orphan_guard;
 mod pack;
 mod pipelines;
 mod place_inputs;
+mod place_overlays;
 mod private_copies;
 mod process_starter;
 mod process_tree;

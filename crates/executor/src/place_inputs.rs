@@ -21,6 +21,7 @@ use rustix::io::Errno;
 use super::input_tree::InputTree;
 use super::layer::Layered;
 use super::message::{ExitReason, RunSpec};
+use super::place_overlays::{StagedOverlay, place_overlays};
 use super::private_copies::PrivateCopies;
 use super::remove_tree;
 use super::sandbox::Sandbox;
@@ -135,14 +136,7 @@ impl Sandbox {
                 self.unpack_archive(store, run, input, &|name| (!is_made(&name)).then_some(name))?,
             );
         }
-        for made in &run.made_inputs {
-            unpacked.extend(self.unpack_made(store, run, made, umask)?);
-        }
-        for made in &run.made_inputs {
-            // A link may lead to an output that this run does not get.
-            rustix::fs::statat(&self.work, &*made.name.as_bytes(), AtFlags::empty())
-                .map_err(|_| ExitReason::InputMissing(made.name.clone()))?;
-        }
+        unpacked.extend(self.place_made_inputs(store, run, umask)?);
         let outputs = run.outputs.iter();
         for output in outputs.filter(|output| output.name.levels_up() == 0) {
             self.create_parents(&super::glob::name_to_prepare(output))
@@ -177,6 +171,47 @@ impl Sandbox {
         Ok(())
     }
 
+    /// Completes the inputs that come from other tasks. Their separate files are already placed.
+    fn place_made_inputs(
+        &self,
+        store: &ContentStore,
+        run: &RunSpec,
+        umask: Mode,
+    ) -> Result<Vec<Unpacked>, ExitReason> {
+        let (mut placed, mut overlays) = (Vec::new(), Vec::new());
+        for made in &run.made_inputs {
+            let mut unpacked = self
+                .unpack_made(store, run, made, umask)?
+                .unwrap_or_default();
+            if let Some(overlay) = &made.overlay {
+                unpacked
+                    .names
+                    .extend(made.files.iter().map(|file| file.name.clone()));
+                overlays.push(StagedOverlay {
+                    overlay,
+                    producer: made.producer,
+                    names: unpacked.names,
+                });
+            } else {
+                placed.push(unpacked);
+            }
+        }
+        for made in run.made_inputs.iter().filter(|made| made.overlay.is_none()) {
+            // A link may lead to an output that this run does not get.
+            rustix::fs::statat(&self.work, &*made.name.as_bytes(), AtFlags::empty())
+                .map_err(|_| ExitReason::InputMissing(made.name.clone()))?;
+        }
+        if let Some(first) = overlays.first() {
+            let names = place_overlays(self.work.as_fd(), &overlays)
+                .map_err(|error| staging_failure(&first.overlay.target, &error))?;
+            placed.push(Unpacked {
+                names,
+                ..Unpacked::default()
+            });
+        }
+        Ok(placed)
+    }
+
     /// Unpacks the part of another task's archive of outputs that is an input of this run.
     fn unpack_made(
         &self,
@@ -189,8 +224,11 @@ impl Sandbox {
             return Ok(None);
         };
         let select = |name: RelPath| {
-            name.moved(&made.output, &made.name)
-                .filter(|it| it.levels_up() == 0)
+            let moved = match &made.overlay {
+                Some(overlay) => overlay.staged_name(&name),
+                None => name.moved(&made.output, &made.name),
+            };
+            moved.filter(|name| name.levels_up() == 0)
         };
         let unpacker = Unpacker::new(self.work.as_fd(), &pack.name, run).selecting(&select);
         unpack_with(store, unpacker.masking(umask), pack).map(Some)

@@ -53,6 +53,7 @@ capabilities! {
     LARGE_TASKS = 20, "a command line above 128 KiB, or thousands of predecessors";
     DESTINATIONS = 21, "--output-to";
     WHOLE_DIRECTORY = 22, "--output . or --exclude-input";
+    OVERLAYS = 23, "the outputs of earlier steps in an input directory";
 }
 
 impl Capabilities {
@@ -154,6 +155,11 @@ impl TaskBody {
             | Capabilities::WHOLE_DIRECTORY
                 .when(self.outputs.iter().any(OutputFile::is_whole_directory))
             | Capabilities::RENAMED_INPUTS.when(self.dependencies.iter().any(is_renamed))
+            | Capabilities::OVERLAYS.when(
+                self.dependencies
+                    .iter()
+                    .any(|dependency| dependency.overlay().is_some()),
+            )
             | Capabilities::DEPENDENCIES.when(!self.dependencies.is_empty())
             | Capabilities::LARGE_TASKS
                 .when(is_long(&self.argv) || self.dependencies.len() > FILES_PER_TASK_MAX)

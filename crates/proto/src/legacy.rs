@@ -25,6 +25,8 @@ pub const FIRST_VERSION: u16 = 1;
 pub const LAST_VERSION: u16 = 8;
 /// The first wire version with tagged fields.
 const TAGGED_VERSION: u16 = 9;
+/// The wire version of release 0.5.
+const ELEVENTH_VERSION: u16 = 11;
 
 /// Returns the version that is spoken to a peer whose newest is `newest`. Versions 2 to 7 were
 /// never released, and read version 1.
@@ -65,9 +67,13 @@ pub fn capabilities_of(version: u16) -> Capabilities {
             Capabilities::EXCLUDE
                 | Capabilities::LARGE_TASKS
                 | Capabilities::DESTINATIONS
-                | Capabilities::WHOLE_DIRECTORY,
+                | Capabilities::WHOLE_DIRECTORY
+                | Capabilities::OVERLAYS,
         ),
-        crate::wire::TENTH_VERSION => Capabilities::ALL.without(Capabilities::WHOLE_DIRECTORY),
+        crate::wire::TENTH_VERSION => {
+            Capabilities::ALL.without(Capabilities::WHOLE_DIRECTORY | Capabilities::OVERLAYS)
+        }
+        ELEVENTH_VERSION => Capabilities::ALL.without(Capabilities::OVERLAYS),
         _ => Capabilities::ALL,
     }
 }

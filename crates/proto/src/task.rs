@@ -3,6 +3,7 @@
 mod destination;
 mod direct_files;
 mod lease_ahead;
+mod overlay;
 mod progress;
 pub mod variables;
 
@@ -15,6 +16,7 @@ pub use thin_vec::ThinVec;
 pub use destination::{DataPlace, SiteDestination};
 pub use direct_files::{DirectInput, direct_output_path};
 pub use lease_ahead::{Basis, LeaseAhead};
+pub use overlay::Overlay;
 pub use progress::{Checkpoint, MadeInput, TaskProgress};
 
 use crate::allocation::AllocationMode;
@@ -387,6 +389,8 @@ pub enum DependencyKind {
         /// The name at the task that waits.
         name: RelPath,
     },
+    /// They succeed, and the files that the last task has written are laid over the inputs.
+    Overlay(Box<Overlay>),
 }
 
 impl DependencyKind {
@@ -407,6 +411,7 @@ impl Dependency {
             DependencyKind::Output(output) | DependencyKind::RenamedOutput { output, .. } => {
                 Some(output)
             }
+            DependencyKind::Overlay(overlay) => Some(&overlay.output),
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => None,
         }
     }
@@ -415,6 +420,7 @@ impl Dependency {
     pub fn input_name(&self) -> Option<&RelPath> {
         match &self.kind {
             DependencyKind::Output(name) | DependencyKind::RenamedOutput { name, .. } => Some(name),
+            DependencyKind::Overlay(overlay) => Some(&overlay.staging),
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => None,
         }
     }
@@ -422,7 +428,17 @@ impl Dependency {
     /// An upper bound of its bytes on the wire.
     pub fn weight(&self) -> usize {
         let names = self.output().into_iter().chain(self.input_name());
-        names.map(|name| name.as_str().len()).sum::<usize>() + 64
+        names.map(|name| name.as_str().len()).sum::<usize>()
+            + self.overlay().map_or(0, Overlay::weight)
+            + 64
+    }
+
+    /// Returns the overlay, if this dependency is one.
+    pub fn overlay(&self) -> Option<&Overlay> {
+        let DependencyKind::Overlay(overlay) = &self.kind else {
+            return None;
+        };
+        Some(overlay)
     }
 }
 

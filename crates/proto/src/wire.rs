@@ -89,7 +89,7 @@ use crate::peer::Role;
 /// The versions of the protocol this release speaks, oldest and newest.
 ///
 /// Versions 1 and 8 are in [`crate::legacy`]. The newest gains fields by [`crate::tagged`].
-pub const VERSIONS: (u16, u16) = (1, 11);
+pub const VERSIONS: (u16, u16) = (1, 12);
 
 /// The first version with keys of tasks, several templates in a submit, and [`RetryChanged`].
 pub const KEYS_VERSION: u16 = TENTH_VERSION;

@@ -345,8 +345,8 @@ fn made_inputs(task: &AssignedTask, producer: TaskId, ran: &RunResult) -> Option
     let is_met = |it: &&Dependency| it.last == producer;
     let met = task.body.dependencies.iter().filter(is_met);
     let mut made = Vec::new();
-    for (output, name) in met.filter_map(|it| it.output().zip(it.input_name())) {
-        made.extend(MadeInput::from_outputs(producer, &ran.outputs, output, name).ok()?);
+    for dependency in met {
+        made.extend(MadeInput::from_outputs(producer, &ran.outputs, dependency).ok()?);
     }
     let weight: usize = made.iter().map(MadeInput::weight).sum();
     (task.template.weight() + task.body.weight() + weight < BODY_BYTES_MAX / 2).then_some(made)

@@ -332,7 +332,7 @@ impl Attempts {
     }
 }
 
-fn is_in_place(state: &DurableState, task: TaskId) -> bool {
+pub(super) fn is_in_place(state: &DurableState, task: TaskId) -> bool {
     let described = state.described(task);
     described.is_some_and(|(template, _)| template.in_place.is_some())
 }

@@ -109,6 +109,10 @@ impl Attempts {
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);
+            // A site that does not see the directory has not started the program.
+            let was_refused =
+                attempt_no.epoch == state.epoch && super::job_ends::is_in_place(state, task);
+            leases.tasks.or_default(task).returned += u32::from(was_refused);
         }
         leases.sched.note_loss(now, key, loss);
         // Not `forget`: the scheduler remembers how often the task was aborted.

@@ -128,6 +128,14 @@ impl Variants {
         if has_pack {
             needs = needs | Capabilities::PACKED_INPUTS;
         }
+        if open
+            .body
+            .made_inputs()
+            .iter()
+            .any(|made| made.overlay.is_some())
+        {
+            needs = needs | Capabilities::OVERLAYS;
+        }
         if needs == Capabilities::NONE {
             return Some(own.unwrap_or(origin));
         }

@@ -293,7 +293,8 @@ impl DurableState {
             DependencyKind::Ended => None,
             DependencyKind::Succeeded
             | DependencyKind::Output(_)
-            | DependencyKind::RenamedOutput { .. } => {
+            | DependencyKind::RenamedOutput { .. }
+            | DependencyKind::Overlay(_) => {
                 let parts = issued.flat_map(|range| self.unsuccessful.parts_of(range));
                 let own = parts.flat_map(|(range, _)| tasks_of(range));
                 // A task that was retried is judged by its retry.
@@ -349,14 +350,14 @@ pub(crate) fn give_outputs(
     };
     let (mut made, mut met_weight) = (Vec::new(), 0);
     for dependency in BTreeSet::from_iter(met) {
-        let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
+        let Some(name) = dependency.input_name() else {
             continue;
         };
         // Clients of this release refuse both at the submit.
         if template.in_place.is_some() || index.has_rival(&open.body, dependency) {
             return Err(Failure::InputMissing(name.clone()));
         }
-        made.extend(state.made_input(dependency.last, output, name)?);
+        made.extend(state.made_input(dependency)?);
         met_weight += dependency.weight();
     }
     let weight: usize = made.iter().map(MadeInput::weight).sum();

@@ -1,29 +1,27 @@
 //! Resolves a predecessor's output to input files. The output may be a file, a directory, or part
 //! of an archive.
 
+use muster_proto::TaskId;
 use muster_proto::outcome::{Failure, ReturnedFile};
-use muster_proto::task::{InputFile, MadeInput};
-use muster_proto::{RelPath, TaskId};
+use muster_proto::task::{Dependency, InputFile, MadeInput};
 
 use crate::DurableState;
 use crate::durable::undelivered::outputs_of;
 
 impl DurableState {
-    /// Returns the output of a task that has succeeded as the input `name`: a part for each archive
+    /// Returns the input that a dependency gets from a task that has succeeded: a part for each archive
     /// that may hold some of it.
     ///
     /// # Errors
     /// Fails if the task did not return the output, or the output no longer exists.
-    pub(crate) fn made_input(
-        &self,
-        producer: TaskId,
-        output: &RelPath,
-        name: &RelPath,
-    ) -> Result<Vec<MadeInput>, Failure> {
-        let producer = self.newest(producer);
+    pub(crate) fn made_input(&self, dependency: &Dependency) -> Result<Vec<MadeInput>, Failure> {
+        let Some(output) = dependency.output() else {
+            return Ok(Vec::new());
+        };
+        let producer = self.newest(dependency.last);
         let gone = || Failure::OutputGone(producer, output.clone());
         let outputs = self.outputs_of(producer).ok_or_else(gone)?;
-        let mut parts = MadeInput::from_outputs(producer, outputs, output, name)?;
+        let mut parts = MadeInput::from_outputs(producer, outputs, dependency)?;
         let Some(made) = parts.last_mut() else {
             return Ok(parts);
         };

@@ -146,6 +146,7 @@ mod tests {
             for _ in 0..80 {
                 let number = rng.below(50);
                 let made = MadeInput {
+                    overlay: None,
                     producer: TaskId(number),
                     output: name(number),
                     name: name(number),

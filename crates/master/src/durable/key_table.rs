@@ -192,7 +192,7 @@ impl DurableState {
             let producer = self.newest(dependency.last);
             let is_done =
                 !self.open.contains_key(&producer) && self.end_state(producer) == KnownState::Done;
-            match self.made_input(producer, output, name) {
+            match self.made_input(dependency) {
                 Ok(parts) if is_done => made.extend(parts),
                 Ok(_) | Err(_) => drop(awaited.insert((producer, output, name))),
             }

@@ -135,7 +135,9 @@ pub(crate) fn check_reader(
         .filter(|(at, _)| !submit.groups.is_empty() || has_effect(*at));
     for dependency in tasks.flat_map(|(_, task)| &task.dependencies) {
         let is_read = match dependency.kind {
-            DependencyKind::Output(_) | DependencyKind::RenamedOutput { .. } => true,
+            DependencyKind::Output(_)
+            | DependencyKind::RenamedOutput { .. }
+            | DependencyKind::Overlay(_) => true,
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => false,
         };
         if is_read && state.submitters.of(dependency.last) != person.name.as_deref() {

@@ -315,9 +315,9 @@ fn input_of_dependency(place: usize, dependency: &model::Dependency) -> InputFil
         model::DependencyKind::Succeeded => DependencyKind::Succeeded,
         model::DependencyKind::Failed => DependencyKind::Failed,
         model::DependencyKind::Ended => DependencyKind::Ended,
-        model::DependencyKind::Output(_) | model::DependencyKind::RenamedOutput { .. } => {
-            DependencyKind::Output
-        }
+        model::DependencyKind::Output(_)
+        | model::DependencyKind::RenamedOutput { .. }
+        | model::DependencyKind::Overlay(_) => DependencyKind::Output,
     };
     let numbered = || RelPath::new(&format!(".after-{place}")).expect("a plain word is a path");
     let (first, last) = (dependency.first, dependency.last);

@@ -1,6 +1,6 @@
 //! The data that is added to a task after submission: its predecessors' outputs and its checkpoint.
 
-use super::{Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, files_weight};
+use super::{Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, Overlay, files_weight};
 use crate::outcome::{Failure, ReturnedFile};
 use crate::{AttemptNo, RelPath, Span, TaskId, tagged_fields};
 
@@ -54,11 +54,13 @@ pub struct MadeInput {
     pub files: Vec<InputFile>,
     /// The producer's archive of small outputs, if that may hold more of it.
     pub pack: Option<InputFile>,
+    /// Set if `name` is only the staging directory of an overlay.
+    pub overlay: Option<Box<Overlay>>,
 }
 
 tagged_fields!(MadeInput {
     fixed: [producer, output, name, files, pack],
-    required: [],
+    required: [overlay],
     ignorable: [],
 });
 
@@ -111,17 +113,22 @@ impl TaskProgress {
 }
 
 impl MadeInput {
-    /// Returns `output`, one of the `outputs` of `producer`, as the input `name`. There is a part
-    /// for each archive that may hold some of it, and the last part has the separate files.
+    /// Returns the input that `dependency` asks for among the `outputs` of `producer`. There is a
+    /// part for each archive that may hold some of the input, and the last part has the separate files.
     ///
     /// # Errors
     /// Fails if the producing task did not return the output.
     pub fn from_outputs(
         producer: TaskId,
         outputs: &[ReturnedFile],
-        output: &RelPath,
-        name: &RelPath,
+        dependency: &Dependency,
     ) -> Result<Vec<MadeInput>, Failure> {
+        if let Some(overlay) = dependency.overlay() {
+            return overlay.to_inputs(producer, outputs);
+        }
+        let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
+            return Ok(Vec::new());
+        };
         // `--input-from 1:T=300` may name one output, as it did before inputs could be renamed.
         let whole = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
         let whole = whole.filter(|whole| {
@@ -152,6 +159,7 @@ impl MadeInput {
             name: name.clone(),
             files,
             pack: pack.map(ReturnedFile::to_input),
+            overlay: None,
         };
         let more = packs.map(|pack| part(Vec::new(), Some(pack)));
         Ok(more.chain([part(files, pack)]).collect())
@@ -167,7 +175,10 @@ impl MadeInput {
         Dependency {
             first: self.producer,
             last: self.producer,
-            kind: DependencyKind::of_output(self.output.clone(), self.name.clone()),
+            kind: match &self.overlay {
+                Some(overlay) => DependencyKind::Overlay(overlay.clone()),
+                None => DependencyKind::of_output(self.output.clone(), self.name.clone()),
+            },
         }
     }
 
@@ -176,6 +187,7 @@ impl MadeInput {
         files_weight(self.all_files(), &[])
             + self.output.as_str().len()
             + self.name.as_str().len()
+            + self.overlay.as_deref().map_or(0, Overlay::weight)
             + 32
     }
 }

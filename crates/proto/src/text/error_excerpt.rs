@@ -57,7 +57,8 @@ fn end_of_traceback(lines: &[&str]) -> Option<usize> {
 
 /// Returns whether a line is a stack frame, or is the same whatever went wrong.
 fn is_filler(line: &str) -> bool {
-    const STARTS: [&str; 10] = [
+    const STARTS: [&str; 11] = [
+        "abnormal termination of ",
         "Execution halted",
         "Calls: ",
         "In addition: Warning",

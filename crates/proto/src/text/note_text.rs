@@ -13,6 +13,7 @@ use crate::counted::Counted;
 use crate::reason::{
     HostFailure, IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart,
 };
+use crate::wire::JobEndCause;
 
 impl Display for Note {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -187,7 +188,9 @@ impl Display for NoteKind {
                 f,
                 "{task} has used up {} and starts again; {}; {}",
                 describe_used_job(job),
-                if *is_in_place {
+                if *is_in_place && job.cause == JobEndCause::Memory {
+                    "it may need a larger job"
+                } else if *is_in_place {
                     "it never ends unless it keeps checkpoints of its own"
                 } else {
                     "it fails if that happens again"

@@ -79,7 +79,7 @@ impl Display for WaitCause {
                 "all large enough workers or their foremen run an earlier release, which cannot run tasks with {missing}; upgrade them"
             ),
             WaitCause::NoDirectory => f.write_str(
-                "no worker sees the directory in which the task runs; start a worker that does, or submit without --in-place",
+                "no worker sees the directory of the task at the moment; it runs as soon as one does. If no pool will start such a worker, start one, or submit without --in-place",
             ),
             WaitCause::NoFeatures { features, is_call } => write!(
                 f,

@@ -331,6 +331,7 @@ impl Draw {
             }),
             met: self.many(20, Self::dependency),
             made_inputs: self.many(4, |draw| MadeInput {
+                overlay: None,
                 producer: draw.task(),
                 output: draw.path(),
                 name: draw.path(),

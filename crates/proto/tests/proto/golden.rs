@@ -200,8 +200,8 @@ fn version_1_gets_only_what_it_reads() {
         assert_eq!([sent(1), sent(8)], [Some(substitute), Some(kind)]);
     }
     assert_eq!(
-        [1, 2, 7, 8, 9, 10, 11, 12].map(spoken_version),
-        [1, 1, 1, 8, 9, 10, 11, 11]
+        [1, 2, 7, 8, 9, 10, 11, 12, 13].map(spoken_version),
+        [1, 1, 1, 8, 9, 10, 11, 12, 12]
     );
 }
 
@@ -401,7 +401,7 @@ fn proofs_are_asked_for_in_the_bytes_they_were() {
 
 #[test]
 fn numbers_that_are_contracts_stay() {
-    assert_eq!(VERSIONS, (1, 11));
+    assert_eq!(VERSIONS, (1, 12));
     assert_eq!((ABSENT, REQUEST_BYTES_MAX), (u64::MAX, 32_784));
     let codes = [
         (CloseCode::Done, 0),

@@ -115,6 +115,7 @@ fn amendment() -> Submit {
 
 fn assignment() -> Assign {
     let made = MadeInput {
+        overlay: None,
         producer: TaskId(7),
         output: path("r"),
         name: path("r1"),

@@ -58,7 +58,8 @@ pub fn as_released(mut frame: Frame) -> Frame {
             Capabilities::EXCLUDE
                 | Capabilities::LARGE_TASKS
                 | Capabilities::DESTINATIONS
-                | Capabilities::WHOLE_DIRECTORY,
+                | Capabilities::WHOLE_DIRECTORY
+                | Capabilities::OVERLAYS,
         );
     }
     frame

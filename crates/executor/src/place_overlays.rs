@@ -1,0 +1,158 @@
+//! Moves the outputs of earlier steps from their staging directories over a sandbox's inputs.
+
+use std::collections::BTreeMap;
+use std::ffi::CString;
+use std::fs::File;
+use std::io::{self, Write as _};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+
+use muster_proto::task::Overlay;
+use muster_proto::text::escape::escape_control;
+use muster_proto::{RelPath, TaskId};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags};
+use rustix::io::Errno;
+
+use super::place_inputs::create_directory;
+use super::remove_tree::remove_at;
+use super::sandbox::open_directory;
+
+/// Files of one predecessor that are in a staging directory.
+pub(super) struct StagedOverlay<'a> {
+    pub overlay: &'a Overlay,
+    pub producer: TaskId,
+    pub names: Vec<RelPath>,
+}
+
+/// Moves the staged files to their targets below `work`, and returns the targets.
+///
+/// If tasks of the same step have written different versions of a file, the sandbox gets none of
+/// them. The task's standard error says so. The task still runs, because such a file is usually a
+/// by-product that it does not read, for example `Rplots.pdf`.
+pub(super) fn place_overlays(
+    work: BorrowedFd<'_>,
+    overlays: &[StagedOverlay<'_>],
+) -> io::Result<Vec<RelPath>> {
+    let mut versions = BTreeMap::<RelPath, Vec<_>>::new();
+    for staged in overlays {
+        for name in &staged.names {
+            if let Some(target) = staged.overlay.target_name(name) {
+                versions.entry(target).or_default().push((staged, name));
+            }
+        }
+    }
+    for (target, versions) in &mut versions {
+        let last_step = versions.iter().map(|(staged, _)| staged.overlay.step).max();
+        versions.retain(|(staged, _)| Some(staged.overlay.step) == last_step);
+        let (first, name) = versions[0];
+        let (source, destination) = (Entry::open(work, name)?, Entry::open(work, target)?);
+        match find_rival(work, &source, &versions[1..])? {
+            None => source.move_to(&destination)?,
+            Some(rival) => {
+                destination.remove()?;
+                writeln!(
+                    io::stderr(),
+                    "muster: warning: {} and {rival} have written different versions of {}, so this task gets neither",
+                    first.producer,
+                    escape_control(target.as_str())
+                )?;
+            }
+        }
+    }
+    for staged in overlays {
+        Entry::open(work, &staged.overlay.staging)?.remove()?;
+    }
+    Ok(versions.into_keys().collect())
+}
+
+/// Returns the producer of the first of the `others` that differs from `file`.
+fn find_rival(
+    work: BorrowedFd<'_>,
+    file: &Entry,
+    others: &[(&StagedOverlay<'_>, &RelPath)],
+) -> io::Result<Option<TaskId>> {
+    if !others.is_empty() {
+        let contents = file.contents()?;
+        for (staged, name) in others {
+            if Entry::open(work, name)?.contents()? != contents {
+                return Ok(Some(staged.producer));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// A name in a directory of the sandbox.
+struct Entry {
+    parent: OwnedFd,
+    name: CString,
+}
+
+impl Entry {
+    /// Opens the parent of `path`. A symbolic link on the way is replaced by a directory instead of
+    /// being followed, because it may lead out of the sandbox.
+    fn open(work: BorrowedFd<'_>, path: &RelPath) -> io::Result<Entry> {
+        if path.levels_up() > 0 {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        let bytes = path.as_bytes();
+        let mut names = bytes.split(|byte| *byte == b'/');
+        let mut entry = Entry {
+            parent: work.try_clone_to_owned()?,
+            name: CString::new(names.next().unwrap_or_default())?,
+        };
+        for name in names {
+            entry.make_directory()?;
+            entry = Entry {
+                parent: open_directory(entry.parent.as_fd(), &*entry.name)?,
+                name: CString::new(name)?,
+            };
+        }
+        Ok(entry)
+    }
+
+    fn move_to(&self, target: &Entry) -> io::Result<()> {
+        if self.kind()? == Some(FileType::Directory) {
+            return target.make_directory();
+        }
+        target.remove()?;
+        Ok(rustix::fs::renameat(
+            &self.parent,
+            &*self.name,
+            &target.parent,
+            &*target.name,
+        )?)
+    }
+
+    fn make_directory(&self) -> io::Result<()> {
+        if self.kind()? != Some(FileType::Directory) {
+            self.remove()?;
+            create_directory(self.parent.as_fd(), self.name.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    fn remove(&self) -> io::Result<()> {
+        self.kind()?
+            .map_or(Ok(()), |_| remove_at(self.parent.as_fd(), &self.name))
+    }
+
+    fn kind(&self) -> io::Result<Option<FileType>> {
+        match rustix::fs::statat(&self.parent, &*self.name, AtFlags::SYMLINK_NOFOLLOW) {
+            Err(Errno::NOENT) => Ok(None),
+            found => Ok(Some(FileType::from_raw_mode(found?.st_mode))),
+        }
+    }
+
+    /// Returns the entry's type, and a digest of a file's contents or a symbolic link's target.
+    fn contents(&self) -> io::Result<(Option<FileType>, blake3::Hash)> {
+        let (kind, mut hasher) = (self.kind()?, blake3::Hasher::new());
+        if kind == Some(FileType::Symlink) {
+            hasher.update(rustix::fs::readlinkat(&self.parent, &*self.name, [])?.as_bytes());
+        } else if kind == Some(FileType::RegularFile) {
+            let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let file = rustix::fs::openat(&self.parent, &*self.name, flags, Mode::empty())?;
+            hasher.update_reader(File::from(file))?;
+        }
+        Ok((kind, hasher.finalize()))
+    }
+}
