@@ -11,6 +11,7 @@ mod changes;
 mod delivery;
 mod end_recorder;
 mod events;
+mod final_scan;
 mod origins;
 mod plan;
 mod plan_recorder;
@@ -18,6 +19,8 @@ mod resume;
 mod stored_outputs;
 mod submitter;
 mod touched_files;
+mod unfinished;
+mod unnamed_files;
 mod unstored;
 mod window;
 
@@ -46,6 +49,8 @@ pub use events::{DeliveredTask, RunEvent, RunObserver};
 pub use plan::{Repeat, RunPlan, table_digest};
 pub(crate) use plan_recorder::PlanRecorder;
 pub use resume::{LoggedEnds, Resume};
+pub use unfinished::{UnfinishedRun, count_older_results};
+pub use unnamed_files::UnnamedChanges;
 pub use unstored::store_again;
 
 /// The ways in which the released commands differ in behaviour.
@@ -303,6 +308,11 @@ impl<'a> Run<'a> {
     /// Returns the rows of the run's tasks, or `None` if the run submits nothing.
     pub fn rows(&self) -> Option<&TaskRows> {
         self.submitter.as_ref().map(|submitter| &submitter.rows)
+    }
+
+    /// Returns the number of the run's record, if it has one.
+    pub fn number(&self) -> Option<u64> {
+        Some(self.submitter.as_ref()?.run?.run)
     }
 
     /// Returns the tasks whose outcomes the run has received.

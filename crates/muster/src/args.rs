@@ -40,7 +40,7 @@ pub use muster_proto::task_set::format_ranges;
 pub use overlay::OverlayName;
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs};
-pub use planning::PlanningArgs;
+pub use planning::{PlanningArgs, Replay};
 pub use pool::PoolOptions;
 pub use receive::ReceiveArgs;
 pub use recorded_run::{RecordedRunArgs, RunName};

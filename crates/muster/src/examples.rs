@@ -91,6 +91,7 @@ explain
 retry
     muster retry failed
     muster retry 17
+    muster retry --run last
     muster retry here --project first
 shell
     muster shell 17

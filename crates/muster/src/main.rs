@@ -161,7 +161,7 @@ impl Command {
             Command::Logs(args) => logs::logs(args),
             Command::Disk(args) => commands::disk::disk(args),
             Command::Runs(args) => commands::runs::runs(args),
-            Command::Retry(args) => retry::retry::<run::RunArgs>(args),
+            Command::Retry(args) => retry::retry(args, run::replay, submit::submit),
             // Passes on the shell's exit status, which can have any value.
             Command::Shell(args) => shell::shell(args).map(|code| std::process::exit(code)),
             Command::Drain(args) => drain::drain(args),

@@ -70,14 +70,18 @@ impl Pattern {
 
     /// Expands the command, keeping each value as one argument. `given` has the original values,
     /// and `values` may rename the files among them.
-    fn fill(&self, number: u64, given: Vec<String>, values: Vec<String>) -> CommandText {
-        let mut words = self.command.fill(&Row::new(number, given).renamed(values));
+    fn fill(&self, number: u64, given: Vec<String>, values: Vec<String>) -> PyResult<CommandText> {
+        let row = Row::new(number, given).renamed(values);
+        self.command
+            .check_values(std::iter::once(&row).cloned())
+            .map_err(to_exception)?;
+        let mut words = self.command.fill(&row);
         // For other shell dialects, `env` passes the values as variables, so keep the whole
         // argument list.
         if self.is_line && words[0] != "env" {
-            return CommandText::Line(words.pop().unwrap_or_default());
+            return Ok(CommandText::Line(words.pop().unwrap_or_default()));
         }
-        CommandText::Words(words)
+        Ok(CommandText::Words(words))
     }
 
     /// Expands the placeholders in a string other than the command.

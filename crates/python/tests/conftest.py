@@ -49,6 +49,12 @@ def federation(home: Path) -> Iterator[muster.Federation]:
         yield made
 
 
+@pytest.fixture
+def lab(home: Path) -> Iterator[None]:
+    with running_site():
+        yield
+
+
 def until(what: str, true_yet: Callable[[], object], seconds: float = 120.0) -> None:
     """Looks every few milliseconds until it is true."""
     end = time.monotonic() + seconds

@@ -34,6 +34,8 @@ pub struct LiveProject {
     pub history: LoadHistory,
     /// The size and the first task of the largest groups of failures.
     pub failures: Vec<(u64, TaskRecord)>,
+    /// The number of failures that `muster retry` skips, because later runs have succeeded.
+    pub superseded_failures: u64,
     /// What each submit of the overview runs, by its first task.
     pub commands: BTreeMap<TaskId, String>,
     /// Why the master does not answer, if it does not.

@@ -39,6 +39,7 @@ pub fn run_models() -> Result<ExitCode> {
     runner.set_variables(command.env("MUSTER_SOAK", "resume"));
     let keys = [
         "crates/python/tests/test_keys_model.py",
+        "crates/python/tests/test_reruns_model.py",
         "crates/python/tests/test_studies_model.py",
         "--sequences=500",
     ];

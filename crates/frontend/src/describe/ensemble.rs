@@ -27,6 +27,7 @@ mod sandbox_files;
 mod saved_files;
 mod site_inputs;
 mod spec;
+mod step_overlays;
 mod task_identities;
 mod task_versions;
 
@@ -114,6 +115,7 @@ pub struct Ensemble {
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
     passed_files: passed_files::PassedFiles,
+    steps: step_overlays::StepGraph,
     skipped_predecessors: TaskSet,
     /// The working directory and what earlier runs have delivered, if the tasks have checkpoints.
     deliveries: Option<(PathBuf, Deliveries)>,
@@ -199,6 +201,7 @@ impl Ensemble {
             command_pattern: command.pattern,
             dependencies: Vec::new(),
             passed_files: passed_files::PassedFiles::default(),
+            steps: step_overlays::StepGraph::default(),
             skipped_predecessors: TaskSet::default(),
             deliveries: None,
             own_output_dirs: None,
@@ -209,6 +212,9 @@ impl Ensemble {
             ensemble.inputs_in_place = std::mem::take(&mut ensemble.inputs);
         }
         ensemble.check_row_requests()?;
+        ensemble
+            .command_pattern
+            .check_values(ensemble.surveyed_rows())?;
         let mut named = ensemble.find_shared_files(&command.given);
         named.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
         ensemble.command_files.extend(named);
@@ -513,7 +519,8 @@ impl Ensemble {
         for NamedFile { path, name } in &named {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
-        let passed = self.own_passed_files(row, &sandbox_row)?;
+        let mut passed = self.own_passed_files(row, &sandbox_row)?;
+        passed.extend(self.directory_updates(row, &passed)?);
         for input in self
             .inputs
             .iter()
@@ -528,6 +535,8 @@ impl Ensemble {
         let argv = if self.sources.is_empty() {
             Argv::default()
         } else {
+            self.command_pattern
+                .check_values(std::iter::once(&sandbox_row).cloned())?;
             let mut words = self.command_pattern.fill(&sandbox_row);
             if !self.own_environment.is_empty() {
                 // `env` would take such a program for a variable.

@@ -10,8 +10,8 @@ use crate::records::deliveries::ResultSource;
 pub struct TaskOrigin {
     /// The time of its submit.
     pub submitted: Option<FileTime>,
-    /// Its place in a recorded run, and the start of that in milliseconds since 1970.
-    pub recorded: Option<(ResultSource, u64)>,
+    /// The task's place in a recorded run.
+    pub recorded: Option<ResultSource>,
     /// Whether it was cancelled, so that its files may be incomplete.
     pub is_interrupted: bool,
     /// Where it was submitted.
@@ -63,7 +63,7 @@ pub(super) enum Verdict {
 
 /// Decides between the result of `task` and an existing file.
 pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Verdict {
-    let own = result.recorded.map(|(source, _)| source);
+    let own = result.recorded;
     let (source, is_since_submit) = match file {
         ExistingFile::JustPlaced(other, source, provenance) => {
             return match source.zip(own) {

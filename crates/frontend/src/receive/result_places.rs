@@ -19,7 +19,7 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 
 use super::replacement::{ExistingFile, Provenance, TaskOrigin, Verdict, decide, is_later};
 use crate::ResultFile;
-use crate::records::deliveries::{Deliveries, Delivery, ResultSource};
+use crate::records::deliveries::{Delivery, DeliveryFinder, ResultSource};
 use crate::records::dirs;
 use crate::records::run_record::short_contents;
 
@@ -46,8 +46,8 @@ pub type FileTime = (i64, i64);
 struct Placed {
     /// The tasks whose results come next.
     origins: HashMap<TaskId, TaskOrigin>,
-    /// The deliveries since a time in milliseconds since 1970, once they are needed.
-    deliveries: Option<(u64, Deliveries)>,
+    /// The recorded deliveries, once they are needed.
+    deliveries: Option<DeliveryFinder>,
     /// The results that were placed or met last.
     written: HashMap<PlaceKey, Written>,
     /// The generation before `written`. Files of still older ones are protected by their times.
@@ -268,7 +268,7 @@ impl ResultPlaces {
         }
         let mut origin = placed.origins.get(&task).copied().unwrap_or_default();
         origin.submitted = origin.submitted.into_iter().chain(self.since).min();
-        let (source, own) = (origin.recorded.map(|(source, _)| source), key(name));
+        let (source, own) = (origin.recorded, key(name));
         let existing = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
             // A repeated download, or equal contents: replacing the file loses nothing.
             Some(other) if other.task == task || other.digest == digest => None,
@@ -371,8 +371,8 @@ impl Placed {
             .is_some_and(|since| change_time(&there) > since);
         // The usual case is decided without reading the file or old records.
         if !is_changed && !origin.is_interrupted && origin.provenance == Provenance::Here {
-            let (own, started_ms) = origin.recorded?;
-            self.deliveries_to(path, started_ms)
+            let own = origin.recorded?;
+            self.deliveries_to(path, own.run)
                 .iter()
                 .find(|delivery| is_later(delivery.source, own))?;
         }
@@ -401,19 +401,18 @@ impl Placed {
         ))
     }
 
-    /// Returns what the records that have grown since a time say of a path. Without them, files are
-    /// still protected by their times.
-    fn deliveries_to(&mut self, path: &Path, since_ms: u64) -> &[Delivery] {
-        self.deliveries.take_if(|(read_ms, _)| since_ms < *read_ms);
-        let (_, deliveries) = self.deliveries.get_or_insert_with(|| {
-            let read =
-                |state: PathBuf| Deliveries::read(&state, |it| it.has_grown_since(since_ms)).ok();
-            (
-                since_ms,
-                dirs::state().ok().and_then(read).unwrap_or_default(),
-            )
-        });
-        std::path::absolute(path).map_or(&[], |path| deliveries.to(&path))
+    /// Returns the deliveries to a path, at least from `first_run` on. If the records cannot be
+    /// read, files are still protected by their times.
+    fn deliveries_to(&mut self, path: &Path, first_run: u64) -> &[Delivery] {
+        let (Ok(state), Ok(path)) = (dirs::state(), std::path::absolute(path)) else {
+            return &[];
+        };
+        let finder = self
+            .deliveries
+            .get_or_insert_with(|| DeliveryFinder::new(&state));
+        finder
+            .read(path.parent().unwrap_or(&path), first_run)
+            .map_or(&[], |deliveries| deliveries.to(&path))
     }
 }
 

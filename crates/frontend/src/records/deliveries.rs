@@ -1,13 +1,14 @@
 //! The files that recorded runs have delivered: which task each came from, and whether that
 //! succeeded.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_proto::TaskId;
 
-use super::run_record::{RunEntry, RunRecord, RunStart, TaskEntry, run_numbers};
+use super::run_index::RunIndex;
+use super::run_record::{RunEntry, RunRecord, RunStart, TaskEntry};
 use crate::FileError;
 
 /// The task that a result comes from.
@@ -67,28 +68,62 @@ pub struct Deliveries {
     successes: HashMap<String, HashMap<u64, u64>>,
 }
 
+/// Finds the deliveries to any path, and reads each record at most once, when it is needed.
+#[derive(Debug)]
+pub(crate) struct DeliveryFinder {
+    index: RunIndex,
+    searched: BTreeSet<String>,
+    unread: BTreeSet<u64>,
+    read: BTreeSet<u64>,
+    found: Deliveries,
+}
+
+impl DeliveryFinder {
+    pub fn new(state: &Path) -> DeliveryFinder {
+        DeliveryFinder {
+            index: RunIndex::open(state),
+            searched: BTreeSet::new(),
+            unread: BTreeSet::new(),
+            read: BTreeSet::new(),
+            found: Deliveries::default(),
+        }
+    }
+
+    /// Returns deliveries that include everything that reached `directory` from `first_run` on.
+    pub fn read(&mut self, directory: &Path, first_run: u64) -> Result<&Deliveries, FileError> {
+        self.unread
+            .extend(self.index.runs_reaching(directory, &mut self.searched));
+        for run in self.unread.split_off(&first_run) {
+            if self.read.insert(run)
+                && let Some(record) = self.index.record(run)?
+            {
+                self.found.add_record(record)?;
+            }
+        }
+        Ok(&self.found)
+    }
+}
+
 impl Deliveries {
-    /// Reads the selected records from the directory `state`.
+    /// Reads the deliveries of the runs that were started in `directory`.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
-    pub fn read(
-        state: &Path,
-        is_wanted: impl Fn(&RunRecord) -> bool,
-    ) -> Result<Deliveries, FileError> {
+    pub fn of_directory(state: &Path, directory: &Path) -> Result<Deliveries, FileError> {
         let mut found = Deliveries::default();
-        for number in run_numbers(state) {
-            let Some(mut record) = RunRecord::open(state, number)?.filter(&is_wanted) else {
-                continue;
-            };
-            let start = record.start.clone();
-            record.read_entries(&mut |entry| {
-                if let RunEntry::Task(task) = entry {
-                    found.add(number, &start, &task);
-                }
-            })?;
+        for record in RunIndex::open(state).records_in(&super::run_record::text_of(directory)) {
+            found.add_record(record?)?;
         }
         Ok(found)
+    }
+
+    fn add_record(&mut self, mut record: RunRecord) -> Result<(), FileError> {
+        let (run, start) = (record.number, record.start.clone());
+        record.read_entries(&mut |entry| {
+            if let RunEntry::Task(task) = entry {
+                self.add(run, &start, &task);
+            }
+        })
     }
 
     fn add(&mut self, run: u64, start: &RunStart, task: &TaskEntry) {
@@ -106,19 +141,25 @@ impl Deliveries {
         let files = Vec::from_iter(files);
         let together: Arc<[_]> = if source.has_succeeded {
             let successes = self.successes.entry(start.directory.clone());
-            successes.or_default().insert(task.identity, run);
+            let last = successes.or_default().entry(task.identity).or_default();
+            *last = run.max(*last);
             Arc::default()
         } else {
             files.as_slice().into()
         };
         for (path, digest) in files {
             let together = Arc::clone(&together);
-            self.files.entry(path).or_default().push(Delivery {
-                source,
-                digest,
-                together,
-                at_ms: task.delivered_ms,
-            });
+            let known = self.files.entry(path).or_default();
+            let position = known.partition_point(|earlier| earlier.source.run <= run);
+            known.insert(
+                position,
+                Delivery {
+                    source,
+                    digest,
+                    together,
+                    at_ms: task.delivered_ms,
+                },
+            );
         }
     }
 
@@ -130,15 +171,5 @@ impl Deliveries {
     /// Returns the last run in which a task of this identity has succeeded in `directory`.
     pub fn last_success_of(&self, directory: &str, identity: u64) -> Option<u64> {
         self.successes.get(directory)?.get(&identity).copied()
-    }
-
-    /// Returns the last run in which a successful task has delivered the file at an absolute path.
-    pub fn last_success_at(&self, path: &Path) -> Option<u64> {
-        // Tasks share the directories that they write into.
-        let last = self
-            .to(path)
-            .iter()
-            .rfind(|it| it.source.has_succeeded && it.digest != 0)?;
-        Some(last.source.run)
     }
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use muster_proto::TaskId;
 
 use super::fingerprint::{Directories, FileSet, InputsByPath, Touch, TouchedFile};
-use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry, run_numbers};
+use super::run_index::RunIndex;
+use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry};
+use super::snapshots::DirectoryChanges;
 use crate::FileError;
 use crate::describe::ensemble::short_digest;
 use crate::receive::result_places::FileTime;
@@ -41,8 +43,10 @@ pub struct EarlierRun {
     pub is_running: bool,
     /// The end of its last task, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// The start and the end of the first submit and of each retry.
-    pub periods: BTreeMap<FileTime, u64>,
+    /// The changes of the directory during the first submit and during each retry.
+    pub changes: BTreeMap<Option<FileTime>, DirectoryChanges>,
+    /// The submit and the retries whose directories still have to be scanned, with their last ends.
+    pub unscanned: BTreeMap<Option<FileTime>, u64>,
     /// The files that its tasks share, by the time at which a retry has read them.
     pub shared: HashMap<Option<FileTime>, FileSet>,
     /// See [`RunEntry::Undeclared`].
@@ -103,11 +107,15 @@ struct Reading {
 }
 
 impl EarlierRun {
-    /// Returns whether its tasks may have written a file at this time. The pause before a retry does not count.
-    pub fn was_active_at(&self, time: FileTime) -> bool {
-        self.periods
-            .range(..time)
-            .any(|(_, ended_ms)| self.start.is_during(time, *ended_ms))
+    fn expect_scan(&mut self, read_at: Option<FileTime>) {
+        if self.start.version > 0
+            && self
+                .shared
+                .get(&read_at)
+                .is_some_and(|files| self.start.needs_final_scan(files))
+        {
+            self.unscanned.insert(read_at, self.ended_ms);
+        }
     }
 }
 
@@ -118,12 +126,8 @@ impl EarlierRuns {
     /// Fails if a record cannot be read.
     pub fn read(state: &Path, directory: &str) -> Result<EarlierRuns, FileError> {
         let mut earlier = EarlierRuns::default();
-        for number in run_numbers(state) {
-            if let Some(record) =
-                RunRecord::open(state, number)?.filter(|record| record.start.directory == directory)
-            {
-                earlier.add_run(record)?;
-            }
+        for record in RunIndex::open(state).records_in(directory) {
+            earlier.add_run(record?)?;
         }
         Ok(earlier)
     }
@@ -142,7 +146,8 @@ impl EarlierRuns {
             path: record.path().to_owned(),
             is_running: record.is_running,
             ended_ms: 0,
-            periods: BTreeMap::new(),
+            changes: BTreeMap::new(),
+            unscanned: BTreeMap::new(),
             shared: HashMap::new(),
             undeclared: Vec::new(),
             start,
@@ -202,7 +207,14 @@ impl EarlierRuns {
             RunEntry::Directory(fingerprint, listing) => {
                 drop(self.directories.insert(fingerprint, listing))
             }
-            RunEntry::Shared(read_at, files) => drop(self.runs[run].shared.insert(read_at, files)),
+            RunEntry::Shared(read_at, files) => {
+                self.runs[run].shared.insert(read_at, files);
+                self.runs[run].expect_scan(read_at);
+            }
+            RunEntry::Examined(changes) => {
+                self.runs[run].unscanned.remove(&changes.read_at);
+                self.runs[run].changes.insert(changes.read_at, changes);
+            }
             RunEntry::Touched(mut files) => {
                 self.mark_leftovers(&mut files, reading.before_kill.as_ref());
                 self.add_writes(run, None, [TaskId(0); 2], &files);
@@ -261,9 +273,7 @@ impl EarlierRuns {
         let first = *reading.first_ends.entry(end.number).or_insert(end.task);
         self.add_writes(run, Some(end.identity), [end.task, first], &end.touched);
         self.runs[run].ended_ms = self.runs[run].ended_ms.max(end.ended_ms);
-        let began = end.read_at.unwrap_or(self.runs[run].start.file_time);
-        let period_end = self.runs[run].periods.entry(began).or_default();
-        *period_end = end.ended_ms.max(*period_end);
+        self.runs[run].expect_scan(end.read_at);
         let command = short_digest(&std::mem::take(&mut end.command));
         if !end.is_cancelled {
             self.commands.insert(command, end.failure.is_none());

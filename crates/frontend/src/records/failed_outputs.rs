@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use muster_proto::text::quantity::counted;
 
-use super::run_record::{RunEntry, RunRecord, RunStart, run_numbers};
+use super::run_index::RunIndex;
+use super::run_record::{RunEntry, RunRecord, RunStart};
 use crate::FileError;
 use crate::describe::ensemble::{Ensemble, TaskVersions};
 use crate::receive::result_places::is_after;
@@ -27,7 +28,7 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
         return None;
     }
     // A command whose records cannot be read says so when it writes its own.
-    let mut doubtful = read(&super::dirs::state().ok()?, &start.directory).ok()?;
+    let mut doubtful = read(&super::dirs::state().ok()?, start).ok()?;
     doubtful.retain(|_, file| !ensemble.may_return(&file.name));
     if doubtful.is_empty() {
         return None;
@@ -54,15 +55,17 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     ))
 }
 
-/// Returns the doubtful files of the latest runs in `directory`, by their absolute paths.
-fn read(state: &Path, directory: &str) -> Result<BTreeMap<PathBuf, DoubtfulFile>, FileError> {
+/// Returns the doubtful files of the latest runs in the same directory, by their absolute paths.
+fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile>, FileError> {
     let (mut doubtful, mut resumed_commands) = (BTreeMap::new(), HashSet::new());
-    for number in run_numbers(state).into_iter().rev().take(RUNS_MAX) {
-        let is_here = |record: &RunRecord| record.start.directory == directory;
-        let Some(mut record) = RunRecord::open(state, number)?.filter(is_here) else {
-            continue;
-        };
-        if !record.has_ended_well() {
+    for record in RunIndex::open(state)
+        .records_in(&start.directory)
+        .rev()
+        .take(RUNS_MAX)
+    {
+        let mut record = record?;
+        // An input directory may contain the outputs of later steps, but this step does not read them.
+        if !record.start.depends_on(start) && !record.has_ended_well() {
             let (mut files, unfinished) = read_run(&mut record)?;
             // A later resume has either repeated the unfinished tasks, or found them up to date.
             if !resumed_commands.contains(&record.start.command) && doubtful.len() < UNFINISHED_MAX

@@ -53,7 +53,10 @@ pub(super) fn read<T: DeserializeOwned>(
     visit: &mut dyn FnMut(T),
 ) -> Result<u64, FileError> {
     let mut read = || {
-        let (mut reader, mut line) = (BufReader::new(File::open(path)?), Vec::new());
+        let (mut reader, mut line) = (
+            BufReader::with_capacity(READ_BYTES, File::open(path)?),
+            Vec::new(),
+        );
         reader.seek(SeekFrom::Start(offset))?;
         while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
             offset += line.len() as u64;
@@ -69,3 +72,6 @@ pub(super) fn read<T: DeserializeOwned>(
         Ok(()) | Err(_) => Ok(offset),
     }
 }
+
+/// Few large reads, because each read is a round trip on NFS.
+const READ_BYTES: usize = 1 << 20;

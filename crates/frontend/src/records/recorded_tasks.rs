@@ -59,7 +59,7 @@ pub struct TaskInRun<'a> {
     pub number: u64,
     /// The time at which a retry has read its inputs again, if one has.
     pub read_at: Option<FileTime>,
-    /// What it is, unless the run has too many tasks.
+    /// The task as it was submitted, unless an earlier release has left it out.
     pub planned: Option<&'a PlannedTask>,
     /// Its end, if that was delivered here.
     pub end: Option<&'a TaskEntry>,
@@ -173,9 +173,9 @@ impl RecordedTasks {
         let is_listed = read_at.map_or(run.planned.contains_key(&number), |at| {
             run.repeats.contains_key(&(number, at))
         });
-        if !is_listed
-            && (number <= super::run_record::LISTED_TASKS_MAX || !run.start.job_log.is_empty())
-        {
+        let is_left_out =
+            run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
+        if !is_listed && !is_left_out {
             // Its command was still submitting when the record was read.
             run.read_new_entries()?;
         }
@@ -187,6 +187,30 @@ impl RecordedTasks {
             planned: repeat.or_else(|| run.planned.get(&number)),
             end: run.ended.get(&(number, task)),
         }))
+    }
+
+    /// Returns the run and the recorded end of one task, without keeping the run's other tasks.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn find_end(
+        &self,
+        client: &Client,
+        task: TaskId,
+    ) -> Result<Option<(u64, TaskEntry)>, FileError> {
+        let Some((part, number)) = self.submitted.place_in_run(client, task) else {
+            return Ok(None);
+        };
+        let Some(mut record) = RunRecord::open(&self.state, part.run)? else {
+            return Ok(None);
+        };
+        let mut ends = record.read_ends(&|end| (end.number, end.task) == (number, task))?;
+        Ok(ends.pop().map(|end| (part.run, end)))
+    }
+
+    /// Returns a run in which a task has already been looked up.
+    pub fn loaded_run(&self, run: u64) -> Option<&RecordedRun> {
+        self.runs.get(&run)?.as_ref()
     }
 
     /// Returns the first task of a found task's submit, and the description of that.
@@ -211,6 +235,9 @@ impl RecordedTasks {
     pub fn forget(&mut self, (part, number): RunPlace) {
         if let Some(Some(run)) = self.runs.get_mut(&part.run) {
             run.planned.remove(&number);
+            if let Some(read_at) = part.read_at {
+                run.repeats.remove(&(number, read_at));
+            }
             run.ended.clear();
         }
     }
@@ -263,7 +290,14 @@ impl RecordedRun {
                 Some(at) => self.repeats.insert((task.number, at), task),
                 None => self.planned.insert(task.number, task),
             }),
-            RunEntry::Task(task) => drop(self.ended.insert((task.number, task.task), task)),
+            RunEntry::Task(task) => {
+                // Each retry of a local run has a new master, whose task numbers begin again.
+                if self.start.master.is_empty() && self.start.has_fingerprints {
+                    let earlier = (task.number, TaskId(0))..=(task.number, TaskId(u64::MAX));
+                    self.ended.extract_if(earlier, |_, _| true).for_each(drop);
+                }
+                self.ended.insert((task.number, task.task), task);
+            }
             RunEntry::Shared(read_at, files) => {
                 let by_path = InputsByPath::of(&files);
                 self.shared.insert(read_at, (files, by_path));
@@ -275,6 +309,7 @@ impl RecordedRun {
             RunEntry::Open(_)
             | RunEntry::Touched(_)
             | RunEntry::Undeclared(_)
+            | RunEntry::Examined(_)
             | RunEntry::Withdrawn(_) => {}
         })
     }
@@ -292,3 +327,6 @@ impl RecordedRun {
         ends.map(|(_, end)| end).next_back()
     }
 }
+
+/// Up to release 0.5, the record of a submit lists only this many tasks.
+const LEGACY_TASKS_MAX: u64 = 100_000;

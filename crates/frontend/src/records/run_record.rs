@@ -3,12 +3,13 @@
 //!
 //! The first line is the [`RunStart`], and each other line is a [`RunEntry`].
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufRead as _, BufReader};
 use std::os::unix::fs::FileExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use muster_proto::outcome::{ReturnedFile, RunResult};
 use muster_proto::submit::SubmitKey;
@@ -18,19 +19,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::FileError;
 use crate::describe::command_files::normalize;
+use crate::describe::ensemble::TaskDependency;
 use crate::describe::sandbox_path::local_path;
-use crate::receive::result_places::{FileTime, file_system_time, is_after};
+use crate::receive::result_places::{FileTime, file_system_time};
 use crate::records::fingerprint::{FileSet, Listing, TouchedFile};
 use crate::records::remembered_submits::SubmitContext;
+use crate::records::snapshots::{self, DirectoryChanges};
 use crate::records::stream_store::StreamPlace;
 use crate::records::submitted_tasks::SubmitDescription;
-use crate::records::{dirs, legacy, lines};
+use crate::records::{dirs, legacy, lines, run_index};
 
 /// The first line of a record, which describes the run. Strings use the encoding of
 /// [`muster_proto::os_text`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RunStart {
+    /// The format of the record: [`RECORD_VERSION`], or 0 up to release 0.5.
+    pub version: u32,
     /// Milliseconds since 1970.
     pub started_ms: u64,
     /// The same moment by the clock of the file system.
@@ -55,6 +60,11 @@ pub struct RunStart {
     /// The tasks whose successes some of its own wait for.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<crate::TaskRange>,
+    /// What the tasks wait for, with selectors such as `here` resolved.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<TaskDependency>,
+    /// The tasks and commands that this run depends on, directly or through other steps.
+    pub earlier_steps: EarlierSteps,
     /// Whether it stores the fingerprints of inputs. Earlier releases do not.
     pub has_fingerprints: bool,
     /// Whether its command has no arguments, so that its only task owns all files.
@@ -81,6 +91,17 @@ pub struct RunStart {
     pub table: Option<u64>,
 }
 
+/// The earlier steps of a run.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct EarlierSteps {
+    /// The master's numbers of their tasks.
+    pub tasks: Vec<crate::TaskRange>,
+    /// Their values of [`RunStart::command`].
+    pub commands: BTreeSet<u64>,
+    /// The number of steps in the longest chain before the run.
+    pub count: u32,
+}
+
 /// Returns the text that stands for a path or an argument in a record.
 pub fn text_of(text: impl AsRef<std::ffi::OsStr>) -> String {
     os_text::encode(text.as_ref().as_encoded_bytes()).into_owned()
@@ -97,6 +118,7 @@ impl RunStart {
             words: std::env::args_os().skip(1).map(text_of).collect(),
             job_log: text_of(job_log.clone().unwrap_or_default()),
             has_fingerprints: true,
+            version: RECORD_VERSION,
             ..RunStart::default()
         };
         let streams = ["/proc/self/fd/1", "/proc/self/fd/2"]
@@ -123,9 +145,16 @@ impl RunStart {
         })
     }
 
-    /// Returns whether a file's `time` lies between the start of the run and `ended_ms`.
-    pub fn is_during(&self, time: FileTime, ended_ms: u64) -> bool {
-        time > self.file_time && !is_after(time, self.by_file_clock(ended_ms))
+    /// Returns whether tasks with these `shared` files can write to directories of this host.
+    pub fn needs_final_scan(&self, shared: &FileSet) -> bool {
+        self.is_in_place
+            || !shared.named.is_empty()
+            || shared.inputs.values().any(|input| input.is_in_place)
+    }
+
+    /// Returns whether this run has declared that it depends on a run of the command of `other`.
+    pub fn depends_on(&self, other: &RunStart) -> bool {
+        self.earlier_steps.commands.contains(&other.command)
     }
 
     /// Converts a path in the run's command to the form used in the record.
@@ -174,7 +203,10 @@ pub enum RunEntry {
     Directory(u64, Listing),
     /// Files that all its tasks name, and that were written while they ran.
     Touched(Vec<TouchedFile>),
-    /// The files that were modified while its tasks ran in place without declared outputs.
+    /// The directories of the tasks that have ended so far were examined, with these differences
+    /// from the snapshot at the start.
+    Examined(DirectoryChanges),
+    /// Release 0.5: the files that were modified while tasks without declared outputs ran in place.
     Undeclared(Vec<String>),
     /// The task with this identity was cancelled before it started.
     Withdrawn(u64),
@@ -329,6 +361,9 @@ pub struct RecordWriter {
     pub number: u64,
     file: File,
     path: PathBuf,
+    state: PathBuf,
+    /// Whether the index already lists the run as having results outside its directory.
+    reaches_outside: bool,
 }
 
 /// The record of any run.
@@ -360,7 +395,7 @@ impl RecordWriter {
         let writer = loop {
             let path = dir.join(number.to_string());
             match options.open(&path) {
-                Ok(file) => break RecordWriter { number, file, path },
+                Ok(file) => break RecordWriter::new(state, number, file),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
                 Err(source) => return Err(FileError::new(&path, source)),
             }
@@ -368,7 +403,8 @@ impl RecordWriter {
         // On a file system without locks, the run only seems to have ended.
         writer.file.lock().ok();
         lines::append(&writer.file, &writer.path, std::slice::from_ref(start))?;
-        remove_expired(&dir, &earlier, &writer.file);
+        run_index::add(state, &start.directory, writer.number)?;
+        remove_expired(state, &earlier, &writer.file);
         Ok(writer)
     }
 
@@ -378,15 +414,26 @@ impl RecordWriter {
     /// # Errors
     /// Fails if the record cannot be written.
     pub fn reopen(state: &Path, number: u64) -> Result<RecordWriter, FileError> {
-        let path = state.join(RECORDS).join(number.to_string());
+        let path = record_path(state, number);
         let file = lines::open_for_append(&path)?;
         file.try_lock().ok();
-        Ok(RecordWriter { number, file, path })
+        Ok(RecordWriter::new(state, number, file))
+    }
+
+    fn new(state: &Path, number: u64, file: File) -> RecordWriter {
+        RecordWriter {
+            number,
+            file,
+            path: record_path(state, number),
+            state: state.to_owned(),
+            reaches_outside: false,
+        }
     }
 
     /// Removes the record.
     pub fn discard(&self) {
         // One that stays only lists tasks without an end.
+        snapshots::remove(&self.state, self.number);
         drop(fs::remove_file(&self.path));
     }
 
@@ -395,6 +442,10 @@ impl RecordWriter {
     /// # Errors
     /// Fails if the record cannot be written.
     pub fn add(&mut self, entries: &[RunEntry]) -> Result<(), FileError> {
+        if !self.reaches_outside && entries.iter().any(run_index::reaches_outside) {
+            run_index::add(&self.state, run_index::OUTSIDE, self.number)?;
+            self.reaches_outside = true;
+        }
         lines::append(&self.file, &self.path, entries)
     }
 }
@@ -405,7 +456,7 @@ impl RunRecord {
     /// # Errors
     /// Fails if the record cannot be read.
     pub fn open(state: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
-        let path = state.join(RECORDS).join(number.to_string());
+        let path = record_path(state, number);
         let failed = |source| FileError::new(&path, source);
         let file = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -428,14 +479,6 @@ impl RunRecord {
         &self.path
     }
 
-    /// Returns whether the record was appended to after a time in milliseconds since 1970, as far
-    /// as is known.
-    pub fn has_grown_since(&self, ms: u64) -> bool {
-        let modified = self.path.metadata().and_then(|it| it.modified());
-        let since = UNIX_EPOCH + Duration::from_millis(ms).saturating_sub(CLOCK_SKEW_MAX);
-        modified.ok().is_none_or(|modified| modified > since)
-    }
-
     /// Returns whether the record's last entry is exit status 0, without reading other entries.
     pub fn has_ended_well(&self) -> bool {
         const SUCCESS: &[u8] = b"\n{\"exit\":0}\n";
@@ -448,11 +491,37 @@ impl RunRecord {
         at.and_then(|at| file.read_exact_at(&mut end, at)).is_ok() && end == SUCCESS
     }
 
+    /// Returns the task ends that match, in the order in which they were recorded.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn read_ends(
+        &mut self,
+        matches: &dyn Fn(&TaskEntry) -> bool,
+    ) -> Result<Vec<TaskEntry>, FileError> {
+        let mut ends = Vec::new();
+        self.read_entries(&mut |entry| {
+            if let RunEntry::Task(end) = entry
+                && matches(&end)
+            {
+                ends.push(end);
+            }
+        })?;
+        Ok(ends)
+    }
+
     /// Visits the entries that were added since the last call.
     ///
     /// # Errors
     /// Fails if the record cannot be read.
     pub fn read_entries(&mut self, visit: &mut dyn FnMut(RunEntry)) -> Result<(), FileError> {
+        if self.start.version > RECORD_VERSION {
+            let reason = format!(
+                "the record has version {}, which needs a later release of Muster",
+                self.start.version
+            );
+            return Err(FileError::new(&self.path, io::Error::other(reason)));
+        }
         self.offset = lines::read(&self.path, self.offset, &mut |mut entry| {
             if let RunEntry::Task(end) = &mut entry {
                 legacy::convert_end(&self.start, end);
@@ -465,10 +534,16 @@ impl RunRecord {
 
 /// Returns the numbers of the recorded runs, in ascending order.
 pub fn run_numbers(state: &Path) -> Vec<u64> {
-    let entries = fs::read_dir(state.join(RECORDS))
-        .into_iter()
-        .flatten()
-        .flatten();
+    numbered_entries(&state.join(RECORDS))
+}
+
+fn record_path(state: &Path, number: u64) -> PathBuf {
+    state.join(RECORDS).join(number.to_string())
+}
+
+/// Returns the names in a directory that are numbers, in ascending order.
+pub(super) fn numbered_entries(dir: &Path) -> Vec<u64> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut numbers = Vec::from_iter(numbers);
     numbers.sort_unstable();
@@ -476,26 +551,27 @@ pub fn run_numbers(state: &Path) -> Vec<u64> {
 }
 
 /// Removes the oldest records, up to the first that is to stay. So no outcome outlasts a later one.
-fn remove_expired(dir: &Path, numbers: &[u64], newest: &File) {
+fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
     let modified = |file: &File| file.metadata().and_then(|it| it.modified()).ok();
-    let is_expired = |path: &PathBuf| {
+    let is_expired = |number: &u64| {
         let age = |file: &File| modified(newest)?.duration_since(modified(file)?).ok();
-        File::open(path)
+        File::open(record_path(state, *number))
             .is_ok_and(|file| age(&file) > Some(LIFETIME) && file.try_lock_shared().is_ok())
     };
-    let paths = numbers.iter().map(|number| dir.join(number.to_string()));
-    for path in paths.take_while(is_expired) {
+    for number in numbers.iter().copied().take_while(is_expired) {
+        if let Ok(Some(record)) = RunRecord::open(state, number) {
+            run_index::remove(state, &record.start.directory, number);
+        }
+        snapshots::remove(state, number);
         // Another command may remove it at the same time.
-        drop(fs::remove_file(path));
+        drop(fs::remove_file(record_path(state, number)));
     }
 }
 
-/// The tasks of a submit that its record lists. That of a `muster run` lists all.
-pub const LISTED_TASKS_MAX: u64 = 100_000;
+/// The format of new records. Version 1 lists every task of a submit, and has snapshots.
+pub const RECORD_VERSION: u32 = 1;
 /// The directory of the records, below the state directory.
 pub(super) const RECORDS: &str = "records";
-/// The difference between the clocks of this host and of a file server that is borne.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 /// The time that a record stays after its last entry.
 const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 

@@ -1,43 +1,73 @@
 //! Finds the failed tasks that a later run of this computer has repaired or is repeating.
 
-use crate::Client;
-use crate::records::deliveries::Deliveries;
-use crate::records::earlier_runs::EarlierRuns;
-use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
-use muster_proto::diagnostic::CommandError;
-use muster_proto::task_set::TaskSet;
-use muster_proto::task_set::tasks_of;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::PathBuf;
 
-/// Returns the `tasks` for which a later run has a successful task with the same identity or
-/// output, or whose delivered result the user has edited.
-///
-/// # Errors
-/// Fails if a record cannot be read.
-pub fn find_superseded(
-    client: &Client,
-    tasks: &TaskSet,
-    records: &mut RecordedTasks,
-) -> Result<TaskSet, CommandError> {
-    find(client, tasks, records, |found, later| {
-        is_superseded(found, later) || found.has_edited_output()
-    })
+use muster_proto::diagnostic::CommandError;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::KnownState;
+
+use super::earlier_runs::EarlierRuns;
+use super::fingerprint::UNCOMPARED;
+use super::recorded_tasks::{RecordedRun, RecordedTasks, TaskInRun};
+use super::run_index::RunIndex;
+use super::run_record::{PlannedTask, RunStart, TaskEntry};
+use crate::Client;
+use crate::describe::sandbox_path::local_path;
+
+/// The tasks that a retry should not repeat, because that could destroy newer results.
+#[derive(Debug, Default)]
+pub struct Superseded {
+    /// A later task has succeeded with the same identity or output, or the user has edited the
+    /// result. Dependents can use the files on the disk instead.
+    pub replaced: TaskSet,
+    /// In-place tasks without declared outputs, after which an independent run has succeeded in the
+    /// same directory. That run may be the corrected command.
+    pub maybe_replaced: TaskSet,
+    /// `muster retry --run` has already repeated these tasks, without success.
+    pub repeated: TaskSet,
 }
 
-/// Returns the `tasks` that a later run has repeated successfully.
-///
-/// # Errors
-/// Fails if a record cannot be read.
-pub fn find_repaired(
-    client: &Client,
-    tasks: &TaskSet,
-    records: &mut RecordedTasks,
-) -> Result<TaskSet, CommandError> {
-    find(client, tasks, records, |found, later| {
-        found
-            .planned
-            .and_then(|planned| later.last_success_of(&found.run.start.directory, planned.identity))
-            > Some(found.run.number)
-    })
+impl Superseded {
+    /// Compares `tasks` with the later runs in and around their directories.
+    ///
+    /// # Errors
+    /// Fails if a record cannot be read, or the master cannot be reached.
+    pub async fn find(
+        client: &Client,
+        tasks: &TaskSet,
+        records: &mut RecordedTasks,
+    ) -> Result<Superseded, CommandError> {
+        let later = LaterResults::read(client, tasks, records).await?;
+        let mut superseded = Superseded::default();
+        for task in tasks.ranges().flat_map(tasks_of) {
+            let Some(found) = records.find(client, task)? else {
+                continue;
+            };
+            let repeat = found
+                .run
+                .last_end(found.number)
+                .filter(|end| end.task > task);
+            // The master knows the retries of a submit, and follows them by itself.
+            let is_finished = !found.run.start.job_log.is_empty()
+                && repeat.is_some_and(|end| end.failure.is_none());
+            if is_finished || later.replace(found) || found.has_edited_output() {
+                superseded.replaced.insert(task);
+            } else if repeat.is_some() {
+                superseded.repeated.insert(task);
+            } else if later.may_replace(found) {
+                superseded.maybe_replaced.insert(task);
+            }
+        }
+        Ok(superseded)
+    }
+
+    /// Returns whether a retry skips the task, unless the user selects it by number.
+    pub fn contains(&self, task: muster_proto::TaskId) -> bool {
+        [&self.replaced, &self.maybe_replaced, &self.repeated]
+            .iter()
+            .any(|tasks| tasks.contains(task))
+    }
 }
 
 /// Returns the `tasks` that a resume has submitted again, without a recorded result so far.
@@ -73,44 +103,147 @@ pub fn find_resumed(
     Ok(resumed)
 }
 
-fn find(
-    client: &Client,
-    tasks: &TaskSet,
-    records: &mut RecordedTasks,
-    matches: fn(TaskInRun<'_>, &Deliveries) -> bool,
-) -> Result<TaskSet, CommandError> {
-    let mut superseded = TaskSet::default();
-    let runs = records.submitted.samples_of_runs(tasks).into_iter();
-    let Some((first_run, _)) = runs
-        .filter_map(|task| records.submitted.place_in_run(client, task))
-        .min()
-    else {
-        return Ok(superseded);
-    };
-    let later = Deliveries::read(records.state(), |record| record.number > first_run.run)?;
-    for task in tasks.ranges().flat_map(tasks_of) {
-        if records
-            .find(client, task)?
-            .is_some_and(|found| matches(found, &later))
-        {
-            superseded.insert(task);
-        }
-    }
-    Ok(superseded)
+/// The successes of some runs.
+#[derive(Default)]
+struct LaterResults {
+    /// The last run with a success, by the digest of its directory and the task's identity.
+    identities: HashMap<(u64, u64), u64>,
+    /// The last run in which a successful task has written each file.
+    files: HashMap<PathBuf, u64>,
+    /// The runs with at least one success.
+    runs: BTreeMap<u64, RunStart>,
 }
 
-fn is_superseded(found: TaskInRun<'_>, later: &Deliveries) -> bool {
-    let (run, Some(planned)) = (found.run, found.planned) else {
-        return false;
-    };
-    let place = run.start.locate(&planned.place);
-    let outputs = planned
+impl LaterResults {
+    async fn read(
+        client: &Client,
+        tasks: &TaskSet,
+        records: &mut RecordedTasks,
+    ) -> Result<LaterResults, CommandError> {
+        let (index, mut searched) = (RunIndex::open(records.state()), BTreeSet::new());
+        let (mut runs, mut oldest) = (BTreeSet::new(), u64::MAX - 1);
+        for task in tasks.ranges().flat_map(tasks_of) {
+            if let Some(found) = records.find(client, task)? {
+                oldest = oldest.min(found.run.number);
+                let (here, outputs) = (found.run.start.locate(""), outputs_of(found));
+                for directory in outputs
+                    .iter()
+                    .filter_map(|path| path.parent())
+                    .chain([&*here])
+                {
+                    runs.extend(index.runs_reaching(directory, &mut searched));
+                }
+            }
+        }
+        let runs = runs.split_off(&(oldest + 1));
+        // The results of in-place tasks are on the disk even if nobody has waited for them.
+        let submitted = records.submitted.last_tasks(client, &runs);
+        let states = client
+            .task_states(&submitted.values().map(|(task, _)| (*task, *task)).collect())
+            .await?;
+        let done: TaskSet = states
+            .iter()
+            .filter(|found| found.state == KnownState::Done)
+            .map(|found| found.range)
+            .collect();
+        let mut later = LaterResults::default();
+        for number in runs {
+            let Some(run) = RecordedRun::read(records.state(), number)? else {
+                continue;
+            };
+            for end in run.ended.values().filter(|end| end.failure.is_none()) {
+                later.add(&run, end.identity, written_files(&run.start, end));
+            }
+            for ((_, row), (task, _)) in submitted.range((number, 0)..(number + 1, 0)) {
+                if run.start.is_in_place
+                    && done.contains(*task)
+                    && let Some(planned) = run.planned.get(row)
+                {
+                    later.add(
+                        &run,
+                        planned.identity,
+                        declared_files(&run.start, planned).filter(|path| path.is_file()),
+                    );
+                }
+            }
+        }
+        Ok(later)
+    }
+
+    fn add(&mut self, run: &RecordedRun, identity: u64, files: impl Iterator<Item = PathBuf>) {
+        self.identities
+            .insert((run.start.directory_digest(), identity), run.number);
+        self.files.extend(files.map(|path| (path, run.number)));
+        self.runs
+            .entry(run.number)
+            .or_insert_with(|| run.start.clone());
+    }
+
+    fn replace(&self, task: TaskInRun<'_>) -> bool {
+        let directory = task.run.start.directory_digest();
+        let same_task = task
+            .planned
+            .and_then(|planned| self.identities.get(&(directory, planned.identity)));
+        let outputs = outputs_of(task);
+        outputs
+            .iter()
+            .filter_map(|path| self.files.get(path))
+            .chain(same_task)
+            .any(|run| *run > task.run.number)
+    }
+
+    fn may_replace(&self, task: TaskInRun<'_>) -> bool {
+        let start = &task.run.start;
+        start.is_in_place
+            && task
+                .planned
+                .is_none_or(|planned| planned.outputs.is_empty())
+            && self.runs.range(task.run.number + 1..).any(|(_, later)| {
+                let is_same_study =
+                    later.depends_on(start) || later.is_resume && later.command == start.command;
+                later.directory == start.directory && !is_same_study
+            })
+    }
+}
+
+/// Returns the declared outputs of a task. For an in-place task that declares a pattern or a
+/// directory, adds the files that the task has written.
+fn outputs_of(task: TaskInRun<'_>) -> Vec<PathBuf> {
+    let start = &task.run.start;
+    match (task.planned, task.end) {
+        (Some(planned), Some(end))
+            if start.is_in_place
+                && planned.outputs.iter().any(|name| {
+                    muster_executor::glob::is_pattern(name) || start.locate(name).is_dir()
+                }) =>
+        {
+            written_files(start, end)
+                .chain(declared_files(start, planned))
+                .collect()
+        }
+        (planned, _) => planned
+            .into_iter()
+            .flat_map(|planned| declared_files(start, planned))
+            .collect(),
+    }
+}
+
+fn declared_files(start: &RunStart, planned: &PlannedTask) -> impl Iterator<Item = PathBuf> {
+    let place = start.locate(&planned.place);
+    planned
         .outputs
         .iter()
-        .map(|name| place.join(crate::describe::sandbox_path::local_path(name)));
-    let of_identity = later.last_success_of(&run.start.directory, planned.identity);
-    let mut successes = outputs
-        .map(|path| later.last_success_at(&path))
-        .chain([of_identity]);
-    successes.any(|it| it > Some(run.number))
+        .map(move |name| place.join(local_path(name)))
+}
+
+/// Returns the files that a task has written. Directories are left out, because tasks share them.
+fn written_files(start: &RunStart, end: &TaskEntry) -> impl Iterator<Item = PathBuf> {
+    let touched = end
+        .touched
+        .iter()
+        .map(|file| (&file.path, file.fingerprint));
+    let files = touched.chain(end.delivered.iter().map(|(path, digest)| (path, *digest)));
+    files
+        .filter(|(_, digest)| *digest != UNCOMPARED)
+        .map(|(path, _)| start.locate(path))
 }

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use muster_proto::Digest;
 use muster_proto::earlier_work::EarlierTask;
 
-use super::RunPlan;
+use super::{RunPlan, UnnamedChanges};
 use crate::describe::command_files::with_directories;
 use crate::describe::ensemble::{Ensemble, TaskVersions};
 use crate::receive::result_places::{FileTime, is_after};
@@ -39,6 +39,8 @@ pub struct KeptTasks {
     pub uncompared: u64,
     /// Successes that an interrupted run was going to repeat.
     pub unrepeated: u64,
+    /// The number of that run.
+    pub interrupted_run: u64,
     /// Whether an output at a site cannot be restored, because another program has changed it.
     pub has_blocked_output: bool,
     /// Outputs that were edited outside Muster.
@@ -49,10 +51,8 @@ pub struct KeptTasks {
     pub unclear: BTreeSet<String>,
     /// Named directories that are too large to be compared.
     pub too_large: BTreeSet<String>,
-    /// Other files of the directory that have changed since tasks ran in it.
-    pub unnamed: BTreeSet<String>,
-    /// Probable results of tasks in place that were deleted, or replaced by another run.
-    pub undeclared: BTreeSet<String>,
+    /// Changes to the other files in the directory of in-place tasks.
+    pub unnamed: UnnamedChanges,
     /// Warnings about sites and masters.
     pub warnings: Vec<String>,
 }
@@ -65,7 +65,7 @@ pub(super) struct Comparison<'a> {
     earlier: &'a EarlierRuns,
     /// The identities of the wanted tasks, and the runs of this command.
     wanted: HashSet<u64>,
-    runs: HashSet<usize>,
+    pub runs: HashSet<usize>,
     /// The first submit of a task whose end, and therefore whose files, are not recorded.
     open_since: Option<FileTime>,
     versions: TaskVersions,
@@ -75,8 +75,6 @@ pub(super) struct Comparison<'a> {
     directory_changes: HashMap<(String, u64), Rc<[Change]>>,
     /// The paths that Muster's commands have written themselves.
     own_files: HashSet<&'a str>,
-    /// The inputs in place that were compared.
-    compared: HashSet<String>,
 }
 
 /// An input that differs from the time of a submit.
@@ -133,7 +131,6 @@ impl<'a> Comparison<'a> {
             shared: Rc::new(shared),
             shared_changes: HashMap::new(),
             directory_changes: HashMap::new(),
-            compared: HashSet::new(),
             ensemble,
             start,
             earlier,
@@ -205,86 +202,6 @@ impl<'a> Comparison<'a> {
         changes.iter().flat_map(|list| list.iter()).any(|change| {
             (counts_in_place || !change.input.is_in_place) && self.counts(task, change)
         })
-    }
-
-    /// Names the other files of the directory that were modified after `ended_ms`, while no task ran.
-    pub fn scan_directory(&mut self, ended_ms: u64) {
-        let runs = Vec::from_iter(
-            self.earlier
-                .runs
-                .iter()
-                .filter(|run| run.start.is_in_place && run.ended_ms > ended_ms),
-        );
-        for (path, found) in fingerprint::files_below(
-            &self.start.locate(""),
-            fingerprint::NAMED_ENTRIES_MAX,
-            &|_| false,
-        )
-        .files
-        {
-            let time = (found.mtime(), found.mtime_nsec());
-            let is_known = || {
-                path.split('/').any(|name| name.starts_with('.'))
-                    || with_directories(&path)
-                        .chain([""])
-                        .any(|above| self.compared.contains(above))
-                    || self.is_own_file(&path)
-                    || !self.earlier.writes_to(&path).is_empty()
-                    || self.open_since.is_some_and(|since| time > since)
-                    || runs.iter().any(|run| run.was_active_at(time))
-            };
-            if found.is_file() && is_after(time, self.start.by_file_clock(ended_ms)) && !is_known()
-            {
-                self.kept.unnamed.insert(path);
-            }
-        }
-        // The inputs of failed and new tasks were not compared, but the command does name them.
-        for at in 0..self
-            .ensemble
-            .task_count()
-            .min(fingerprint::NAMED_ENTRIES_MAX as u64)
-        {
-            if self.kept.unnamed.is_empty() {
-                break;
-            }
-            for input in self.versions.read(self.ensemble, Some(at)).inputs.values() {
-                let below = self
-                    .kept
-                    .unnamed
-                    .range(format!("{}/", input.path)..format!("{}0", input.path));
-                for path in Vec::from_iter(below.chain([&input.path]).cloned()) {
-                    self.kept.unnamed.remove(&path);
-                }
-            }
-        }
-    }
-
-    /// Names the probable results of this command's runs since `ended_ms` that are gone or replaced.
-    pub fn check_undeclared_results(&mut self, ended_ms: u64) {
-        let own = self.runs.iter().map(|run| &self.earlier.runs[*run]);
-        let runs = Vec::from_iter(own.filter(|run| run.ended_ms >= ended_ms));
-        let is_intact = |path: &str| {
-            self.start.locate(path).metadata().is_ok_and(|found| {
-                let time = (found.mtime(), found.mtime_nsec());
-                self.open_since.is_some_and(|since| time > since)
-                    || runs.iter().any(|run| run.was_active_at(time))
-            })
-        };
-        let is_checked_elsewhere = |path: &str| {
-            self.is_own_file(path)
-                || self.compared.contains(path)
-                || self.kept.unnamed.contains(path)
-                || self
-                    .earlier
-                    .writes_to(path)
-                    .iter()
-                    .any(|write| self.runs.contains(&write.run))
-        };
-        let paths = runs.iter().flat_map(|run| &run.undeclared);
-        self.kept.undeclared = paths
-            .filter(|path| !is_checked_elsewhere(path) && !is_intact(path))
-            .cloned()
-            .collect();
     }
 
     /// Returns the state of one output; none if it was edited outside Muster.
@@ -431,6 +348,7 @@ impl<'a> Comparison<'a> {
             start
                 .predecessors
                 .iter()
+                .chain(&start.earlier_steps.tasks)
                 .any(|(first, last)| (first..=last).contains(&id))
         };
         (writer.has_fingerprints, writer.master.is_empty()) != (true, true)
@@ -471,6 +389,15 @@ impl<'a> Comparison<'a> {
                 .writes_to(&input.path)
                 .iter()
                 .all(|write| write.fingerprint != input.fingerprint)
+    }
+
+    /// Returns whether a file in an input directory is an unedited result of a declared dependent.
+    fn is_result_of_later_step(&self, file: &InputState) -> bool {
+        self.earlier.writes_to(&file.path).iter().any(|write| {
+            self.earlier.runs[write.run].start.depends_on(self.start)
+                && (file.fingerprint == write.fingerprint
+                    || file.fingerprint == MISSING && write.touch == Touch::Written)
+        })
     }
 
     fn is_written_by_command(&self, path: &str) -> bool {
@@ -549,8 +476,6 @@ impl<'a> Comparison<'a> {
             .iter()
             .chain(gone.iter().map(|(name, input)| (*name, input)))
         {
-            self.compared
-                .extend(input.is_in_place.then(|| input.path.clone()));
             let old = before
                 .and_then(|before| before.inputs.get(name))
                 .map_or(MISSING, |old| old.fingerprint);
@@ -614,7 +539,9 @@ impl<'a> Comparison<'a> {
             },
             may_be_created: !before.contains_key(name),
         });
-        let changes: Rc<[_]> = changes.filter(|change| self.may_count(change)).collect();
+        let changes: Rc<[_]> = changes
+            .filter(|change| self.may_count(change) && !self.is_result_of_later_step(&change.input))
+            .collect();
         self.directory_changes.insert(key, Rc::clone(&changes));
         changes
     }

@@ -314,8 +314,8 @@ impl<'a> Delivery<'a> {
 
     /// Remembers that the user has the results, so that a restore of the master does not lose them.
     pub async fn finish(self) {
-        if let Err(error) = self.recorder.lock().await.write_undeclared() {
-            tracing::warn!(%error, "a resume will not notice if undeclared results are deleted");
+        if let Err(error) = self.recorder.lock().await.scan_directories() {
+            tracing::warn!(%error, "the files in the run's directory could not be recorded");
         }
         let placed = self
             .received

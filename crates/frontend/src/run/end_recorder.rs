@@ -12,12 +12,13 @@ use muster_proto::text::shell::quote_line;
 use muster_transport::clock::wall_ms;
 
 use super::DeliveredTask;
-use super::touched_files::{TouchFinder, find_undeclared};
+use super::final_scan::{FinalScan, RunEnd};
+use super::touched_files::{SharedFiles, TouchFinder};
 use crate::FileError;
 use crate::receive::download::TaskStreams;
 use crate::receive::result_places::PlacedFile;
 use crate::records::recorded_tasks::RecordedTasks;
-use crate::records::run_record::{KeptOutputs, RecordWriter, RunEntry, RunStart, TaskEntry};
+use crate::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry};
 use crate::records::stream_store::StreamWriter;
 use crate::records::submitted_tasks::RunPart;
 
@@ -30,8 +31,8 @@ pub(super) struct EndRecorder {
     pending: BTreeMap<RunPart, Vec<PendingEnd>>,
     writers: BTreeMap<u64, RecordWriter>,
     finder: TouchFinder,
-    /// The runs in place that declare no outputs, each with the end of its last success.
-    undeclared: BTreeMap<RunPart, (RunStart, u64)>,
+    /// The runs that have got results, each with the end of its last task that had started.
+    last_ends: BTreeMap<RunPart, u64>,
     warnings: Vec<String>,
     has_failed: bool,
 }
@@ -53,7 +54,7 @@ impl EndRecorder {
             pending: BTreeMap::new(),
             writers: BTreeMap::new(),
             finder: TouchFinder::default(),
-            undeclared: BTreeMap::new(),
+            last_ends: BTreeMap::new(),
             warnings: Vec::new(),
             has_failed: false,
         })
@@ -145,15 +146,22 @@ impl EndRecorder {
         std::mem::take(&mut self.warnings)
     }
 
-    /// Records the probable results of tasks without declared outputs, once for each command.
-    pub fn write_undeclared(&mut self) -> Result<(), FileError> {
-        for (part, (start, ended_ms)) in std::mem::take(&mut self.undeclared) {
-            self.writer(part.run)?
-                .add(&[RunEntry::Undeclared(find_undeclared(
-                    &start,
-                    part.read_at,
+    /// Records the directories of the runs that have got results. A command calls this once.
+    pub fn scan_directories(&mut self) -> Result<(), FileError> {
+        let mut scan = FinalScan::new(std::mem::take(&mut self.finder));
+        for (part, ended_ms) in std::mem::take(&mut self.last_ends) {
+            if let Some(run) = self.records.loaded_run(part.run) {
+                // An earlier wait may have received a task that ended later.
+                let ends = run.ended.values().filter(|end| end.read_at == part.read_at);
+                let ended_ms = ends.map(|end| end.ended_ms).fold(ended_ms, u64::max);
+                let end = RunEnd {
+                    read_at: part.read_at,
                     ended_ms,
-                ))])?;
+                    has_unrecorded_tasks: false,
+                };
+                let entries = scan.examine(self.records.state(), run, end)?;
+                self.writer(part.run)?.add(&entries)?;
+            }
         }
         Ok(())
     }
@@ -175,6 +183,8 @@ impl EndRecorder {
             .filter(|end| end.has_started)
             .map(|end| end.entry.ended_ms)
             .max();
+        let last_end = self.last_ends.entry(part).or_default();
+        *last_end = last_ms.unwrap_or(0).max(*last_end);
         let mut entries = Vec::new();
         self.finder.begin_batch();
         for PendingEnd {
@@ -212,18 +222,13 @@ impl EndRecorder {
                     planned.identity
                 };
                 entry.command.clone_from(&planned.command);
-                if start.is_in_place && planned.outputs.is_empty() && entry.failure.is_none() {
-                    let (_, ended_ms) = self
-                        .undeclared
-                        .entry(part)
-                        .or_insert_with(|| (start.clone(), 0));
-                    *ended_ms = entry.ended_ms.max(*ended_ms);
-                }
             }
             if has_started {
                 self.finder.add_own(found, &files, &mut entry);
                 entry.delivered.truncate(DELIVERED_MAX);
-                let shared = last_ms.take().map(|ms| self.finder.find_shared(found, ms));
+                let shared = last_ms
+                    .take()
+                    .map(|ms| self.finder.find_shared(found, ms, SharedFiles::Single));
                 entries.extend(
                     shared
                         .filter(|files| !files.is_empty())

@@ -82,18 +82,12 @@ impl Origins {
             .flatten();
         let mut origin = TaskOrigin {
             submitted: found.map(|found| found.read_at.unwrap_or(found.run.start.file_time)),
-            recorded: found.map(|found| {
-                let (run, number, start) = (found.run.number, found.number, &found.run.start);
-                (
-                    ResultSource {
-                        run,
-                        number,
-                        task,
-                        has_succeeded,
-                        directory: start.directory_digest(),
-                    },
-                    start.started_ms,
-                )
+            recorded: found.map(|found| ResultSource {
+                run: found.run.number,
+                number: found.number,
+                task,
+                has_succeeded,
+                directory: found.run.start.directory_digest(),
             }),
             is_interrupted: outcome.is_cancelled(),
             provenance: Provenance::Here,

@@ -6,12 +6,15 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 
 use super::adoption::Adoption;
+use super::unfinished::RestOfRun;
 use crate::describe::arguments::PlaceholderText;
 use crate::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities};
 use crate::describe::sandbox_path::is_current_dir;
 use crate::receive::notes::ExpectedEnvironment;
+use crate::records::dirs;
 use crate::records::last_submit::LastSubmit;
 use crate::records::left_results::LeftResults;
+use crate::records::run_index::RunIndex;
 use crate::records::run_record::RunStart;
 use crate::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
 
@@ -28,6 +31,8 @@ pub struct RunPlan {
     pub has_output_dir: bool,
     /// The tasks that its rows repeat, if it is a retry.
     pub repeat: Option<Repeat>,
+    /// Set for `muster retry --run`.
+    pub(super) rest: Option<RestOfRun>,
     pub(super) identities: TaskIdentities,
     pub(super) adoption: Adoption,
 }
@@ -87,6 +92,7 @@ impl RunPlan {
             output_dir,
             has_output_dir: given != ".",
             repeat: None,
+            rest: None,
             adoption: Adoption::default(),
         })
     }
@@ -134,6 +140,9 @@ impl RunPlan {
 
     /// Describes which files in the current directory are uploaded.
     pub fn sandbox_notice(&self, spec: &EnsembleSpec) -> Option<String> {
+        if self.new_task_count() == 0 {
+            return None;
+        }
         let results = (0..self.ensemble.task_count().min(RECORDED_FILES_MAX as u64))
             .filter(|_| self.has_output_dir);
         let results = results
@@ -145,8 +154,32 @@ impl RunPlan {
             .iter()
             .chain(spec.argument_files())
             .cloned();
+        let own = Vec::from_iter(own.chain(results));
         self.ensemble
-            .sandbox_notice(&Vec::from_iter(own.chain(results)))
+            .sandbox_notice(&|| [own.clone(), self.earlier_results().unwrap_or_default()].concat())
+    }
+
+    /// Returns the files that recent runs of this command, or of its dependents, have delivered.
+    fn earlier_results(&self) -> Result<Vec<String>, CommandError> {
+        let (index, mut paths) = (RunIndex::open(&dirs::state()?), Vec::new());
+        for record in index
+            .records_in(&self.start.directory)
+            .rev()
+            .take(RECENT_RUNS_MAX)
+        {
+            let mut record = record?;
+            let is_related =
+                record.start.command == self.start.command || record.start.depends_on(&self.start);
+            if is_related && record.start.tasks <= RECORDED_FILES_MAX as u64 {
+                let ends = record.read_ends(&|end| !end.delivered.is_empty())?;
+                paths.extend(
+                    ends.into_iter()
+                        .flat_map(|end| end.delivered)
+                        .map(|(path, _)| path),
+                );
+            }
+        }
+        Ok(paths)
     }
 
     /// Returns the number of planned tasks that no master has yet.
@@ -170,3 +203,5 @@ pub fn table_digest(ensemble: &Ensemble) -> u64 {
 
 /// Inputs and outputs of one submit that are recorded, so that `wait` can name unsent files.
 const RECORDED_FILES_MAX: usize = 4_000;
+/// Limits the records that are read for the notice about unsent files.
+const RECENT_RUNS_MAX: usize = 20;

@@ -13,11 +13,11 @@ use muster_proto::text::shell::quote_line;
 use crate::FileError;
 use crate::describe::arguments::PlaceholderText;
 use crate::describe::ensemble::{Ensemble, TaskIdentities, TaskVersions, short_digest};
-use crate::records::dirs;
 use crate::records::fingerprint::FileSet;
 use crate::records::recorded_tasks::RecordedRun;
-use crate::records::run_record::{LISTED_TASKS_MAX, PlannedTask, RecordWriter, RunEntry, RunStart};
+use crate::records::run_record::{PlannedTask, RecordWriter, RunEntry, RunStart};
 use crate::records::submitted_tasks::RunPart;
+use crate::records::{dirs, snapshots};
 
 /// Writes the planned tasks of one ensemble. Its methods block while files are read.
 #[derive(Debug)]
@@ -32,7 +32,6 @@ pub(crate) struct PlanRecorder {
     directories: HashSet<u64>,
     /// For a retry, the tasks as they were first submitted. It may have other variables.
     originals: HashMap<u64, PlannedTask>,
-    rows_max: u64,
     /// The row after the last one that was recorded.
     pub(super) rows_end: u64,
 }
@@ -45,6 +44,9 @@ impl PlanRecorder {
         output_dir: PlaceholderText,
     ) -> Result<PlanRecorder, CommandError> {
         let state = dirs::state()?;
+        if start.is_in_place {
+            snapshots::write_start(&state, part, start)?;
+        }
         let repeated = part
             .read_at
             .map(|_| RecordedRun::read(&state, part.run))
@@ -61,11 +63,6 @@ impl PlanRecorder {
                 .flatten()
                 .map(|run| run.planned)
                 .unwrap_or_default(),
-            rows_max: if start.job_log.is_empty() {
-                LISTED_TASKS_MAX
-            } else {
-                u64::MAX
-            },
             rows_end: 0,
         })
     }
@@ -77,8 +74,7 @@ impl PlanRecorder {
 
     /// Takes the fingerprints of the own files of some rows.
     pub(crate) fn read(&mut self, ensemble: &Ensemble, rows: Range<u64>) -> Vec<(u64, FileSet)> {
-        (rows.start..rows.end.min(self.rows_max))
-            .map(|at| (at, self.versions.read(ensemble, Some(at))))
+        rows.map(|at| (at, self.versions.read(ensemble, Some(at))))
             .collect()
     }
 

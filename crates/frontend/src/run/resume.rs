@@ -3,7 +3,7 @@
 //! Finished tasks are found in the records, and open tasks at the master. The decision has no side
 //! effects, so `--dry-run` uses it too.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 
@@ -16,12 +16,14 @@ use muster_transport::tasks::spawn_blocking;
 
 use super::adoption::{AdoptedTask, Adoption};
 use super::changes::Comparison;
+use super::final_scan::read_scanned_runs;
 use super::plan_recorder::{options_of, recorded_command};
 use super::stored_outputs::{CheckedOutputs, check_outputs};
-use super::{KeptTasks, RunPlan};
+use super::unnamed_files::KeptParts;
+use super::{KeptTasks, RunPlan, UnnamedChanges};
 use crate::describe::ensemble::TaskIdentities;
 use crate::records::earlier_runs::{EarlierRun, EarlierRuns, Submitted, TaskHistory};
-use crate::records::submitted_tasks::{RunPart, RunPlace};
+use crate::records::submitted_tasks::{RunPart, RunPlace, SubmittedTasks};
 use crate::records::{dirs, killed_submits, legacy};
 use crate::submit::submit_ensemble::join_blocking;
 use crate::{Client, FileError};
@@ -44,6 +46,10 @@ pub struct Resume {
     wanted: BTreeMap<u64, u64>,
     /// The last task of each identity at the plan's master, with its run and its number there.
     at_master: HashMap<u64, (TaskId, RunPlace)>,
+    /// The identities whose recorded end is that of a task at this master.
+    ended_at_master: HashSet<u64>,
+    /// The recorded run of each of the plan's predecessors.
+    predecessor_runs: BTreeMap<TaskId, u64>,
     /// The states of the tasks that are open, or whose results the master still has.
     pending: HashMap<TaskId, KnownState>,
     /// The pending tasks of a killed run of an earlier release: the unchanged ones, and the others.
@@ -58,7 +64,7 @@ impl Resume {
     /// Fails if a record cannot be read, or another command is working on some of the tasks.
     pub fn read(plan: &mut RunPlan, resumed: Resumed) -> Result<Resume, CommandError> {
         let (earlier, mut wanted) = (
-            EarlierRuns::read(&dirs::state()?, &plan.start.directory)?,
+            read_scanned_runs(&dirs::state()?, &plan.start.directory)?,
             BTreeMap::new(),
         );
         plan.start.is_resume = true;
@@ -100,6 +106,8 @@ impl Resume {
             earlier,
             wanted,
             at_master: HashMap::new(),
+            ended_at_master: HashSet::new(),
+            predecessor_runs: BTreeMap::new(),
             pending: HashMap::new(),
             unrecorded: Default::default(),
             stored: CheckedOutputs::default(),
@@ -122,6 +130,7 @@ impl Resume {
             .count();
         let ensemble = &plan.ensemble;
         (done as u64) < ensemble.task_count()
+            || plan.rest.is_some()
             || ensemble.has_site_inputs(0)
             || ensemble.has_destinations()
             || ensemble.dependencies_of(1).next().is_some()
@@ -132,7 +141,22 @@ impl Resume {
     /// # Errors
     /// Fails if the master cannot be reached, or a site cannot tell whether an input exists.
     pub async fn ask(&mut self, client: &Client, plan: &RunPlan) -> Result<(), CommandError> {
-        self.at_master = self.find_at(client).await?;
+        let index = killed_submits::complete_index(client).await?;
+        self.at_master = self.find_in(client, &index);
+        let run_of = |task| Some(index.place_in_run(client, task)?.0.run);
+        for (identity, history) in &self.earlier.tasks {
+            if let Some((end, submitted)) = &history.end
+                && run_of(end.task) == Some(self.earlier.runs[submitted.run].number)
+            {
+                self.ended_at_master.insert(*identity);
+            }
+        }
+        let predecessors = plan.ensemble.predecessors();
+        self.predecessor_runs = predecessors
+            .ranges()
+            .flat_map(tasks_of)
+            .filter_map(|task| Some((task, run_of(task)?)))
+            .collect();
         let unfinished = self.at_master.iter().filter(|(identity, (task, _))| {
             let history = &self.earlier.tasks[identity];
             history.open.is_some()
@@ -254,7 +278,10 @@ impl Resume {
         &self,
         client: &Client,
     ) -> Result<HashMap<u64, (TaskId, RunPlace)>, CommandError> {
-        let index = killed_submits::complete_index(client).await?;
+        Ok(self.find_in(client, &killed_submits::complete_index(client).await?))
+    }
+
+    fn find_in(&self, client: &Client, index: &SubmittedTasks) -> HashMap<u64, (TaskId, RunPlace)> {
         let by_place = index.last_tasks(
             client,
             &self.earlier.runs.iter().map(|run| run.number).collect(),
@@ -264,11 +291,18 @@ impl Resume {
             let (task, part) = by_place.get(&(self.earlier.runs[*run].number, planned.number))?;
             Some((*identity, (*task, (*part, planned.number))))
         });
-        Ok(found.collect())
+        found.collect()
     }
 
     /// Removes the kept tasks from the plan, and tells it which tasks to adopt.
-    pub fn decide(mut self, plan: &mut RunPlan, logged: &LoggedEnds) -> KeptTasks {
+    ///
+    /// # Errors
+    /// Fails if a snapshot of the directory cannot be read.
+    pub fn decide(
+        mut self,
+        plan: &mut RunPlan,
+        logged: &LoggedEnds,
+    ) -> Result<KeptTasks, CommandError> {
         let mut decision = Decision {
             comparison: Comparison::new(
                 plan,
@@ -281,7 +315,7 @@ impl Resume {
             },
             options: plan.ensemble.options_digest(),
             joined: None,
-            first_end_ms: None,
+            kept_parts: KeptParts::new(),
             resume: &self,
             plan,
         };
@@ -292,23 +326,26 @@ impl Resume {
                 .chain(self.unrecorded.0.keys())
                 .copied(),
         );
-        let skipped = known
-            .into_iter()
-            .filter(|at| decision.is_kept(*at, logged))
-            .collect();
-        decision.drop_unwanted();
+        let skipped = if let Some(rest) = &plan.rest {
+            (0..plan.ensemble.task_count())
+                .filter(|at| decision.is_finished(*at, &rest.rows))
+                .collect()
+        } else {
+            decision.drop_unwanted();
+            known
+                .into_iter()
+                .filter(|at| decision.is_kept(*at, logged))
+                .collect()
+        };
         let Decision {
-            mut comparison,
+            comparison,
             mut adoption,
             joined,
-            first_end_ms,
+            kept_parts,
             ..
         } = decision;
-        if let Some(ended_ms) = first_end_ms.filter(|_| plan.start.is_in_place) {
-            comparison.scan_directory(ended_ms);
-            comparison.check_undeclared_results(ended_ms);
-        }
         let mut kept = comparison.kept;
+        kept.unnamed = UnnamedChanges::find(plan, &self.earlier, &comparison.runs, &kept_parts)?;
         kept.has_blocked_output = self.stored.has_changed && self.resumed == Resumed::Unchanged;
         kept.warnings.append(&mut self.stored.warnings);
         adoption.awaited.extend(
@@ -326,7 +363,7 @@ impl Resume {
         }
         plan.adoption = adoption;
         plan.ensemble_mut().skip(skipped);
-        kept
+        Ok(kept)
     }
 }
 
@@ -347,8 +384,7 @@ struct Decision<'a> {
     options: u64,
     /// A run whose tasks are adopted.
     joined: Option<usize>,
-    /// The end of the oldest run with a kept success.
-    first_end_ms: Option<u64>,
+    kept_parts: KeptParts,
 }
 
 impl Decision<'_> {
@@ -357,17 +393,9 @@ impl Decision<'_> {
         let (resume, number) = (self.resume, self.plan.ensemble.number_of(at));
         let identity = resume.wanted.get(&at);
         let history = identity.map(|identity| &resume.earlier.tasks[identity]);
-        let at_master = identity
-            .and_then(|identity| resume.at_master.get(identity))
-            .copied();
-        let pending = at_master.filter(|(task, _)| {
-            resume.pending.contains_key(task) && !resume.unrecorded.1.contains(*task)
-        });
-        if let Some(((task, place), last)) =
-            pending.zip(history.and_then(|history| history.last.as_ref()))
-        {
+        if let Some(state) = self.adopt_pending(at) {
             // A task that was cancelled before it started leaves an older success as it is.
-            if self.adopt(at, task, place, last) != EarlierTask::Absent {
+            if state != EarlierTask::Absent {
                 return false;
             }
         } else if let Some(&task) = resume
@@ -386,11 +414,14 @@ impl Decision<'_> {
         }
         let (mut state, edited) = self.judge_end(at, history, logged);
         let end = history.and_then(|history| history.end.as_ref());
-        let own_task = at_master
-            .map(|(task, _)| task)
-            .filter(|task| end.is_some_and(|(end, _)| end.task == *task));
+        let own_task = self.ended_task(at);
         if state == EarlierTask::Succeeded
-            && own_task.is_some_and(|task| self.has_newer_predecessor(number, task))
+            && end.is_some_and(|(_, submitted)| match own_task {
+                Some(task) => self.has_newer_predecessor(number, task),
+                None => {
+                    self.has_predecessor_after(number, resume.earlier.runs[submitted.run].number)
+                }
+            })
         {
             state = EarlierTask::OlderInput;
         }
@@ -408,18 +439,56 @@ impl Decision<'_> {
         kept.with_older_input += u64::from(state == EarlierTask::OlderInput);
         kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
         if let Some((_, submitted)) = end.filter(|_| state != EarlierTask::Failed) {
-            kept.unrepeated += u64::from(is_unrepeated);
-            let run = &resume.earlier.runs[submitted.run];
-            let ended_ms = *run
-                .periods
-                .get(&resume.earlier.time_of(submitted))
-                .unwrap_or(&run.ended_ms);
-            self.first_end_ms = Some(self.first_end_ms.unwrap_or(ended_ms).min(ended_ms));
+            if let Some(run) = history.and_then(|history| history.wanted_by) {
+                kept.unrepeated += 1;
+                kept.interrupted_run = resume.earlier.runs[run].number;
+            }
+            *self
+                .kept_parts
+                .entry((submitted.run, submitted.planned.read_at))
+                .or_default() += 1;
         }
         self.adoption
             .kept_tasks
             .extend(own_task.map(|task| (number, task)));
         true
+    }
+
+    /// Decides for `muster retry --run`, which runs the `unfinished` rows whatever other runs did.
+    fn is_finished(&mut self, at: u64, unfinished: &BTreeSet<u64>) -> bool {
+        let resume = self.resume;
+        if !unfinished.contains(&at) {
+            let task = self
+                .ended_task(at)
+                .map(|task| (self.plan.ensemble.number_of(at), task));
+            self.adoption.kept_tasks.extend(task);
+            return true;
+        }
+        if self.adopt_pending(at).is_none()
+            && let Some(identity) = resume.wanted.get(&at)
+        {
+            self.recover(at, &resume.earlier.tasks[identity]);
+        }
+        false
+    }
+
+    /// Returns the master's number of the task whose end is recorded for the row `at`.
+    fn ended_task(&self, at: u64) -> Option<TaskId> {
+        let identity = self
+            .resume
+            .ended_at_master
+            .get(self.resume.wanted.get(&at)?)?;
+        Some(self.resume.earlier.tasks[identity].end.as_ref()?.0.task)
+    }
+
+    /// Calls [`Decision::adopt`] if the master has an open task or a result for the row `at`.
+    fn adopt_pending(&mut self, at: u64) -> Option<EarlierTask> {
+        let resume = self.resume;
+        let identity = resume.wanted.get(&at)?;
+        let &(task, place) = resume.at_master.get(identity)?;
+        let last = resume.earlier.tasks[identity].last.as_ref()?;
+        (resume.pending.contains_key(&task) && !resume.unrecorded.1.contains(task))
+            .then(|| self.adopt(at, task, place, last))
     }
 
     /// Adopts or replaces a task that the master has. Returns its state.
@@ -522,6 +591,13 @@ impl Decision<'_> {
             .ensemble
             .dependencies_of(number)
             .any(|dependency| dependency.last > task)
+    }
+
+    /// Compares by run numbers, for a success that was local or at another master.
+    fn has_predecessor_after(&self, number: u64, run: u64) -> bool {
+        let mut dependencies = self.plan.ensemble.dependencies_of(number);
+        dependencies
+            .any(|dependency| self.resume.predecessor_runs.get(&dependency.last) > Some(&run))
     }
 
     /// Joins what the records and the job log say of a task. Also returns its edited outputs.

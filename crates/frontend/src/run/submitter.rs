@@ -16,7 +16,7 @@ use crate::describe::sandbox_path::local_path;
 use crate::records::dirs;
 use crate::records::last_submit::{LastSubmit, SubmitProgress};
 use crate::records::remembered_submits::RememberedSubmit;
-use crate::records::run_record::{LISTED_TASKS_MAX, RecordWriter, RunEntry};
+use crate::records::run_record::{RecordWriter, RunEntry};
 use crate::records::signer::{Signer, random_key};
 use crate::records::submitted_tasks::{RunPart, SubmitDescription, SubmitRecorder, add_to_run};
 use crate::submit::submit_ensemble::{
@@ -33,8 +33,8 @@ pub(super) struct Submitter {
     /// Adopted tasks stay in the records of the runs that have submitted them.
     pub adopted: HashMap<TaskId, AdoptedTask>,
     options: SubmitOptions,
-    run: Option<RunPart>,
-    /// Holds the lock of a new record.
+    pub run: Option<RunPart>,
+    /// Holds the lock of the record.
     record: Option<RecordWriter>,
     index: Option<SubmitRecorder>,
     /// Whether the index has the output directories, because the master keeps none.
@@ -63,13 +63,9 @@ impl Submitter {
         } else if is_shared && client.keeps_submits() {
             options.begins = join_submit(&mut plan)?;
         }
-        let mut run = plan.repeat.as_ref().and_then(|repeat| repeat.run);
         let unrecorded = adopted.iter().filter(|open| open.place.is_none()).count() as u64;
         plan.start.tasks = plan.ensemble.unsubmitted_count() + unrecorded;
-        let record = (policy.is_recorded && run.is_none() && options.amends.is_empty())
-            .then(|| create_record(&mut plan))
-            .transpose()?;
-        run = run.or(record.as_ref().map(|record| RunPart::of(record.number)));
+        let (run, record) = open_record(&mut plan, policy)?;
         let RunPlan {
             ensemble,
             start,
@@ -223,7 +219,10 @@ impl Submitter {
                 self.unreadable.iter().copied().chain(unsent),
             )?;
         }
-        if self.rows.submitted() == self.unreadable.len() as u64 && !self.options.takes_results {
+        if self.rows.submitted() == self.unreadable.len() as u64
+            && !self.options.takes_results
+            && self.run.is_some_and(|part| part.read_at.is_none())
+        {
             self.record.take().inspect(RecordWriter::discard);
         }
         let is_refused = self.selection.is_empty()
@@ -292,6 +291,25 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     Ok(note)
 }
 
+/// Returns the run that the plan's tasks belong to, and its record if this command ends that.
+fn open_record(
+    plan: &mut RunPlan,
+    policy: &RunPolicy,
+) -> Result<(Option<RunPart>, Option<RecordWriter>), CommandError> {
+    Ok(match (&plan.rest, &plan.repeat) {
+        (Some(rest), _) => (
+            Some(rest.part),
+            Some(RecordWriter::reopen(&dirs::state()?, rest.part.run)?),
+        ),
+        (None, Some(repeat)) if repeat.run.is_some() || repeat.is_amendment => (repeat.run, None),
+        (None, _) if !policy.is_recorded => (None, None),
+        (None, _) => {
+            let record = create_record(plan)?;
+            (Some(RunPart::of(record.number)), Some(record))
+        }
+    })
+}
+
 fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
     let RunPlan {
         ensemble,
@@ -300,13 +318,18 @@ fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
         ..
     } = plan;
     start.predecessors = ensemble.predecessors().ranges().collect();
+    start.dependencies = ensemble.dependencies().to_vec();
+    start.earlier_steps = ensemble.earlier_steps().clone();
     start.excluded = ensemble.excluded().to_vec();
     start.running_max = ensemble.running_max();
     let mut record = RecordWriter::create(&dirs::state()?, start)?;
     // The first tasks of a larger run are enough to tell another command that it is under way.
-    let listed = Some(ensemble.unsubmitted_count()).filter(|count| *count <= LISTED_TASKS_MAX);
+    let listed = Some(ensemble.unsubmitted_count()).filter(|count| *count <= ANNOUNCED_TASKS_MAX);
     let wanted =
         (0..listed.unwrap_or(100)).map(|at| identities.of(ensemble, ensemble.number_of(at)));
     record.add(&[RunEntry::Open(wanted.collect())])?;
     Ok(record)
 }
+
+/// The largest run whose record names all its tasks before the first one is submitted.
+const ANNOUNCED_TASKS_MAX: u64 = 100_000;

@@ -16,7 +16,7 @@ use crate::records::fingerprint::{
     self, FileSet, InputsByPath, MISSING, Touch, TouchedFile, UNCOMPARED,
 };
 use crate::records::recorded_tasks::TaskInRun;
-use crate::records::run_record::{RunStart, TaskEntry};
+use crate::records::run_record::TaskEntry;
 
 /// Looks at the files of ended tasks.
 #[derive(Default)]
@@ -27,11 +27,21 @@ pub(super) struct TouchFinder {
     listings: Option<Listings>,
 }
 
+/// The shared files that a search covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SharedFiles {
+    /// Files that are named one by one, which is cheap enough for each batch of results.
+    Single,
+    /// Also the files in named directories, and the matches of patterns.
+    InDirectories,
+}
+
 /// The search for one task, or for what all tasks share.
 struct Search<'a> {
     task: TaskInRun<'a>,
     own: InputsByPath,
     until_ms: u64,
+    walks_directories: bool,
     found: Vec<TouchedFile>,
 }
 
@@ -107,8 +117,14 @@ impl TouchFinder {
 
     /// Returns the shared files of a task's run that were written until `ended_ms`, and are not
     /// recorded yet.
-    pub fn find_shared(&mut self, task: TaskInRun<'_>, ended_ms: u64) -> Vec<TouchedFile> {
+    pub fn find_shared(
+        &mut self,
+        task: TaskInRun<'_>,
+        ended_ms: u64,
+        scope: SharedFiles,
+    ) -> Vec<TouchedFile> {
         let mut search = Search::new(task, None, ended_ms);
+        search.walks_directories = scope == SharedFiles::InDirectories;
         if let Some((files, _)) = task
             .run
             .shared
@@ -128,7 +144,7 @@ impl TouchFinder {
             .filter(|input| input.is_in_place && input.fingerprint != UNCOMPARED);
         let mut paths = BTreeSet::from_iter(inputs.map(|input| input.path.clone()));
         for name in &files.named {
-            if is_pattern(name) {
+            if is_pattern(name) && search.walks_directories {
                 paths.extend(
                     self.listings
                         .get_or_insert_with(|| Listings::below(&start.directory))
@@ -140,6 +156,7 @@ impl TouchFinder {
         }
         for path in paths {
             match start.locate(&path).metadata() {
+                Ok(found) if found.is_dir() && !search.walks_directories => {}
                 Ok(found) if found.is_dir() => {
                     let files =
                         fingerprint::files_below(&start.locate(&path), usize::MAX, &|_| false)
@@ -191,6 +208,7 @@ impl<'a> Search<'a> {
             task,
             own: own.map(InputsByPath::of).unwrap_or_default(),
             until_ms: task.run.start.by_file_clock(ended_ms),
+            walks_directories: true,
             found: Vec::new(),
         }
     }
@@ -277,28 +295,5 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns the visible files in a run's directory that were modified between its start, or its
-/// retry, and `ended_ms`. They are probably results, but nothing tells which task wrote them.
-pub(super) fn find_undeclared(
-    start: &RunStart,
-    retried_at: Option<FileTime>,
-    ended_ms: u64,
-) -> Vec<String> {
-    let is_hidden = |path: &str| path.starts_with('.') || path.contains("/.");
-    fingerprint::files_below(
-        &start.locate(""),
-        fingerprint::NAMED_ENTRIES_MAX,
-        &is_hidden,
-    )
-    .files
-    .into_iter()
-    .filter(|(_, found)| {
-        let time = (found.mtime(), found.mtime_nsec());
-        found.is_file() && Some(time) > retried_at && start.is_during(time, ended_ms)
-    })
-    .map(|(path, _)| path)
-    .collect()
-}
-
 /// The tolerated difference between the clocks of a worker and a file server.
-const CLOCK_SKEW_MS: u64 = 20;
+pub(super) const CLOCK_SKEW_MS: u64 = 20;

@@ -16,7 +16,7 @@ use muster_proto::wire::WriteFailure::{CacheFull, NoRoom, NotWritable, Storage};
 use muster_proto::{Resources, TaskId, tagged};
 
 use crate::Client;
-use crate::records::deliveries::Deliveries;
+use crate::records::deliveries::DeliveryFinder;
 use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use crate::records::run_record::KeptOutputs;
 use crate::records::submitted_tasks::{RunPart, add_to_run};
@@ -60,22 +60,22 @@ pub async fn store_again(
         .submitted
         .last_tasks(client, &rows.keys().map(|(run, _)| *run).collect());
     last.retain(|row, _| rows.contains_key(row));
-    let Some((first_run, _)) = last.keys().next().copied() else {
-        return Ok(repeats);
-    };
-    let later = Deliveries::read(records.state(), |record| record.number > first_run)?;
+    let mut deliveries = DeliveryFinder::new(records.state());
     for (row, (task, _)) in last {
-        let is_wanted = |found: &TaskInRun<'_>| {
-            found.end.is_some_and(|end| {
-                later.last_success_of(&found.run.start.directory, end.identity)
-                    <= Some(found.run.number)
-            })
-        };
-        let Some((found, (template, body))) = records
-            .find(client, task)?
-            .filter(is_wanted)
-            .and_then(|found| Some((found, describe(found)?)))
+        let Some(
+            found @ TaskInRun {
+                run,
+                end: Some(end),
+                ..
+            },
+        ) = records.find(client, task)?
         else {
+            continue;
+        };
+        let later = deliveries.read(&run.start.locate(""), run.number)?;
+        let is_replaced =
+            later.last_success_of(&run.start.directory, end.identity) > Some(run.number);
+        let Some((template, body)) = describe(found).filter(|_| !is_replaced) else {
             continue;
         };
         let new = match client.submit(&template, vec![body]).await {

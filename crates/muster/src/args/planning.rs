@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use clap::Args;
 use muster_frontend::Client;
-use muster_frontend::describe::ensemble::{EnsembleSpec, InputFiles};
+use muster_frontend::describe::ensemble::{EnsembleSpec, InputFiles, TaskDependency};
 use muster_frontend::records::failed_outputs::warn_of_failed_outputs;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
-use muster_frontend::run::{KeptTasks, LoggedEnds, Resume, RunPlan};
+use muster_frontend::run::{KeptTasks, LoggedEnds, Resume, RunPlan, UnfinishedRun};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::OptionChanges;
 use muster_transport::tasks::spawn_blocking;
 
 use super::{AfterArgs, MasterAddressArgs};
@@ -35,12 +37,28 @@ pub struct PlanningArgs {
     /// With --dry-run, also list the files that would be uploaded and downloaded
     #[arg(long, requires = "dry_run")]
     files: bool,
+    /// Set if `muster retry --run` repeats the command.
+    #[arg(skip)]
+    pub replay: Option<Replay>,
+}
+
+/// A recorded command that runs again, for its unfinished tasks only.
+#[derive(Debug)]
+pub struct Replay {
+    pub run: UnfinishedRun,
+    /// The options of `muster retry` that override those of the command.
+    pub changes: OptionChanges,
+    /// The latest retries of the tasks that the run waited for.
+    pub dependencies: Vec<TaskDependency>,
+    /// The predecessors whose results a later run has delivered.
+    pub replaced: TaskSet,
 }
 
 impl PlanningArgs {
     /// Returns which earlier outcomes count.
     pub fn resumed(&self) -> Resumed {
         match (self.resume_failed, self.resume) {
+            _ if self.replay.is_some() => Resumed::Succeeded,
             _ if self.resume_changed => Resumed::Unchanged,
             (true, _) => Resumed::Succeeded,
             (false, true) => Resumed::Ended,
@@ -51,6 +69,32 @@ impl PlanningArgs {
     /// Returns whether the tasks are only printed, and earlier ones do not matter for that.
     pub fn only_prints(&self) -> bool {
         self.dry_run && self.resumed() == Resumed::Nothing
+    }
+
+    /// Applies the options of `muster retry --run`, such as `--memory`.
+    pub fn override_options(&self, spec: &mut EnsembleSpec) {
+        if let Some(Replay { changes, .. }) = &self.replay {
+            changes.apply(&mut spec.settings);
+            spec.row_options
+                .retain(|(option, _)| !option.is_replaced_by(changes));
+        }
+    }
+
+    /// Returns what the tasks wait for. A retry does not resolve `last` or `here` again, because
+    /// they would now select other tasks.
+    ///
+    /// # Errors
+    /// A selection is wrong, or the master cannot be reached.
+    pub fn dependencies(
+        &self,
+        after: &AfterArgs,
+        master: &MasterAddressArgs,
+        name: &str,
+    ) -> Result<Vec<TaskDependency>, CommandError> {
+        match &self.replay {
+            Some(replay) if !replay.dependencies.is_empty() => Ok(replay.dependencies.clone()),
+            Some(_) | None => after.dependencies(master, name),
+        }
     }
 
     /// Leaves out the tasks whose earlier outcomes count, and finds the files that predecessors or
@@ -65,14 +109,22 @@ impl PlanningArgs {
         after: &AfterArgs,
         logged: &LoggedEnds,
     ) -> Result<KeptTasks, CommandError> {
+        if let Some(replay) = &self.replay {
+            replay.run.apply_to(plan)?;
+            plan.ensemble_mut()
+                .skip_predecessors(replay.replaced.clone());
+        }
         print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
         let kept = match self.resumed() {
             Resumed::Nothing => KeptTasks::default(),
             Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {
-                self.resume(plan, master)?.decide(plan, logged)
+                self.resume(plan, master)?.decide(plan, logged)?
             }
         };
         save_overwritten(&kept, self.dry_run)?;
+        if !self.dry_run {
+            kept.unnamed.mark_reported()?;
+        }
         // Any file of the directory may be the cause, such as the log of `tee`.
         if let Some(path) = kept
             .changed_input

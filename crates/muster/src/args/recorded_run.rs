@@ -35,11 +35,24 @@ impl RunName {
     /// # Errors
     /// There is none, or it cannot be read.
     pub fn read(self, state: &Path) -> Result<RecordedRun, CommandError> {
-        let number = match self {
+        let number = self.number(state);
+        Ok(RecordedRun::read(state, number)?.ok_or(NotRecorded::Run(number))?)
+    }
+
+    /// Opens the run's record without loading its tasks.
+    ///
+    /// # Errors
+    /// There is no record, or it cannot be read.
+    pub fn open(self, state: &Path) -> Result<RunRecord, CommandError> {
+        let number = self.number(state);
+        Ok(RunRecord::open(state, number)?.ok_or(NotRecorded::Run(number))?)
+    }
+
+    fn number(self, state: &Path) -> u64 {
+        match self {
             RunName::Number(number) => number,
             RunName::Last => run_numbers(state).pop().unwrap_or(1),
-        };
-        Ok(RecordedRun::read(state, number)?.ok_or(NotRecorded::Run(number))?)
+        }
     }
 }
 
@@ -72,19 +85,28 @@ impl RecordedRunArgs {
             return Ok(None);
         }
         let state = dirs::state()?;
-        let run = match self.run {
-            Some(name) => name.read(&state)?,
-            None => match RunName::Last.read(&state) {
-                Ok(run) if run.is_embedded() => run,
+        let mut run = match self.run {
+            Some(name) => name.open(&state)?,
+            None => match RunName::Last.open(&state) {
+                Ok(run) if is_local(&run)? => run,
                 Ok(_) | Err(_) => return Ok(None),
             },
         };
-        let end = find_task(&run, text).ok_or_else(|| NotRecorded::Task {
+        let end = find_task(&mut run, text)?.ok_or_else(|| NotRecorded::Task {
             run: run.number,
             task: text.to_owned(),
         })?;
-        Ok(Some((run.number, end.clone())))
+        Ok(Some((run.number, end)))
     }
+}
+
+/// Returns whether a run had a federation of its own. Old records show that only in their tasks.
+fn is_local(run: &RunRecord) -> Result<bool, CommandError> {
+    Ok(run.start.master.is_empty()
+        && (run.start.has_fingerprints
+            || RunName::Number(run.number)
+                .read(&dirs::state()?)?
+                .is_embedded()))
 }
 
 /// Returns whether the newest run was a local run in this directory that did not succeed.
@@ -103,22 +125,23 @@ fn has_local_run_just_failed() -> bool {
 
 /// Finds task `2` by its position in the run's arguments, and `t2` by the name that a local run's
 /// failure report printed. The two differ after a resume or with `--shuf`.
-fn find_task<'a>(run: &'a RecordedRun, text: &str) -> Option<&'a TaskEntry> {
-    let number = text.strip_prefix('t').unwrap_or(text).parse().ok()?;
-    let by_position = run.last_end(number);
-    let reported = run
-        .ended
-        .values()
-        .find(|end| run.is_embedded() && end.task.0 == number);
+fn find_task(run: &mut RunRecord, text: &str) -> Result<Option<TaskEntry>, CommandError> {
+    let Ok(number) = text.strip_prefix('t').unwrap_or(text).parse::<u64>() else {
+        return Ok(None);
+    };
+    let ends = run.read_ends(&|end| end.number == number || end.task.0 == number)?;
+    let by_position = ends.iter().rfind(|end| end.number == number);
+    let is_local = is_local(run)?;
+    let reported = ends.iter().rfind(|end| is_local && end.task.0 == number);
     if text.starts_with('t') {
-        return reported.or(by_position);
+        return Ok(reported.or(by_position).cloned());
     }
     if reported.is_some_and(|end| end.number != number) {
         eprintln!(
             " note: {number} is a position in the run's arguments; write t{number} for the task that the run reported as t{number}"
         );
     }
-    by_position
+    Ok(by_position.cloned())
 }
 
 /// The records of this computer lack a run or a task.

@@ -37,10 +37,12 @@ impl SubmitArgs {
     /// Returns the ensemble that the options describe. Its filled text is the directory of outputs.
     pub fn spec(&self, in_place: Option<InPlace>) -> EnsembleSpec {
         let output_dir = os_text::encode(self.receive.output_dir().as_os_str().as_encoded_bytes());
-        EnsembleSpec {
+        let mut spec = EnsembleSpec {
             filled_texts: vec![output_dir.into_owned()],
             ..self.tasks.spec(TaskHosts::Others, in_place)
-        }
+        };
+        self.planning.override_options(&mut spec);
+        spec
     }
 
     /// Plans the tasks of `spec` for the master `name`.
@@ -70,7 +72,7 @@ impl SubmitArgs {
         master: &MasterAddressArgs,
         name: &str,
     ) -> Result<SubmitContext, CommandError> {
-        let mut predecessors = self.after.dependencies(master, name)?;
+        let mut predecessors = self.planning.dependencies(&self.after, master, name)?;
         predecessors
             .retain(|it| !matches!(it, TaskDependency::Common(it) if it.output().is_some()));
         Ok(SubmitContext {

@@ -109,12 +109,10 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
             let last = lines.len().saturating_sub(1);
             lines.insert(last, format!("{}{again}", describe_end(record)));
         }
-        let mut records = RecordedTasks::open(client.master_id())?;
-        if let Some((run, end)) = records
-            .find(client, *first)?
-            .and_then(|it| Some((it.run.number, it.end?)))
+        if let Some((run, end)) =
+            RecordedTasks::open(client.master_id())?.find_end(client, *first)?
         {
-            lines.insert(lines.len().saturating_sub(1), describe_delivery(run, end));
+            lines.insert(lines.len().saturating_sub(1), describe_delivery(run, &end));
         }
         return Ok(to_text(&lines));
     }

@@ -267,10 +267,9 @@ impl Reader<'_> {
     /// Prints the rest from the task's outcome, which stays undelivered.
     async fn print_rest(&mut self) -> Result<(), CommandError> {
         let Some(outcome) = self.outcome().await? else {
-            let mut records = RecordedTasks::open(self.client.master_id())?;
-            let found = records.find(self.client, self.task)?;
-            return match found.and_then(|it| Some((it.run.number, it.end?))) {
-                Some((run, end)) => print_recorded(self.task, &self.source, run, end, self.from),
+            let records = RecordedTasks::open(self.client.master_id())?;
+            return match records.find_end(self.client, self.task)? {
+                Some((run, end)) => print_recorded(self.task, &self.source, run, &end, self.from),
                 None => Err(self.no_output(
                     "its result was delivered to a library client or another computer, or discarded",
                 )),

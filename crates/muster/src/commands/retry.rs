@@ -7,6 +7,7 @@
 mod predecessors;
 mod read_again;
 mod selection;
+mod whole_run;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,20 +23,21 @@ use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::submitted_tasks::{
     RunPart, SubmitDescription, SubmitRecorder, SubmittedTasks, add_to_run,
 };
-use muster_frontend::records::superseded::find_superseded;
+use muster_frontend::records::superseded::Superseded;
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::sort::IndexSort as _;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{KnownState, OptionChanges, QueueSize};
-use muster_proto::{Span, TaskId};
+use muster_proto::{Span, TaskId, os_text};
 use muster_report::escape::escape_control;
 use tokio::runtime::Runtime;
 
 use crate::args::values::parse_cores;
 use crate::args::{
-    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, SubmitArgs, describe_tasks, format_ranges,
+    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, Replay, RunName, SubmitArgs, describe_tasks,
+    format_ranges,
 };
 use crate::error::SystemError;
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, shell_quote};
@@ -55,13 +57,18 @@ use selection::{RetrySelection, prevented_by};
 /// week.
 ///
 /// Unless you select tasks by number, Muster retries only your own tasks, and skips a task if a
-/// later run has already completed the same command or produced its output.
+/// later run has already completed the same command or produced its output. It also skips an
+/// in-place task without declared outputs if an independent run has since succeeded in its directory.
 #[derive(Args, Debug)]
 pub struct RetryArgs {
     /// Tasks to retry: `failed` (except tasks already being retried), `cancelled`, or a selection
     /// such as `17`, `1-10`, `here` or `@fold`
     #[arg(default_value = "failed", value_name = "TASKS")]
     tasks: Vec<String>,
+    /// Finish a recorded run, also a local one: run its tasks that have not succeeded in it, and
+    /// wait if its command did. Give a number from `muster runs`, or `last`
+    #[arg(long, value_name = "RUN", value_parser = RunName::parse, conflicts_with_all = ["tasks", "continues"])]
+    run: Option<RunName>,
     #[command(flatten)]
     master: MasterAddressArgs,
     /// Start from the last checkpoint instead of the beginning
@@ -112,15 +119,35 @@ struct Retry<'a> {
     parse_run: fn(&RememberedSubmit) -> Result<SubmitArgs, CommandError>,
 }
 
+/// Runs a recorded `muster run` again.
+type RunCommand<Run> = fn(Run, Replay) -> Result<ExitCode, CommandError>;
+type SubmitCommand = fn(&SubmitArgs) -> Result<ExitCode, CommandError>;
+
 /// Submits the selected tasks again. `Run` parses the recorded arguments of `muster run`.
-pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode, CommandError> {
+pub fn retry<Run: Args + Into<SubmitArgs>>(
+    args: &RetryArgs,
+    run: RunCommand<Run>,
+    submit: SubmitCommand,
+) -> Result<ExitCode, CommandError> {
+    match args.run {
+        Some(name) => whole_run::finish(args, name, run, submit),
+        None => retry_tasks::<Run>(args, &args.master, &args.tasks.join(",")),
+    }
+}
+
+/// Retries the tasks that `text` selects at `master`.
+fn retry_tasks<Run: Args + Into<SubmitArgs>>(
+    args: &RetryArgs,
+    master: &MasterAddressArgs,
+    text: &str,
+) -> Result<ExitCode, CommandError> {
     // A submit that read its arguments from a pipe must not read this command's standard input.
     let nothing = File::open("/dev/null").map_err(SystemError)?;
     rustix::stdio::dup2_stdin(nothing).map_err(|error| SystemError(error.into()))?;
-    let (name, text) = (args.master.name()?, args.tasks.join(","));
-    let filter = TaskFilter::parse(&text, &args.master)?;
+    let name = master.name()?;
+    let filter = TaskFilter::parse(text, master)?;
     let runtime = runtime()?;
-    let client = runtime.block_on(args.master.connect(RECONNECT_TIMEOUT))?;
+    let client = runtime.block_on(master.connect(RECONNECT_TIMEOUT))?;
     if args.changes() != OptionChanges::default() && !client.keeps_keys() {
         return Err(NoChanges.into());
     }
@@ -131,7 +158,7 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
     submitted_again.extend(records.submitted.retried(&client));
     let selection = RetrySelection::find(
         &client,
-        &text,
+        text,
         &filter,
         &name,
         &submitted_again,
@@ -147,6 +174,9 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
     let selected: TaskSet = selection.tasks.keys().map(|task| (*task, *task)).collect();
     submits.extend(runtime.block_on(RememberedSubmit::at_master(&client, &selected))?);
     submits.extend(RememberedSubmit::of_runs(&client, &mut records, &selected)?);
+    if args.run.is_none() {
+        print_commands(&submits, &selected);
+    }
     let predecessors: TaskSet = selection
         .tasks
         .keys()
@@ -156,17 +186,19 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
         .ranges()
         .flat_map(|range| selected.absent_in(range));
     let retry = Retry {
-        superseded: find_superseded(&client, &others.collect(), &mut records)?,
+        superseded: runtime
+            .block_on(Superseded::find(&client, &others.collect(), &mut records))?
+            .replaced,
         runtime: &runtime,
         client: &client,
-        address: &args.master,
+        address: master,
         name: &name,
         records: RefCell::new(records),
         submits,
         changes: args.changes(),
         changed: args.changed_tasks(&selection),
         start: RunStart::now(None),
-        parse_run: |run| Ok(read_again::parse_arguments::<Run>(run)?.into()),
+        parse_run: |run| Ok(read_again::parse_arguments::<Run>(&run.arguments)?.into()),
     };
     let retried = retry.run(&selection.tasks)?;
     selection
@@ -225,6 +257,46 @@ async fn place_kept_results(
         .await?;
     Ok((tasks.into_iter().collect(), exit))
 }
+
+/// Prints the command and the directory from which each of the `tasks` was submitted.
+fn print_commands(submits: &[RememberedSubmit], tasks: &TaskSet) {
+    let mut by_submit = BTreeMap::<usize, Vec<TaskId>>::new();
+    for task in tasks.ranges().flat_map(tasks_of) {
+        if let Some(index) = submits
+            .iter()
+            .rposition(|submit| submit.row(task).is_some())
+        {
+            by_submit.entry(index).or_default().push(task);
+        }
+    }
+    for (index, tasks) in by_submit {
+        let submit = &submits[index];
+        let command = if submit.is_run { "run" } else { "submit" };
+        print_command(
+            &describe_tasks(&to_ranges(tasks)),
+            &submit.directory,
+            command,
+            &submit.arguments,
+        );
+    }
+}
+
+/// Prints a line such as `run 3, in /data/study: muster run gzip ::: a b`.
+fn print_command(subject: &str, directory: &str, command: &str, arguments: &[String]) {
+    let mut arguments = shell_quote(arguments);
+    if let Some((end, _)) = arguments.char_indices().nth(ARGUMENT_CHARS_MAX) {
+        arguments.replace_range(end.., "...");
+    }
+    eprintln!(
+        " {}",
+        escape_control(&os_text::display(&format!(
+            "{subject}, in {directory}: muster {command} {arguments}"
+        )))
+    );
+}
+
+/// A glob can expand to thousands of arguments, so only the beginning is printed.
+const ARGUMENT_CHARS_MAX: usize = 300;
 
 fn predecessors_of(submits: &[RememberedSubmit], task: TaskId) -> impl Iterator<Item = TaskRange> {
     let submit = submits.iter().rfind(|it| it.row(task).is_some());

@@ -6,6 +6,7 @@ mod failure_limit;
 mod job_log;
 mod own_federation;
 mod result_files;
+mod summary;
 mod supervisor;
 
 use std::fs;
@@ -23,7 +24,6 @@ use muster_frontend::records::run_record::RunStart;
 use muster_frontend::run::{KeptTasks, Run, RunPlan, RunPolicy, table_digest};
 use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::earlier_work::Resumed;
 use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
 use muster_transport::clock::Clock;
@@ -31,7 +31,7 @@ use muster_transport::clock::Clock;
 use crate::args::values::{os_text_parser, parse_span};
 use crate::args::{
     AfterArgs, BadSelector, CatalogAddressArgs, EventSource, LAST_RUN, MasterAddressArgs,
-    PlanningArgs, ReceiveArgs, SubmitArgs, TaskArgs, TaskHosts, read_history,
+    PlanningArgs, ReceiveArgs, Replay, SubmitArgs, TaskArgs, TaskHosts, read_history,
 };
 use crate::output::{
     PrintStyle, ProgressPrinter, RunPrinter, StreamFormat, Streams, UnreadPipe,
@@ -149,7 +149,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     if args.is_embedded() && !args.after.is_empty() {
         return Err(BadSelector::NoMaster.into());
     }
-    let dependencies = args.after.dependencies(&master, &plan.start.master)?;
+    let dependencies = planning.dependencies(&args.after, &master, &plan.start.master)?;
     plan.ensemble_mut().wait_for(dependencies)?;
     let logged = job_log.read(&plan.ensemble, planning.resumed())?;
     let kept = planning.complete(&mut plan, &master, &args.after, &logged)?;
@@ -186,6 +186,12 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     exit.inspect(|exit| run_on_done(args.on_done.as_deref(), *exit))
 }
 
+/// Runs the unfinished tasks of a recorded `muster run`.
+pub fn replay(mut args: RunArgs, replay: Replay) -> Result<ExitCode, CommandError> {
+    args.planning.replay = Some(replay);
+    run(&args)
+}
+
 /// Starts the federation or connects to it, and submits and waits there.
 async fn execute(
     args: &RunArgs,
@@ -218,6 +224,7 @@ async fn execute(
         explains_waiting: !args.quiet,
         connected_at: None,
     };
+    let start = plan.start.clone();
     let end = tokio::select! {
         end = supervisor.supervise(plan, &mut interrupt) => end,
         error = backend.failure() => Err(error),
@@ -229,10 +236,14 @@ async fn execute(
     }
     printer.summarize(&run.report(), args.quiet);
     let exit = end.as_ref().ok().map(|end| {
-        print_summary(args, *end, &printer);
+        summary::print_summary(args, *end, &printer, kept);
         report_kept(kept, end.exit_code(&printer))
     });
-    let recorded = run.finish(exit).await;
+    let number = run.number();
+    let mut recorded = run.finish(exit).await;
+    if matches!(end, Ok(Completion::Interrupted)) && !args.quiet {
+        recorded = recorded.and_then(|()| summary::print_continuation(args, number, &start));
+    }
     tokio::select! {
         () = backend.stop(&end) => {}
         // The children die with this process.
@@ -241,53 +252,6 @@ async fn execute(
     end.and(recorded)?;
     args.write_report(events.as_deref())?;
     Ok(exit.unwrap_or(ExitCode::Failed))
-}
-
-fn print_summary(args: &RunArgs, end: Completion, printer: &RunPrinter) {
-    if args.quiet {
-        return;
-    }
-    let (tally, notes, elapsed) = (&printer.tally, &printer.notes, printer.progress.elapsed());
-    let is_unexplained =
-        !args.tasks.in_place && !args.tasks.sends_whole_directory() && !notes.names_unsent_file();
-    if let Some(missing) = tally.missing().filter(|_| is_unexplained) {
-        eprintln!("{}", missing.advice());
-    }
-    if tally.failed > 0 && args.tasks.keep_failed.is_some() {
-        eprintln!(" `muster shell TASK` opens the directory of a failed task");
-    }
-    let (ended, total) = (tally.ok + tally.failed, tally.total);
-    let stopped = match end {
-        Completion::Complete => String::new(),
-        Completion::FailureLimit => {
-            format!(" stopped by --max-fails after {ended} of {total};")
-        }
-        Completion::Interrupted => format!(" interrupted after {ended} of {total};"),
-        Completion::OutputClosed => {
-            format!(" stopped after {ended} of {total}, because standard output was closed;")
-        }
-    };
-    eprintln!("{stopped}{}", tally.summary(elapsed));
-    if end == Completion::Interrupted {
-        let reads_stdin = std::env::args_os().any(|word| word == "-");
-        let condition = if reads_stdin {
-            ", with the same standard input"
-        } else {
-            ""
-        };
-        eprintln!(" to continue{condition}: {}", resuming_command(args));
-    }
-}
-
-/// Returns this command line, with `--resume` unless it has such an option.
-fn resuming_command(args: &RunArgs) -> String {
-    let mut words =
-        Vec::from_iter(std::env::args_os().map(|word| word.to_string_lossy().into_owned()));
-    if args.planning.resumed() == Resumed::Nothing {
-        let at = words.iter().position(|word| word == "run").unwrap_or(0);
-        words.insert(at + 1, "--resume".to_owned());
-    }
-    crate::output::shell_quote(&words)
 }
 
 impl From<RunArgs> for SubmitArgs {
@@ -318,6 +282,7 @@ impl RunArgs {
         };
         let mut spec = self.tasks.spec(hosts, in_place);
         spec.settings.policy.wall_max = self.timeout.or(spec.settings.policy.wall_max);
+        self.planning.override_options(&mut spec);
         if self.allocation().is_some() {
             self.adapt_to_nodes(&mut spec.settings);
         }

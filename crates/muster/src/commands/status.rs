@@ -12,7 +12,7 @@ use muster_frontend::Client;
 use muster_frontend::connect::status_json;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::running_runs::running_runs;
-use muster_frontend::records::superseded::find_repaired;
+use muster_frontend::records::superseded::Superseded;
 use muster_proto::TaskId;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -112,10 +112,11 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     if is_master && live.status.tasks.waiting > 0 {
         live.overview.queues = client.overview().await?.unwrap_or_default().queues;
     }
+    live.superseded_failures = 0;
     live.failures = match live.status.failed {
         0 => Vec::new(),
         // The master's groups include the failures that a retry has repeated.
-        failed => match group_unretried(client).await? {
+        failed => match group_unretried(client, &mut live.superseded_failures).await? {
             groups if groups.is_empty() && failed == phases.failed => {
                 client.failures().await?.unwrap_or_default()
             }
@@ -126,8 +127,12 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
 }
 
 /// Returns the size and the first task of each group of equal failures that no retry has repeated,
-/// the largest first. It reads at most [`FAILURE_PAGES_MAX`] pages of failed tasks.
-async fn group_unretried(client: &Client) -> Result<Vec<(u64, TaskRecord)>, CommandError> {
+/// the largest first. It reads at most [`FAILURE_PAGES_MAX`] pages of failed tasks, and counts
+/// in `skipped` those that `muster retry` would skip.
+async fn group_unretried(
+    client: &Client,
+    skipped: &mut u64,
+) -> Result<Vec<(u64, TaskRecord)>, CommandError> {
     let (mut groups, mut next) = (BTreeMap::new(), TaskId(1));
     let mut records = RecordedTasks::open(client.numbering().await?.master).ok();
     for _ in 0..FAILURE_PAGES_MAX {
@@ -148,13 +153,16 @@ async fn group_unretried(client: &Client) -> Result<Vec<(u64, TaskRecord)>, Comm
             .iter()
             .map(|record| (record.task, record.task))
             .collect();
-        let repaired = records
-            .as_mut()
-            .and_then(|records| find_repaired(client, &failed, records).ok())
-            .unwrap_or_default();
+        let superseded = match &mut records {
+            Some(records) => Superseded::find(client, &failed, records)
+                .await
+                .unwrap_or_default(),
+            None => Superseded::default(),
+        };
         for record in page {
             if record.state == TaskState::Failed && record.retried_as.is_none() {
-                let is_repaired = repaired.contains(record.task);
+                *skipped += u64::from(superseded.contains(record.task));
+                let is_repaired = superseded.replaced.contains(record.task);
                 let (count, first) = groups
                     .entry((is_repaired, record.failure_pattern()))
                     .or_insert((0, record));

@@ -10,6 +10,7 @@ use muster_frontend::records::dirs;
 use muster_frontend::run::KeptTasks;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
+use muster_report::escape::escape_control;
 use muster_transport::clock::wall_ms;
 
 use super::print_warnings;
@@ -20,8 +21,9 @@ pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
     print_warnings(warnings(kept));
     if kept.unrepeated > 0 {
         eprintln!(
-            " kept the older results of {}: the last run was interrupted before it repeated them",
-            counted(kept.unrepeated, "task")
+            " kept the older results of {}: run {run} was interrupted before it repeated them; `muster retry --run {run}` does that",
+            counted(kept.unrepeated, "task"),
+            run = kept.interrupted_run
         );
     }
     if kept.failed > 0 {
@@ -40,15 +42,26 @@ pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
 /// Says that a resume has nothing to run. All tasks are called done only if nothing is in doubt.
 pub fn report_nothing_to_run(kept: &KeptTasks) {
     if kept.failed == 0 {
-        eprintln!(
-            " {}",
-            if warnings(kept).is_empty() {
-                "all tasks are done"
-            } else {
-                "no tasks were rerun"
-            }
-        );
+        let summary = if warnings(kept).is_empty() {
+            "all tasks are done"
+        } else {
+            "no tasks were rerun"
+        };
+        eprintln!(" {summary}{}", describe_older_tasks(kept));
     }
+}
+
+/// Returns the end of the summary line, if kept tasks are older than a file that they may have read.
+pub fn describe_older_tasks(kept: &KeptTasks) -> String {
+    let files = &kept.unnamed.since_run;
+    if files.is_empty() {
+        return String::new();
+    }
+    format!(
+        "; {} ran before {} changed",
+        counted(kept.unnamed.older_tasks, "kept task"),
+        list_files(files)
+    )
 }
 
 /// Copies the edited outputs whose tasks are about to run again, and says where the copies are.
@@ -107,16 +120,16 @@ fn warnings(kept: &KeptTasks) -> Vec<String> {
             "changed while the earlier tasks ran, so it is treated as a log file or a result; if it is an input, run the tasks without a resume option, and declare it with --input",
         ),
         (
-            &kept.undeclared,
-            "written while the tasks ran, and now missing or replaced; to compute results again, run without a resume option, or declare them with --output",
-        ),
-        (
             &kept.too_large,
             "not compared, because the directory has too many files; to compare it, declare it with --input",
         ),
         (
-            &kept.unnamed,
-            "changed since the tasks ran, and not named by their command; if they read it, declare it with --input and use --resume-changed",
+            &kept.unnamed.since_run,
+            "changed or deleted since the tasks ran, and not named by their command; if the tasks read or wrote it, run them without a resume option, and declare it with --input or --output",
+        ),
+        (
+            &kept.unnamed.during_run(),
+            "changed during the earlier run, and not named by the command; if it is an input, run the tasks without a resume option, and declare it with --input",
         ),
     ];
     let tasks = tasks
@@ -141,10 +154,9 @@ fn about_files(paths: &BTreeSet<String>, what: &str) -> Option<String> {
     } else {
         String::new()
     };
-    (!paths.is_empty()).then(|| {
-        format!(
-            "{}{count}: {what}",
-            list(paths.iter().cloned(), paths.len())
-        )
-    })
+    (!paths.is_empty()).then(|| format!("{}{count}: {what}", list_files(paths)))
+}
+
+fn list_files(paths: &BTreeSet<String>) -> String {
+    list(paths.iter().map(|path| escape_control(path)), paths.len())
 }

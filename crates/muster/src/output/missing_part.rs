@@ -42,7 +42,7 @@ impl MissingPart {
             ),
             MissingPart::File => {
                 " check that the missing file exists here; a task gets only the files that its command \
-                 names, so send others with --input, or run in this directory with --in-place"
+                 names. To give it all files, use --in-place, or --input . --output ."
                     .to_owned()
             }
         }

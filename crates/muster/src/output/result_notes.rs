@@ -62,8 +62,8 @@ pub fn describe_set_aside(notes: &ResultNotes) -> Option<String> {
     ))
 }
 
-/// Describes the other notes, a line for each kind.
-pub fn describe_notes(notes: &ResultNotes) -> String {
+/// Describes the results that were saved under another name. Even a quiet command prints this.
+pub fn describe_renamed_results(notes: &ResultNotes) -> String {
     let mut text = String::new();
     let mut by_reason: Vec<Vec<&RenamedResult>> = Vec::new();
     for result in &notes.apart {
@@ -85,6 +85,12 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
         }
         text.push('\n');
     }
+    text
+}
+
+/// Describes the other notes, a line for each kind.
+pub fn describe_notes(notes: &ResultNotes) -> String {
+    let mut text = String::new();
     if let (count @ 1.., paths) = &notes.replaced {
         let names = list(paths.iter().map(|path| shown(path)), *count);
         let _ = writeln!(
@@ -169,7 +175,7 @@ mod tests {
         let told = describe_notes(&notes);
         let renamed =
             " tasks 1 and 2 both returned run.log; the file of task 2 is saved as run.log.t2\n";
-        assert!(told.starts_with(renamed), "{told}");
+        assert_eq!(describe_renamed_results(&notes), renamed);
         assert!(told.contains("s.sock"), "{told}");
         assert!(
             told.contains("worker w1 the limit of open files is 256,"),

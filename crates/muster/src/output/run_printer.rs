@@ -20,7 +20,9 @@ use serde_json::json;
 
 use super::outcome_json::outcome_json;
 use super::print::store_printed;
-use super::result_notes::{describe_notes, describe_set_aside, describe_unplaced};
+use super::result_notes::{
+    describe_notes, describe_renamed_results, describe_set_aside, describe_unplaced,
+};
 use super::streams::TaggedStreams;
 use super::unmatched_patterns::UnmatchedPatterns;
 use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote, stdout_error};
@@ -149,6 +151,7 @@ impl RunPrinter {
         self.patterns.values().for_each(UnmatchedPatterns::warn);
         print_warnings(self.notes.warnings());
         print_warnings(describe_set_aside(&report.notes));
+        eprint!("{}", describe_renamed_results(&report.notes));
         if !is_quiet {
             self.notes
                 .summary()

@@ -130,6 +130,12 @@ impl Client {
         self.identity.version() >= KEYS_VERSION
     }
 
+    /// Returns whether the master can lay the outputs of earlier steps over an input directory.
+    pub(crate) fn supports_overlays(&self) -> bool {
+        muster_proto::legacy::capabilities_of(self.identity.version())
+            .contains(muster_proto::Capabilities::OVERLAYS)
+    }
+
     /// Returns a template as a part of this client's submit. Tasks with limits have a submit for
     /// each set of options, so that they share the limits whatever is submitted between them.
     pub(crate) fn in_own_submit(&self, template: &Template) -> Template {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use super::InvalidArguments;
 use super::argument_part::ArgumentPart;
 use super::assigned_words::{assigned_words, read_computed};
 use super::placeholders::{Piece, Placeholder, PlaceholderText, Position};
 use super::script::{Context, Script, Token, Word, WordPart};
-use super::script_variables::{Dialect, Variables};
+use super::script_variables::{Dialect, Variables, check_value};
 use super::script_words::{CommandWord, expand, with_inner_scripts, words_of_text};
 use super::shell_line::{Shell, script_positions};
 use super::sources::{ArgumentSources, Row};
@@ -133,6 +134,32 @@ impl CommandPattern {
         self.words
             .iter()
             .filter_map(|word| Some((&word.text, word.script.as_ref()?)))
+    }
+
+    /// Checks that the arguments of `rows` can be inserted unchanged. The rows are read only if a
+    /// placeholder is at a place without quoting.
+    ///
+    /// # Errors
+    /// Fails for the first argument that the shell would read as code.
+    pub fn check_values(&self, rows: impl Iterator<Item = Row>) -> Result<(), InvalidArguments> {
+        let placeholders = self
+            .scripts()
+            .flat_map(|(text, script)| text.placeholders().zip(&script.contexts));
+        let unprotected = Vec::from_iter(placeholders.filter(|(placeholder, context)| {
+            matches!(context, Context::Arithmetic | Context::Literal) && !placeholder.is_unquoted()
+        }));
+        if unprotected.is_empty() {
+            return Ok(());
+        }
+        for row in rows {
+            for (placeholder, context) in &unprotected {
+                placeholder
+                    .values(&row)
+                    .iter()
+                    .try_for_each(|value| check_value(value, **context))?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the command line of `row`.

@@ -113,6 +113,16 @@ pub enum InvalidArguments {
         /// The error and a remedy.
         what: String,
     },
+    /// An argument would become shell code at the place of its placeholder.
+    #[error("the argument {value:?} cannot be quoted inside {place}; {remedy}")]
+    Unquotable {
+        /// The argument.
+        value: String,
+        /// The shell construct around the placeholder.
+        place: &'static str,
+        /// What the user can do instead.
+        remedy: &'static str,
+    },
     /// A text is no range of numbers.
     #[error("{0:?} is not an array: write FIRST-LAST or FIRST-LAST:STEP, such as 1-1000")]
     NoArray(String),

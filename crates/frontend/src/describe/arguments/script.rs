@@ -23,8 +23,9 @@ pub(super) enum Context {
     Escaped,
     /// In `$((...))`, where a variable's value would be evaluated.
     Arithmetic,
-    /// In a here document or a comment, where nothing counts.
+    /// In a here document with a quoted delimiter, where variables are not expanded.
     Literal,
+    Comment,
 }
 
 /// A part of a script.
@@ -63,10 +64,12 @@ impl Script {
             open: vec![Open::Plain(None)],
             documents: Vec::new(),
             word: Word::default(),
-            open_cases: 0,
+            open_cases: Vec::new(),
+            case_start: None,
             script: Script::default(),
         };
-        parser.parse();
+        parser.parse_above(0);
+        parser.end_word();
         parser.script
     }
 }
@@ -113,8 +116,10 @@ struct Parser<'a> {
     documents: Vec<Document>,
     /// The word that is being read.
     word: Word,
-    /// The `case` commands that have not ended.
-    open_cases: u32,
+    /// For each `case` command that has not ended, the length of `open` at its start.
+    open_cases: Vec<usize>,
+    /// The same length for the word `case`, until its `in` follows.
+    case_start: Option<usize>,
     script: Script,
 }
 
@@ -126,8 +131,11 @@ impl Parser<'_> {
         }
     }
 
-    fn parse(&mut self) {
-        while let Some(token) = self.tokens.get(self.at) {
+    /// Parses until only `depth` constructs are open, or to the end of the script.
+    fn parse_above(&mut self, depth: usize) {
+        while self.open.len() > depth
+            && let Some(token) = self.tokens.get(self.at)
+        {
             let innermost = self.open.last().copied().unwrap_or(Open::Plain(None));
             match token {
                 Token::Placeholder => {
@@ -150,7 +158,6 @@ impl Parser<'_> {
                 },
             }
         }
-        self.end_word();
     }
 
     fn add_placeholder(&mut self, context: Context) {
@@ -170,16 +177,24 @@ impl Parser<'_> {
         self.word.is_overwritten =
             word.is_overwritten && word.parts.is_empty() && self.peek(0) == Some(' ');
         match word.literal().as_deref() {
-            Some("case") => self.open_cases += 1,
-            Some("esac") => self.open_cases = self.open_cases.saturating_sub(1),
+            Some("case") => self.case_start = Some(self.open.len()),
+            Some("in") if self.case_start.take() == Some(self.open.len()) => {
+                self.open_cases.push(self.open.len())
+            }
+            Some("esac") => drop(self.open_cases.pop()),
             Some(_) | None => {}
         }
         // The star of a product, or of a pattern of `case`, matches no files.
         word.is_computed |= self.open.last() == Some(&Open::Condition)
-            || self.open_cases > 0 && self.peek(0) == Some(')');
+            || self.is_in_case() && self.peek(0) == Some(')');
         if !word.parts.is_empty() {
             self.script.words.push(word);
         }
+    }
+
+    /// Returns whether a closing parenthesis here ends a pattern of `case`.
+    fn is_in_case(&self) -> bool {
+        self.open_cases.last() == Some(&self.open.len())
     }
 
     fn push(&mut self, open: Open, characters: usize) {
@@ -203,8 +218,13 @@ impl Parser<'_> {
         {
             self.end_word();
         }
+        if ";&|)".contains(character) {
+            // It was an ordinary word, as in `ls case; for name in ...`.
+            self.case_start.take_if(|depth| *depth == self.open.len());
+        }
         match character {
             '\\' => self.read_escape(),
+            ')' if self.is_in_case() => self.at += 1,
             _ if Some(character) == end => self.pop(),
             '\'' => self.push(Open::Single, 1),
             '"' => self.push(Open::Double, 1),
@@ -259,6 +279,8 @@ impl Parser<'_> {
 
     fn read_arithmetic(&mut self, character: char, depth: u32) {
         let next = match character {
+            '`' => return self.read_substitution(),
+            '$' if self.peek(1) == Some('(') => return self.read_substitution(),
             '(' => depth + 1,
             ')' if depth == 1 => return self.pop(),
             ')' => depth - 1,
@@ -300,7 +322,7 @@ impl Parser<'_> {
             match token {
                 Token::Character('\n') => return,
                 Token::Character(_) => {}
-                Token::Placeholder => self.script.contexts.push(Context::Literal),
+                Token::Placeholder => self.script.contexts.push(Context::Comment),
             }
             self.at += 1;
         }
@@ -339,6 +361,20 @@ impl Parser<'_> {
         };
         let mut line = Some(String::new());
         while let Some(token) = self.tokens.get(self.at) {
+            let depth = self.open.len();
+            if !document.is_literal
+                && depth < DOCUMENT_DEPTH_MAX
+                && self.character_before() != Some('\\')
+                && matches!(
+                    (self.peek(0), self.peek(1)),
+                    (Some('`'), _) | (Some('$'), Some('('))
+                )
+            {
+                self.read_substitution();
+                self.parse_above(depth);
+                line = None;
+                continue;
+            }
             self.at += 1;
             let Token::Character(character) = *token else {
                 self.add_placeholder(context);
@@ -362,3 +398,6 @@ impl Parser<'_> {
         }
     }
 }
+
+/// Limits the recursion through here documents that contain command substitutions.
+const DOCUMENT_DEPTH_MAX: usize = 64;

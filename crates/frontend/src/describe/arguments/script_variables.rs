@@ -8,6 +8,7 @@
 
 use muster_proto::text::shell::single_quote;
 
+use super::InvalidArguments;
 use super::script::Context;
 
 /// The language of a shell.
@@ -32,6 +33,7 @@ impl Variables {
     }
 
     /// Returns the script text that replaces one placeholder with the arguments `values`.
+    /// A task must not run if [`check_value`] refuses one of them.
     pub(super) fn place(&mut self, values: &[String], context: Context) -> String {
         if values.iter().all(|value| is_plain(value)) {
             return values.join(" ");
@@ -46,10 +48,9 @@ impl Variables {
             Context::Double => self.assign(&values.join(" ")),
             Context::Single => format!("'\"{}\"'", self.assign(&values.join(" "))),
             Context::Escaped => format!("'\"{}\"$'", self.assign(&values.join(" "))),
-            // No number: the shell says so.
-            Context::Arithmetic => "?".to_owned(),
-            // A line break could end the document or the comment.
-            Context::Literal => values.join(" ").replace(['\n', '\r'], " "),
+            Context::Arithmetic | Context::Literal => values.join(" "),
+            // A line break would end the comment, and no program reads this text.
+            Context::Comment => values.join(" ").replace(['\n', '\r'], " "),
         }
     }
 
@@ -76,6 +77,29 @@ impl Variables {
     }
 }
 
+/// Refuses a value that the shell could execute, because its context has no quotes.
+pub(super) fn check_value(value: &str, context: Context) -> Result<(), InvalidArguments> {
+    let (place, remedy) = match context {
+        Context::Arithmetic if !is_plain(value) => ("$(( ))", "pass a number"),
+        Context::Literal if value.contains('\n') => (
+            "a here document with a quoted delimiter",
+            "remove the quotes from the delimiter",
+        ),
+        Context::Plain
+        | Context::Double
+        | Context::Single
+        | Context::Escaped
+        | Context::Arithmetic
+        | Context::Literal
+        | Context::Comment => return Ok(()),
+    };
+    Err(InvalidArguments::Unquotable {
+        value: value.to_owned(),
+        place,
+        remedy,
+    })
+}
+
 /// Returns whether a shell takes the text for one word as it is, within quotes and outside.
 fn is_plain(value: &str) -> bool {
     let is_plain = |character: char| {
@@ -92,16 +116,20 @@ mod tests {
     use super::super::script::{Script, Token};
     use super::*;
 
-    /// Runs a script in which `@` is a placeholder, and returns what it prints.
+    /// Parses a script in which `@` is a placeholder.
+    fn parse(script: &str) -> (Vec<Token>, Script) {
+        let tokens = Vec::from_iter(script.chars().map(|character| match character {
+            '@' => Token::Placeholder,
+            character => Token::Character(character),
+        }));
+        let parsed = Script::read(&tokens);
+        (tokens, parsed)
+    }
+
+    /// Runs such a script, and returns what it prints.
     fn run(shell: &str, script: &str, value: &str) -> String {
-        let tokens: Vec<Token> = script
-            .chars()
-            .map(|character| match character {
-                '@' => Token::Placeholder,
-                character => Token::Character(character),
-            })
-            .collect();
-        let mut contexts = Script::read(&tokens).contexts.into_iter();
+        let (tokens, parsed) = parse(script);
+        let mut contexts = parsed.contexts.into_iter();
         let mut variables = Variables::new(Dialect::Posix);
         let mut filled = String::new();
         for token in tokens {
@@ -170,14 +198,63 @@ mod tests {
         }
     }
 
+    /// Bash gives the expected output, with the argument in a quoted variable.
     #[test]
-    fn nothing_of_an_argument_runs_in_expressions_literal_documents_and_comments() {
-        for value in ["a[$(echo ran >&2)]", "1\nEND\necho ran"] {
-            for script in ["echo $((@ + 1))", "cat <<'END'\n@\nEND\n", "true # @\n"] {
-                let said = run("sh", script, value);
-                assert!(!said.lines().any(|line| line == "ran"), "{script}: {said}");
+    fn arguments_and_files_are_found_in_nested_contexts() {
+        const CONTEXTS: [&str; 11] = [
+            "INNER",
+            "( INNER )",
+            "echo \"$( INNER )\"",
+            "echo \"`INNER`\"",
+            "echo $(( 2 * ($( ( INNER ) | cksum | cut -c1-5) + 1) ))",
+            "echo \"$(( $(( `( INNER ) | cksum | cut -c1-5` )) ))\"",
+            "(( n = $( ( INNER ) | cksum | cut -c1-5) )); echo $n",
+            "cat <( INNER )",
+            "case x in y) ;; x) INNER ;; esac",
+            "echo \"${unset:-$( INNER )}\"",
+            "{ cat <<END\nit's $( INNER )\nEND\n}",
+        ];
+        for (outer, inner) in CONTEXTS
+            .iter()
+            .flat_map(|outer| CONTEXTS.map(|inner| (outer, inner)))
+        {
+            if outer.contains('`') && inner.contains('`') {
+                continue;
             }
+            let nested = outer.replace("END", "OUTER").replace("INNER", inner);
+            let script = nested.replace("INNER", "printf '<%s>' data.txt @");
+            let reference = format!("v=@; {}", script.replace('@', "\"$v\""));
+
+            let words = parse(&script).1.words;
+            assert!(
+                words
+                    .iter()
+                    .any(|word| word.literal().as_deref() == Some("data.txt")),
+                "{script}"
+            );
+            let value = "liver  1 * it's $(id)\n\"";
+            let expected = run("bash", &reference, value);
+            assert!(expected.len() > 3, "{reference}");
+            assert_eq!(run("bash", &script, value), expected, "{script}");
         }
-        assert_eq!(run("sh", "echo $((@ + 1))", "41"), "42\n");
+    }
+
+    #[test]
+    fn a_value_that_cannot_be_quoted_is_refused() {
+        for (script, value, output) in [
+            ("echo $((@ + 1))", "41", Some("42\n")),
+            ("echo $((@ + 1))", "a[$(echo ran)]", None),
+            ("cat <<END\n$((@ + 1))\nEND\n", "1 2", None),
+            ("cat <<'END'\n@\nEND\n", "$(id)\r", Some("$(id)\r\n")),
+            ("cat <<'END'\n@\nEND\n", "1\nEND\necho ran", None),
+            ("true # @\n", "1\necho ran", Some("")),
+        ] {
+            let checked = check_value(value, parse(script).1.contexts[0]).ok();
+            assert_eq!(
+                checked.map(|()| run("sh", script, value)).as_deref(),
+                output,
+                "{script}"
+            );
+        }
     }
 }

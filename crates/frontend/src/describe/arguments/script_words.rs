@@ -66,7 +66,8 @@ pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Ve
                 | Context::Single
                 | Context::Escaped
                 | Context::Arithmetic
-                | Context::Literal => last.push(WordPart::Quoted(' ')),
+                | Context::Literal
+                | Context::Comment => last.push(WordPart::Quoted(' ')),
             }
             last.extend(value.chars().map(WordPart::Quoted));
         }

@@ -107,6 +107,11 @@ impl Ensemble {
             .collect()
     }
 
+    /// Returns what the tasks wait for.
+    pub fn dependencies(&self) -> &[TaskDependency] {
+        &self.dependencies
+    }
+
     /// What a task waits for.
     pub(crate) fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
         let all = self

@@ -12,6 +12,7 @@ use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{RelPath, TaskId, os_text};
 
+use super::step_overlays::StepGraph;
 use super::{Ensemble, EnsembleError, TaskDependency};
 use crate::Client;
 use crate::describe::arguments::{CommandWord, Row};
@@ -91,20 +92,25 @@ impl Ensemble {
                 }
             }
         }
-        if passed
-            .own
-            .values()
-            .chain([&passed.common])
-            .any(|it| !it.patterns.is_empty())
+        self.steps = StepGraph::read(client, records, &self.predecessors(), &passed.here)?;
+        if self.steps.has_pending_directory()
+            || passed
+                .own
+                .values()
+                .chain([&passed.common])
+                .any(|it| !it.patterns.is_empty())
         {
-            let is_here = |run: &Path| run == passed.here;
-            passed.earlier = Deliveries::read(records.state(), |it| {
-                is_here(&local_path(&it.start.directory))
-            })?;
+            passed.earlier = Deliveries::of_directory(records.state(), &passed.here)?;
         }
         passed.index_writers();
         passed.ancestors = self.index_ancestors(client, records, &passed.here)?;
         self.passed_files = passed;
+        self.warn_of_local_copies(&unknown, in_place);
+        Ok(())
+    }
+
+    /// Warns if tasks get local files although a predecessor may write newer versions.
+    fn warn_of_local_copies(&self, unknown: &TaskSet, in_place: Option<TaskId>) {
         // A task without files cannot read an old one.
         let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
         if let Some((first, _)) = unknown.ranges().next().filter(|_| has_files) {
@@ -120,7 +126,22 @@ impl Ensemble {
                  tasks read what {task} writes, wait for it first, or let both steps run in place"
             ));
         }
-        Ok(())
+        if self.in_place().is_some() && self.steps.has_pending_directory() {
+            self.files.warn("an earlier step has --output ., and in-place tasks see its files only after their download: wait for that step first, or let both steps run in place".to_owned());
+        }
+    }
+
+    /// Returns the paths at which tasks get the named outputs of predecessors.
+    pub(super) fn passed_names(&self) -> BTreeSet<String> {
+        if self.dependencies.is_empty() {
+            return BTreeSet::new();
+        }
+        let passed = self
+            .surveyed_rows()
+            .flat_map(|row| self.own_passed_files(&row, &row).unwrap_or_default());
+        passed
+            .filter_map(|dependency| Some(dependency.input_name()?.to_string()))
+            .collect()
     }
 
     /// Returns the outputs of earlier steps that are still to come to their places below `here`. The
@@ -301,8 +322,7 @@ impl Ensemble {
                 .then_some((name, tasks))
         });
         let (name, tasks) = matching.next()?;
-        let (passed, file) = (&self.passed_files, local_path(path));
-        if file.exists() && passed.earlier.to(&passed.here.join(&file)).is_empty() {
+        if local_path(path).exists() && !self.passed_files.is_earlier_result(path) {
             return None;
         }
         let is_certain = tasks.len() == 1 && matching.all(|it| it.1 == tasks);
@@ -326,6 +346,14 @@ impl Ensemble {
 }
 
 impl PassedFiles {
+    /// Returns whether a recorded run has delivered the file at this relative path.
+    pub(super) fn is_earlier_result(&self, path: &str) -> bool {
+        !self
+            .earlier
+            .to(&self.here.join(local_path(path)))
+            .is_empty()
+    }
+
     fn index_writers(&mut self) {
         for (task, index) in &self.own {
             for place in index.placed.keys() {
@@ -440,7 +468,7 @@ impl OutputIndex {
 }
 
 /// Returns the path prefix for files in `place`, or `None` if `place` is outside `here`.
-fn place_below(place: &Path, here: &Path) -> Option<String> {
+pub(super) fn place_below(place: &Path, here: &Path) -> Option<String> {
     let dir = os_text::encode(
         place
             .strip_prefix(here)

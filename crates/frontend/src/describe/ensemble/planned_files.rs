@@ -69,16 +69,17 @@ impl Ensemble {
         })
     }
 
-    /// Describes which files in the current directory are uploaded. `own_files` are the files that
+    /// Describes which files in the current directory are uploaded. `own_files` returns the files that
     /// the command writes itself, such as a job log.
-    pub fn sandbox_notice(&self, own_files: &[String]) -> Option<String> {
+    pub fn sandbox_notice(&self, own_files: &dyn Fn() -> Vec<String>) -> Option<String> {
         if self.in_place().is_some() {
             return None;
         }
         let all = OnceCell::new();
         let with_own = || {
             let mut files = self.inputs_of_all();
-            files.extend(own_files.iter().filter(|path| !path.is_empty()));
+            files.extend(own_files().iter().filter(|path| !path.is_empty()));
+            files.extend(self.passed_names());
             files
         };
         let notice = SandboxNotice {
@@ -209,7 +210,7 @@ impl Ensemble {
     }
 
     /// Iterates over the first rows, including rows that a resumed run skips.
-    fn surveyed_rows(&self) -> impl Iterator<Item = Row> {
+    pub(super) fn surveyed_rows(&self) -> impl Iterator<Item = Row> {
         (1..=super::CHECKED_ROWS_MAX).map_while(|number| self.sources.row_of(number))
     }
 }

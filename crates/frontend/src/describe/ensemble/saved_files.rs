@@ -10,7 +10,6 @@ use muster_proto::diagnostic::CommandError;
 
 use super::sandbox_files::SandboxFiles;
 use super::{Ensemble, EnsembleError, InputFiles};
-use crate::describe::sandbox_path::local_path;
 use crate::receive::notes::shown;
 use crate::records::deliveries::{Deliveries, Delivery};
 use crate::records::dirs;
@@ -24,9 +23,7 @@ impl Ensemble {
     pub fn find_saved_files(&mut self) -> Result<(), CommandError> {
         if self.settings.checkpoint && self.in_place().is_none() {
             let here = env::current_dir().unwrap_or_default();
-            let deliveries = Deliveries::read(&dirs::state()?, |it| {
-                local_path(&it.start.directory) == here
-            })?;
+            let deliveries = Deliveries::of_directory(&dirs::state()?, &here)?;
             self.deliveries = Some((here, deliveries));
         }
         Ok(())

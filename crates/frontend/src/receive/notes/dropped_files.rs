@@ -15,6 +15,8 @@ pub(super) struct DroppedFiles {
     patterns: BTreeMap<(usize, String), Vec<String>>,
     /// Whether two tasks have written a file of one name.
     has_same_name: bool,
+    /// Whether a later task has written a kind of file that the first warning did not cover.
+    has_other_kinds: bool,
 }
 
 /// Returns the warning for the first task whose files were discarded. `is_whole` says that it had
@@ -30,8 +32,11 @@ pub fn warn_of_discarded(ran: &RunResult, syntax: Syntax, is_whole: bool) -> Opt
             "Their paths are excluded; to keep them, name them, as in {}",
             syntax.option("output", &[top])
         ),
-        Syntax::CommandLine => "To keep all files, use --in-place or --output .".to_owned(),
-        Syntax::Python => r#"To keep all files, use in_place=True or output=".""#.to_owned(),
+        Syntax::CommandLine | Syntax::Python => {
+            let mut dropped = DroppedFiles::default();
+            dropped.add(ran);
+            format!("To keep them, {}", dropped.remedy(syntax))
+        }
     };
     Some(format!(
         "files that a task wrote in its sandbox were discarded: {}. {remedy}",
@@ -46,7 +51,9 @@ impl DroppedFiles {
         if names.is_empty() {
             return;
         }
+        let earlier = self.patterns.clone();
         names.iter().for_each(|name| self.widen_patterns(name));
+        self.has_other_kinds |= self.files.tasks > 0 && self.patterns != earlier;
         self.has_same_name |= names.iter().any(|name| self.files.names.contains(name));
         self.files.add(names);
     }
@@ -79,7 +86,19 @@ impl DroppedFiles {
         }
     }
 
+    /// Returns a note for the summary, unless [`warn_of_discarded`] has already said everything.
     pub(super) fn describe(&self, syntax: Syntax) -> Option<String> {
+        self.has_other_kinds.then(|| {
+            format!(
+                "{} wrote undeclared files: {}; to keep all of them, {}",
+                self.files.tasks(),
+                self.files.names(),
+                self.remedy(syntax)
+            )
+        })
+    }
+
+    fn remedy(&self, syntax: Syntax) -> String {
         let join = |((_, last), parts): (&(usize, String), &Vec<String>)| {
             String::from_iter(parts.iter().map(|part| format!("{part}/"))) + last
         };
@@ -89,25 +108,16 @@ impl DroppedFiles {
         }
         // Python's `map` gives each task a directory by itself.
         let is_apart = self.has_same_name && syntax == Syntax::CommandLine;
-        (self.files.tasks > 0).then(|| {
-            format!(
-                "discarded: {} wrote files that no {} names: {}; add {}{} or {}",
-                self.files.tasks(),
-                if syntax == Syntax::Python {
-                    "output"
-                } else {
-                    "--output"
-                },
-                self.files.names(),
-                syntax.option("output", &patterns),
-                if is_apart {
-                    " --output-dir 'run{#}'"
-                } else {
-                    ""
-                },
-                syntax.in_place()
-            )
-        })
+        let directories = if is_apart {
+            " --output-dir 'run{#}'"
+        } else {
+            ""
+        };
+        format!(
+            "add {}{directories} or {}",
+            syntax.option("output", &patterns),
+            syntax.in_place()
+        )
     }
 }
 

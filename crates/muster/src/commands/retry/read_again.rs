@@ -66,7 +66,7 @@ impl Retry<'_> {
         reading: Reading<'_>,
     ) -> Result<NewNumbers, CommandError> {
         let args: SubmitArgs = match (submit.is_run, reading) {
-            (false, _) => parse_arguments(submit)?,
+            (false, _) => parse_arguments(&submit.arguments)?,
             (true, Reading::Files) => (self.parse_run)(submit)?,
             // A resume submits these again.
             (true, Reading::Tasks { .. }) => return Ok(NewNumbers::new()),
@@ -234,10 +234,9 @@ impl RunObserver for ReadableTasks<'_> {
     }
 }
 
-pub(super) fn parse_arguments<T: clap::Args>(submit: &RememberedSubmit) -> Result<T, FileError> {
+pub(super) fn parse_arguments<T: clap::Args>(arguments: &[String]) -> Result<T, FileError> {
     let command = T::augment_args(clap::Command::new("submit").no_binary_name(true));
-    let matches =
-        command.try_get_matches_from(submit.arguments.iter().map(|word| local_path(word)));
+    let matches = command.try_get_matches_from(arguments.iter().map(|word| local_path(word)));
     let args = matches.and_then(|matches| T::from_arg_matches(&matches));
     args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
 }

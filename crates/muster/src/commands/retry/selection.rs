@@ -1,7 +1,7 @@
 //! Selects the tasks to retry. The selection uses the master's journal, because the event log may
 //! have dropped old tasks.
 
-use muster_frontend::records::superseded::{find_resumed, find_superseded};
+use muster_frontend::records::superseded::{Superseded, find_resumed};
 use muster_proto::task_set::tasks_of;
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
 
 use super::{NewNumbers, Records};
-use crate::args::{TaskSelector, describe_tasks, existing_tasks};
+use crate::args::{TaskSelector, describe_tasks, existing_tasks, format_ranges};
 use crate::task_list::TaskFilter;
 
 /// The tasks of a retry.
@@ -67,7 +67,7 @@ impl RetrySelection {
         tasks.retain(|_, it| !is_open(&&*it));
         note(open, "not retried, because still waiting or running");
         if !selection.is_by_number {
-            leave_out_superseded(client, tasks, records)?;
+            leave_out_superseded(client, tasks, records).await?;
         }
         if filter.state() != Some(TaskState::Failed) && !tasks.is_empty() {
             selection.add_followers(client).await?;
@@ -165,7 +165,7 @@ fn note(tasks: impl IntoIterator<Item = TaskId>, what: &str) {
 
 /// Removes the unsuccessful tasks whose identity or output has a success in a later run, and the
 /// tasks that a resume is repeating.
-fn leave_out_superseded(
+async fn leave_out_superseded(
     client: &Client,
     tasks: &mut Records,
     records: &mut RecordedTasks,
@@ -174,18 +174,46 @@ fn leave_out_superseded(
     let unsuccessful = unsuccessful
         .map(|record| (record.task, record.task))
         .collect();
-    let superseded = find_superseded(client, &unsuccessful, records)?;
+    let superseded = Superseded::find(client, &unsuccessful, records).await?;
     let resumed = find_resumed(client, &unsuccessful, records)?;
     tasks.retain(|task, _| !superseded.contains(*task) && !resumed.contains(*task));
     note(
         resumed.ranges().flat_map(tasks_of),
         "not retried, because a later run has already submitted the same work",
     );
+    // A task that only failed because of a skipped task would fail again.
+    let mut prevented = TaskSet::default();
+    tasks.retain(|task, record| {
+        let is_prevented = prevented_by(record).is_some_and(|first| {
+            superseded.maybe_replaced.contains(first) || prevented.contains(first)
+        });
+        prevented.extend(is_prevented.then_some((*task, *task)));
+        !is_prevented
+    });
     note(
-        superseded.ranges().flat_map(tasks_of),
-        "skipped, because a later run has succeeded with the same command or output; name them by \
-         their numbers to retry them",
+        prevented.ranges().flat_map(tasks_of),
+        "skipped, because a predecessor is skipped",
     );
+    for (skipped, reason) in [
+        (
+            &superseded.replaced,
+            "a later run has succeeded with the same command or output",
+        ),
+        (
+            &superseded.maybe_replaced,
+            "a later run has succeeded in the same directory, and a retry in place could overwrite its results",
+        ),
+        (
+            &superseded.repeated,
+            "`muster retry --run` has already repeated the work",
+        ),
+    ] {
+        let numbers = format_ranges(&Vec::from_iter(skipped.ranges()));
+        note(
+            skipped.ranges().flat_map(tasks_of),
+            &format!("skipped, because {reason}; to retry anyway: muster retry {numbers}"),
+        );
+    }
     note(
         tasks
             .keys()

@@ -37,7 +37,7 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     add("tasks", vec![describe_phases(&live.phases())]);
     add("total", vec![describe_totals(status)]);
     add("rate", Vec::from_iter(live.rate().map(|_| live.progress())));
-    add("failed", Vec::from_iter(describe_failed(status)));
+    add("failed", Vec::from_iter(describe_failed(live)));
     add("", describe_failures(live));
     add("wait", describe_waits(live));
     add("rerun", describe_losses(status));
@@ -103,8 +103,15 @@ fn describe_totals(status: &StatusReply) -> String {
     )
 }
 
-fn describe_failed(status: &StatusReply) -> Option<String> {
-    let failed = status.failed;
+fn describe_failed(live: &LiveProject) -> Option<String> {
+    let status = &live.status;
+    let failed = status.failed.saturating_sub(live.superseded_failures);
+    if failed == 0 && status.failed > 0 {
+        return Some(format!(
+            "{}, followed by successful runs; muster status --tasks failed lists them",
+            status.failed
+        ));
+    }
     let which = if failed == status.phases().failed {
         ""
     } else {

@@ -1,0 +1,204 @@
+//! Finds the records of the runs in a directory, without opening all records of the account.
+//!
+//! The index is `records/index/DIGEST/RUN`, an empty file for each run below a digest of the run's
+//! directory. Creating a file needs no lock, so several login nodes can share the index on NFS. The
+//! index can be deleted at any time. The next reader adds the missing runs, including runs that an
+//! earlier release has recorded.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::dirs;
+use super::run_record::{RECORDS, RunEntry, RunRecord, numbered_entries, run_numbers, text_of};
+use crate::FileError;
+use crate::describe::ensemble::short_digest;
+
+/// The index of one state directory.
+#[derive(Debug)]
+pub struct RunIndex {
+    state: PathBuf,
+    /// False if the index cannot be written. Every query then returns all runs.
+    is_complete: bool,
+}
+
+impl RunIndex {
+    /// Opens the index, and adds the runs that it lacks.
+    pub fn open(state: &Path) -> RunIndex {
+        let is_complete = catch_up(state)
+            .inspect_err(|error| tracing::debug!(%error, "the index of runs is incomplete"))
+            .is_ok();
+        RunIndex {
+            state: state.to_owned(),
+            is_complete,
+        }
+    }
+
+    /// Opens the records of the runs that were started in `directory`, oldest first.
+    pub fn records_in(
+        &self,
+        directory: &str,
+    ) -> impl DoubleEndedIterator<Item = Result<RunRecord, FileError>> {
+        let records = self
+            .runs_of(directory)
+            .into_iter()
+            .filter_map(|run| self.record(run).transpose());
+        records.filter(
+            move |record| !matches!(record, Ok(record) if record.start.directory != directory),
+        )
+    }
+
+    /// Returns the runs that may have written a file in `directory`: the runs in or above it, and
+    /// the runs with results outside their own directories. `searched` has the keys that earlier
+    /// calls have looked up, and their runs are left out.
+    pub(super) fn runs_reaching(
+        &self,
+        directory: &Path,
+        searched: &mut BTreeSet<String>,
+    ) -> Vec<u64> {
+        let keys = directory
+            .ancestors()
+            .map(text_of)
+            .chain([OUTSIDE.to_owned()]);
+        keys.filter(|key| searched.insert(key.clone()))
+            .flat_map(|key| self.runs_of(&key))
+            .collect()
+    }
+
+    pub(super) fn record(&self, run: u64) -> Result<Option<RunRecord>, FileError> {
+        RunRecord::open(&self.state, run)
+    }
+
+    fn runs_of(&self, key: &str) -> Vec<u64> {
+        if self.is_complete {
+            numbered_entries(&key_dir(&self.state, key))
+        } else {
+            run_numbers(&self.state)
+        }
+    }
+}
+
+/// Adds a run under its directory, or under [`OUTSIDE`].
+pub(super) fn add(state: &Path, key: &str, run: u64) -> Result<(), FileError> {
+    let dir = key_dir(state, key);
+    let created = dirs::create_private(&dir).and_then(|()| File::create(dir.join(run.to_string())));
+    created
+        .map(drop)
+        .map_err(|source| FileError::new(&dir, source))
+}
+
+/// Removes an expired run. An entry that stays is harmless, because its record is gone.
+pub(super) fn remove(state: &Path, directory: &str, run: u64) {
+    for dir in [directory, OUTSIDE].map(|key| key_dir(state, key)) {
+        fs::remove_file(dir.join(run.to_string()))
+            .and_then(|()| fs::remove_dir(dir))
+            .ok();
+    }
+}
+
+/// Returns whether an entry has results outside the directory of its run.
+pub(super) fn reaches_outside(entry: &RunEntry) -> bool {
+    let RunEntry::Task(end) = entry else {
+        return false;
+    };
+    let touched = end.touched.iter().map(|file| &file.path);
+    touched
+        .chain(end.delivered.iter().map(|(path, _)| path))
+        .any(|path| path.starts_with('/'))
+}
+
+/// Adds the runs after the last run that is known to be indexed.
+fn catch_up(state: &Path) -> Result<(), FileError> {
+    let mark = index_dir(state).join("complete");
+    let known = fs::read_to_string(&mark)
+        .ok()
+        .and_then(|text| text.parse().ok());
+    let mut new = run_numbers(state);
+    new.retain(|run| Some(*run) > known);
+    for &run in &new {
+        if let Some(mut record) = RunRecord::open(state, run)?
+            && !key_dir(state, &record.start.directory)
+                .join(run.to_string())
+                .exists()
+        {
+            let mut is_outside = false;
+            record.read_entries(&mut |entry| is_outside |= reaches_outside(&entry))?;
+            if is_outside {
+                add(state, OUTSIDE, run)?;
+            }
+            add(state, &record.start.directory, run)?;
+        }
+    }
+    // The newest record may still be discarded, and an earlier release would then reuse its number.
+    let [.., settled, _] = new[..] else {
+        return Ok(());
+    };
+    write_mark(&mark, settled).map_err(|source| FileError::new(&mark, source))
+}
+
+/// Overwrites the mark with a number of fixed width, so that a reader never finds the file empty.
+fn write_mark(path: &Path, run: u64) -> io::Result<()> {
+    let file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .open(path)?;
+    std::os::unix::fs::FileExt::write_all_at(&file, format!("{run:020}").as_bytes(), 0)
+}
+
+fn key_dir(state: &Path, key: &str) -> PathBuf {
+    index_dir(state).join(format!("{:016x}", short_digest(&key)))
+}
+
+fn index_dir(state: &Path) -> PathBuf {
+    state.join(RECORDS).join("index")
+}
+
+/// The key of the runs with results outside their own directories, as with `--output-dir /data`.
+pub(super) const OUTSIDE: &str = "outside";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::run_record::{RecordWriter, RunStart, TaskEntry};
+
+    #[test]
+    fn the_index_finds_the_runs_of_a_directory_and_is_rebuilt() {
+        let state = tempfile::tempdir().unwrap();
+        let state = state.path();
+        for (directory, result) in [
+            ("/a", "x"),
+            ("/b", "x"),
+            ("/a/sub", "x"),
+            ("/c", "/a/x"),
+            ("/a", "x"),
+        ] {
+            let start = RunStart {
+                directory: directory.to_owned(),
+                ..RunStart::default()
+            };
+            let end = TaskEntry {
+                delivered: vec![(result.to_owned(), 7)],
+                ..TaskEntry::default()
+            };
+            RecordWriter::create(state, &start)
+                .unwrap()
+                .add(&[RunEntry::Task(end)])
+                .unwrap();
+        }
+        // An earlier release does not add its runs to the index.
+        fs::write(state.join("records/6"), "{\"directory\":\"/a\"}\n").unwrap();
+
+        for _ in ["as written", "rebuilt"] {
+            let index = RunIndex::open(state);
+            let runs = index.records_in("/a").map(|record| record.unwrap().number);
+            assert_eq!(Vec::from_iter(runs), [1, 5, 6]);
+            assert_eq!(
+                index.runs_reaching("/a/out".as_ref(), &mut BTreeSet::new()),
+                [1, 5, 6, 4]
+            );
+            fs::remove_dir_all(index_dir(state)).unwrap();
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Snapshots of the directory of an in-place run, including its hidden files.
+//!
+//! Muster cannot see which files a program opens. With a snapshot from the start of a run and the
+//! differences at its end, a resume can at least name the files that have changed. No file is read:
+//! a snapshot has a stamp of each file's size and modification time.
+//!
+//! The snapshots at the start are large and rarely needed, so they are in `records/snapshots/RUN`.
+//! The differences are in the run's record.
+
+use std::collections::BTreeSet;
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::fingerprint::{self, Listing, MISSING, NAMED_ENTRIES_MAX};
+use super::run_record::{RECORDS, RunStart};
+use super::submitted_tasks::RunPart;
+use super::{dirs, lines};
+use crate::FileError;
+use crate::describe::ensemble::short_digest;
+use crate::receive::result_places::FileTime;
+
+/// The differences between the start and the end of a run, with the new stamps.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DirectoryChanges {
+    /// The start of the retry, if these are the changes during a retry.
+    pub read_at: Option<FileTime>,
+    /// Files that did not exist at the start.
+    pub added: Listing,
+    /// Files that were modified or deleted.
+    pub changed: Listing,
+}
+
+/// The directory at the start of a run or a retry.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshot {
+    pub files: Listing,
+    /// The changes during the run that a resume has already reported.
+    pub reported: BTreeSet<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum SnapshotLine {
+    Start(Listing),
+    Reported(Vec<String>),
+}
+
+/// Records the directory of a run that is about to submit its tasks.
+pub(crate) fn write_start(state: &Path, part: RunPart, start: &RunStart) -> Result<(), FileError> {
+    let files = list(start)
+        .into_iter()
+        .map(|(path, found)| (path, stamp(&found)));
+    append(state, part, SnapshotLine::Start(files.collect()))
+}
+
+/// Records that the user has been told of these changes during a run.
+pub(crate) fn mark_reported(
+    state: &Path,
+    part: RunPart,
+    paths: Vec<String>,
+) -> Result<(), FileError> {
+    append(state, part, SnapshotLine::Reported(paths))
+}
+
+/// Reads the snapshot of a run. Sandboxed runs and runs of earlier releases have none.
+pub(crate) fn read_start(state: &Path, part: RunPart) -> Result<Option<Snapshot>, FileError> {
+    let mut snapshot = None;
+    lines::read(&path_of(state, part.run), 0, &mut |(read_at, line): (
+        Option<FileTime>,
+        SnapshotLine,
+    )| match line {
+        _ if read_at != part.read_at => {}
+        SnapshotLine::Start(files) => {
+            snapshot = Some(Snapshot {
+                files,
+                ..Snapshot::default()
+            })
+        }
+        SnapshotLine::Reported(paths) => snapshot.get_or_insert_default().reported.extend(paths),
+    })?;
+    Ok(snapshot)
+}
+
+/// Removes the snapshots of a run, if it has any.
+pub(super) fn remove(state: &Path, run: u64) {
+    fs::remove_file(path_of(state, run)).ok();
+}
+
+/// Lists the regular files in the directory of a run, except Muster's own files.
+pub(crate) fn list(start: &RunStart) -> Vec<(String, Metadata)> {
+    let own_dirs = dirs::keys()
+        .into_iter()
+        .chain(dirs::data())
+        .chain(dirs::command_dirs());
+    let own = own_dirs
+        .map(|dir| start.recorded_path(&dir))
+        .chain(start.own_files.iter().cloned());
+    let own = BTreeSet::from_iter(own);
+    let is_own = |path: &str| {
+        own.contains(path)
+            || path
+                .rsplit('/')
+                .next()
+                .is_some_and(|name| name.starts_with(".muster"))
+    };
+    let mut files = fingerprint::files_below(&start.locate(""), NAMED_ENTRIES_MAX, &is_own).files;
+    files.retain(|(_, found)| found.is_file());
+    files
+}
+
+pub(crate) fn stamp(found: &Metadata) -> u64 {
+    short_digest(&(found.len(), found.mtime(), found.mtime_nsec()))
+}
+
+/// Returns the stamp of the file at `path`, or [`MISSING`].
+pub(crate) fn stamp_at(path: &Path) -> u64 {
+    path.metadata().as_ref().map_or(MISSING, stamp)
+}
+
+fn append(state: &Path, part: RunPart, line: SnapshotLine) -> Result<(), FileError> {
+    let path = path_of(state, part.run);
+    lines::append(
+        &lines::open_for_append(&path)?,
+        &path,
+        &[(part.read_at, line)],
+    )
+}
+
+fn path_of(state: &Path, run: u64) -> PathBuf {
+    state.join(RECORDS).join("snapshots").join(run.to_string())
+}

@@ -1,0 +1,159 @@
+//! Finds the tasks of a recorded run that have not succeeded in it, for `muster retry --run`.
+//!
+//! The run's command is planned again, and only these tasks are submitted. They join the record of
+//! the run, so a second retry does not repeat them.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_proto::text::quantity::counted;
+
+use super::RunPlan;
+use crate::records::dirs;
+use crate::records::earlier_runs::EarlierRuns;
+use crate::records::run_record::{RunEntry, RunRecord, RunStart};
+use crate::records::submitted_tasks::RunPart;
+
+/// A recorded run, and how far it has come.
+#[derive(Debug)]
+pub struct UnfinishedRun {
+    /// The number in `muster runs`.
+    pub number: u64,
+    /// The command and its directory.
+    pub start: RunStart,
+    /// The identities of the tasks. A very large run lists only those that it has reached.
+    wanted: HashSet<u64>,
+    /// The identities of the submitted tasks, by their numbers in the run.
+    submitted: HashMap<u64, u64>,
+    /// The numbers of the tasks whose last recorded end is a success.
+    succeeded: HashSet<u64>,
+}
+
+/// The rows of a plan that finish a recorded run.
+#[derive(Debug)]
+pub(super) struct RestOfRun {
+    pub part: RunPart,
+    pub rows: BTreeSet<u64>,
+}
+
+impl UnfinishedRun {
+    /// Reads a record.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be read.
+    pub fn read(mut record: RunRecord) -> Result<UnfinishedRun, CommandError> {
+        let mut run = UnfinishedRun {
+            number: record.number,
+            start: record.start.clone(),
+            wanted: HashSet::new(),
+            submitted: HashMap::new(),
+            succeeded: HashSet::new(),
+        };
+        record.read_entries(&mut |entry| {
+            if let RunEntry::Open(identities) = entry {
+                run.wanted.extend(identities);
+            } else if let RunEntry::Planned(task) = entry {
+                run.wanted.insert(task.identity);
+                run.submitted.insert(task.number, task.identity);
+            } else if let RunEntry::Task(end) = entry {
+                run.succeeded.remove(&end.number);
+                run.succeeded
+                    .extend(end.failure.is_none().then_some(end.number));
+            }
+        })?;
+        Ok(run)
+    }
+
+    /// Returns `run` or `submit`, and the arguments of that command.
+    ///
+    /// # Errors
+    /// Fails if another command has made the record.
+    pub fn command(&self) -> Result<(&str, &[String]), CommandError> {
+        match self.start.words.split_first() {
+            Some((command, arguments)) if ["run", "submit"].contains(&command.as_str()) => {
+                Ok((command, arguments))
+            }
+            Some(_) | None => Err(CannotFinish::OtherCommand(self.number).into()),
+        }
+    }
+
+    /// Returns whether the success of every task is recorded.
+    pub fn is_complete(&self) -> bool {
+        self.succeeded.len() as u64 >= self.start.tasks
+    }
+
+    /// Returns whether the success of the task with this number in the run is recorded.
+    pub fn has_succeeded(&self, number: u64) -> bool {
+        self.succeeded.contains(&number)
+    }
+
+    /// Makes a plan of the run's command finish this run.
+    ///
+    /// # Errors
+    /// Fails if the command no longer gives the tasks that it gave then.
+    pub fn apply_to(&self, plan: &mut RunPlan) -> Result<(), CommandError> {
+        let has_all_rows = !self.start.is_resume && plan.ensemble.task_count() == self.start.tasks;
+        let has_unlisted_tasks = has_all_rows && (self.wanted.len() as u64) < self.start.tasks;
+        let mut rows = BTreeSet::new();
+        for row in 0..plan.ensemble.task_count() {
+            let number = plan.ensemble.number_of(row);
+            let identity = plan.identities.of(&plan.ensemble, number);
+            let belongs = match self.submitted.get(&number) {
+                Some(submitted) => *submitted == identity,
+                None => has_unlisted_tasks || self.wanted.contains(&identity),
+            };
+            rows.extend((belongs && !self.has_succeeded(number)).then_some(row));
+        }
+        let expected = self.start.tasks.saturating_sub(self.succeeded.len() as u64);
+        if rows.len() as u64 != expected {
+            return Err(CannotFinish::OtherTasks {
+                run: self.number,
+                unfinished: expected,
+            }
+            .into());
+        }
+        plan.start.words.clone_from(&self.start.words);
+        let part = RunPart {
+            run: self.number,
+            read_at: Some(plan.start.file_time),
+        };
+        plan.rest = Some(RestOfRun { part, rows });
+        Ok(())
+    }
+}
+
+/// Returns the number of tasks that an interrupted run has not reached, and for which a resume
+/// would keep the outcome of an earlier run.
+///
+/// # Errors
+/// Fails if a record cannot be read.
+pub fn count_older_results(run: u64, directory: &str) -> Result<usize, CommandError> {
+    let earlier = EarlierRuns::read(&dirs::state()?, directory)?;
+    let unrepeated = earlier.tasks.values().filter(|task| {
+        task.end.is_some()
+            && task
+                .wanted_by
+                .is_some_and(|index| earlier.runs[index].number == run)
+    });
+    Ok(unrepeated.count())
+}
+
+#[derive(Debug, thiserror::Error)]
+enum CannotFinish {
+    #[error(
+        "run {0} was not started by `muster run` or `muster submit`; repeat its command instead"
+    )]
+    OtherCommand(u64),
+    #[error(
+        "the command of run {run} no longer gives its {}: use the same argument files, standard input and \
+     --env variables as then, or repeat the command with --resume-failed",
+        counted(unfinished, "unfinished task")
+    )]
+    OtherTasks { run: u64, unfinished: u64 },
+}
+
+impl Diagnostic for CannotFinish {
+    fn code(&self) -> &'static str {
+        "MU0311"
+    }
+}

@@ -1,0 +1,280 @@
+//! Finds changes to files that in-place tasks may read although their command does not name them.
+//!
+//! Such a change never reruns a task, so the resume has to report it. The snapshots of the directory
+//! tell whether a file has changed during a run or since its end. Nothing here guesses which task,
+//! or which person, has written a file.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use muster_proto::diagnostic::CommandError;
+
+use super::RunPlan;
+use crate::FileError;
+use crate::describe::command_files::with_directories;
+use crate::describe::ensemble::TaskVersions;
+use crate::receive::result_places::{FileTime, is_after};
+use crate::records::earlier_runs::{EarlierRun, EarlierRuns};
+use crate::records::fingerprint::{FileSet, Listing, MISSING, UNCOMPARED};
+use crate::records::submitted_tasks::RunPart;
+use crate::records::{dirs, snapshots};
+
+/// The unnamed files that have changed since the kept tasks were submitted.
+#[derive(Clone, Debug, Default)]
+pub struct UnnamedChanges {
+    /// Files that were changed or deleted after the end of a run. Every resume reports them.
+    pub since_run: BTreeSet<String>,
+    /// The number of kept tasks that predate one of these changes.
+    pub older_tasks: u64,
+    during_runs: BTreeMap<RunPart, Vec<String>>,
+}
+
+/// The number of kept successes, by the index of their run and the start of their retry.
+pub(super) type KeptParts = BTreeMap<(usize, Option<FileTime>), u64>;
+
+impl UnnamedChanges {
+    /// Compares the directory with the snapshots of the runs from which tasks are `kept`.
+    /// `own_runs` are all runs of the plan's command.
+    pub(super) fn find(
+        plan: &RunPlan,
+        earlier: &EarlierRuns,
+        own_runs: &HashSet<usize>,
+        kept: &KeptParts,
+    ) -> Result<UnnamedChanges, CommandError> {
+        let mut changes = UnnamedChanges::default();
+        if plan.start.is_in_place && !kept.is_empty() {
+            let (state, mut search) = (dirs::state()?, Search::new(plan, earlier, own_runs));
+            for (&(run, read_at), tasks) in kept {
+                let part = RunPart {
+                    run: earlier.runs[run].number,
+                    read_at,
+                };
+                let [since, during] = search.compare(&state, &earlier.runs[run], part)?;
+                changes.older_tasks += if since.is_empty() { 0 } else { *tasks };
+                changes.since_run.extend(since);
+                changes
+                    .during_runs
+                    .extend((!during.is_empty()).then_some((part, during)));
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Returns the files that existed before a run and changed during it. Only one resume reports
+    /// them, because they are often log files or overwritten results.
+    pub fn during_run(&self) -> BTreeSet<String> {
+        let paths = self.during_runs.values().flatten();
+        paths
+            .filter(|path| !self.since_run.contains(*path))
+            .cloned()
+            .collect()
+    }
+
+    /// Records that [`UnnamedChanges::during_run`] has been shown.
+    ///
+    /// # Errors
+    /// Fails if the state directory cannot be written.
+    pub fn mark_reported(&self) -> Result<(), CommandError> {
+        for (part, paths) in &self.during_runs {
+            snapshots::mark_reported(&dirs::state()?, *part, paths.clone())?;
+        }
+        Ok(())
+    }
+}
+
+/// What the records say about the files of the directory.
+struct Search<'a> {
+    plan: &'a RunPlan,
+    earlier: &'a EarlierRuns,
+    /// The runs of this command, and of the steps before and after it.
+    study: HashSet<usize>,
+    has_open_tasks: bool,
+    /// The files and directories that this command names, and Muster's own files.
+    named: HashSet<String>,
+    named_by_others: HashSet<&'a str>,
+    /// The files that first appeared during a run, and whether that run belongs to the study.
+    created: HashMap<&'a str, bool>,
+    /// The stamps with which runs have left files, and whether such a run belongs to the study.
+    left: HashMap<(&'a str, u64), bool>,
+    stamps: HashMap<String, u64>,
+}
+
+impl<'a> Search<'a> {
+    fn new(plan: &'a RunPlan, earlier: &'a EarlierRuns, own_runs: &HashSet<usize>) -> Search<'a> {
+        let starts = own_runs.iter().map(|run| &earlier.runs[*run].start);
+        let before: HashSet<u64> = starts
+            .flat_map(|start| &start.earlier_steps.commands)
+            .copied()
+            .collect();
+        let mut search = Search {
+            plan,
+            earlier,
+            study: HashSet::new(),
+            has_open_tasks: false,
+            named: plan.start.own_files.iter().cloned().collect(),
+            named_by_others: HashSet::new(),
+            created: HashMap::new(),
+            left: HashMap::new(),
+            stamps: HashMap::new(),
+        };
+        for (index, run) in earlier.runs.iter().enumerate() {
+            let is_own = own_runs.contains(&index);
+            let is_in_study =
+                is_own || before.contains(&run.start.command) || run.start.depends_on(&plan.start);
+            search.study.extend(is_in_study.then_some(index));
+            search.named.extend(run.start.own_files.iter().cloned());
+            search.add_inputs(run.shared.get(&None), is_own);
+            search.add_changes(run, is_in_study);
+        }
+        for task in earlier.tasks.values() {
+            if let Some(last) = &task.last {
+                search.add_inputs(last.planned.files.as_ref(), own_runs.contains(&last.run));
+                search.has_open_tasks |= task.open.is_some() && search.study.contains(&last.run);
+            }
+        }
+        let current = TaskVersions::new(&plan.start).input_paths(&plan.ensemble);
+        search.named.extend(
+            current
+                .iter()
+                .filter(|path| plan.start.locate(path).is_file())
+                .map(|path| plan.start.recorded_text(path)),
+        );
+        search
+    }
+
+    fn add_inputs(&mut self, files: Option<&'a FileSet>, is_own: bool) {
+        for input in files.into_iter().flat_map(|files| files.inputs.values()) {
+            if is_own && input.is_in_place && input.fingerprint != UNCOMPARED {
+                self.named.insert(input.path.clone());
+            } else {
+                self.named_by_others.insert(&input.path);
+            }
+        }
+    }
+
+    fn add_changes(&mut self, run: &'a EarlierRun, is_in_study: bool) {
+        for changes in run.changes.values() {
+            for (path, stamp) in changes.added.iter().chain(&changes.changed) {
+                *self.left.entry((path, *stamp)).or_default() |= is_in_study;
+            }
+        }
+        for path in run
+            .changes
+            .values()
+            .flat_map(|changes| changes.added.keys())
+            .chain(&run.undeclared)
+        {
+            *self.created.entry(path).or_default() |= is_in_study;
+        }
+    }
+
+    /// Returns the files that have changed since the end of a run, and during the run.
+    fn compare(
+        &mut self,
+        state: &Path,
+        run: &EarlierRun,
+        part: RunPart,
+    ) -> Result<[Vec<String>; 2], FileError> {
+        let Some(snapshot) = snapshots::read_start(state, part)? else {
+            return Ok([self.find_newer_files(run), Vec::new()]);
+        };
+        // Another command is still receiving the results of this run.
+        let Some(changes) = run.changes.get(&part.read_at) else {
+            return Ok(Default::default());
+        };
+        let written = Listing::from_iter(
+            changes
+                .added
+                .clone()
+                .into_iter()
+                .chain(changes.changed.clone()),
+        );
+        let untouched = snapshot
+            .files
+            .iter()
+            .filter(|(path, _)| !written.contains_key(*path));
+        let mut since = Vec::new();
+        for (path, stamp) in untouched
+            .chain(&written)
+            .filter(|(_, stamp)| **stamp != UNCOMPARED)
+        {
+            let now = *self
+                .stamps
+                .entry(path.clone())
+                .or_insert_with(|| snapshots::stamp_at(&run.start.locate(path)));
+            let is_expected = now == *stamp
+                || if written.contains_key(path) {
+                    self.is_renewed_by_study(path, now)
+                } else {
+                    self.is_known(path) || self.is_result(path, now)
+                };
+            since.extend((!is_expected).then(|| path.clone()));
+        }
+        let during = changes.changed.keys().filter(|path| {
+            !self.is_known(path)
+                && self.created.get(path.as_str()) != Some(&true)
+                && !snapshot.reported.contains(*path)
+        });
+        Ok([since, during.cloned().collect()])
+    }
+
+    /// Uses modification times for a run of an earlier release, which has no snapshot.
+    fn find_newer_files(&self, run: &EarlierRun) -> Vec<String> {
+        let ended_ms = run.start.by_file_clock(run.ended_ms);
+        let old_results =
+            HashSet::<&String>::from_iter(self.earlier.runs.iter().flat_map(|run| &run.undeclared));
+        let newer = snapshots::list(&self.plan.start)
+            .into_iter()
+            .filter(|(path, found)| {
+                is_after((found.mtime(), found.mtime_nsec()), ended_ms)
+                    && !self.is_result(path, snapshots::stamp(found))
+                    && !old_results.contains(path)
+            });
+        let deleted = run
+            .undeclared
+            .iter()
+            .filter(|path| !run.start.locate(path).exists());
+        newer
+            .map(|(path, _)| path)
+            .chain(deleted.cloned())
+            .filter(|path| !self.is_known(path))
+            .collect()
+    }
+
+    /// Returns whether any recorded task names or has returned the file.
+    fn is_known(&self, path: &str) -> bool {
+        self.is_named(path)
+            || self.named_by_others.contains(path)
+            || !self.earlier.writes_to(path).is_empty()
+    }
+
+    fn is_named(&self, path: &str) -> bool {
+        with_directories(path)
+            .chain([""])
+            .any(|above| self.named.contains(above))
+    }
+
+    /// Returns whether a file first appeared during a run, and is as a run has left it.
+    fn is_result(&self, path: &str, stamp: u64) -> bool {
+        self.created.contains_key(path) && self.left.contains_key(&(path, stamp))
+            || self.is_being_written(path, stamp)
+    }
+
+    /// A file that was written during a kept task's run may be that task's result. It is lost if an
+    /// unrelated command overwrites it.
+    fn is_renewed_by_study(&self, path: &str, stamp: u64) -> bool {
+        self.is_named(path)
+            || self.left.get(&(path, stamp)) == Some(&true)
+            || self
+                .earlier
+                .writes_to(path)
+                .iter()
+                .any(|write| self.study.contains(&write.run))
+            || self.is_being_written(path, stamp)
+    }
+
+    fn is_being_written(&self, path: &str, stamp: u64) -> bool {
+        self.has_open_tasks && stamp != MISSING && self.created.get(path) == Some(&true)
+    }
+}

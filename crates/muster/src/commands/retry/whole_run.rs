@@ -1,0 +1,151 @@
+//! `muster retry --run`: runs the tasks of a recorded run that have not succeeded in it.
+//!
+//! If a master has received all tasks of a submit, they are retried by number, so that their
+//! dependents follow. Otherwise the recorded command runs again, for the unfinished tasks only.
+
+use std::collections::BTreeSet;
+use std::env;
+
+use clap::Args;
+use muster_frontend::describe::ensemble::TaskDependency;
+use muster_frontend::records::dirs;
+use muster_frontend::records::recorded_tasks::RecordedTasks;
+use muster_frontend::records::submitted_tasks::SubmittedTasks;
+use muster_frontend::records::superseded::Superseded;
+use muster_frontend::run::UnfinishedRun;
+use muster_frontend::{Client, FileError};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::task_set::{TaskSet, format_ranges};
+use muster_proto::wire::KnownState;
+
+use super::predecessors::redirect;
+use super::read_again::parse_arguments;
+use super::{NewNumbers, RetryArgs, RunCommand, SubmitCommand, print_command, retry_tasks};
+use crate::args::{MasterAddressArgs, Replay, RunName, SubmitArgs};
+use crate::receive::{People, WaitSelection, Waiter};
+
+/// Finishes the run `name`, in its directory.
+pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
+    args: &RetryArgs,
+    name: RunName,
+    run_command: RunCommand<Run>,
+    submit_command: SubmitCommand,
+) -> Result<ExitCode, CommandError> {
+    let run = UnfinishedRun::read(name.open(&dirs::state()?)?)?;
+    let (command, arguments) = run.command()?;
+    print_command(
+        &format!("run {}", run.number),
+        &run.start.directory,
+        command,
+        arguments,
+    );
+    if run.is_complete() {
+        eprintln!(" no tasks to retry");
+        return Ok(ExitCode::Success);
+    }
+    let directory = run.start.locate("");
+    env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
+    if command == "run" {
+        let master = parse_arguments::<Run>(arguments)?.into().master;
+        return run_command(
+            parse_arguments(arguments)?,
+            prepare_replay(args, run, &master)?,
+        );
+    }
+    let mut submit: SubmitArgs = parse_arguments(arguments)?;
+    // The default project may be another one by now.
+    if submit.master.master.is_none() {
+        submit.master.project = Some(run.start.master.clone());
+    }
+    let Some(unsuccessful) = submit
+        .master
+        .with_client(async |client| find_unsuccessful(client, &run).await)?
+    else {
+        submit.planning.replay = Some(prepare_replay(args, run, &submit.master)?);
+        return submit_command(&submit);
+    };
+    let retried = if unsuccessful.is_empty() {
+        eprintln!(" no tasks to retry");
+        ExitCode::Success
+    } else {
+        retry_tasks::<Run>(
+            args,
+            &submit.master,
+            &format_ranges(&Vec::from_iter(unsuccessful.ranges())),
+        )?
+    };
+    if !submit.wait || retried != ExitCode::Success {
+        return Ok(retried);
+    }
+    submit.master.with_client(async |client| {
+        let tasks = latest_tasks(client, &run)
+            .await?
+            .unwrap_or_default()
+            .ranges()
+            .collect();
+        let waiter = Waiter::begin(client, &submit.receive, Some(People::Caller)).await?;
+        waiter
+            .receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks)) })
+            .await
+    })
+}
+
+/// Returns the latest task of each row without a recorded success, if all rows were submitted.
+async fn latest_tasks(
+    client: &Client,
+    run: &UnfinishedRun,
+) -> Result<Option<TaskSet>, CommandError> {
+    let index = SubmittedTasks::read(client.numbering().await?.master)?;
+    let rows = index.last_tasks(client, &BTreeSet::from([run.number]));
+    let unfinished = rows
+        .iter()
+        .filter(|((_, number), _)| !run.has_succeeded(*number));
+    Ok((rows.len() as u64 >= run.start.tasks)
+        .then(|| unfinished.map(|(_, (task, _))| (*task, *task)).collect()))
+}
+
+/// Returns the failed and cancelled tasks, or `None` if the master does not know the whole run.
+async fn find_unsuccessful(
+    client: &Client,
+    run: &UnfinishedRun,
+) -> Result<Option<TaskSet>, CommandError> {
+    let Some(tasks) = latest_tasks(client, run).await? else {
+        return Ok(None);
+    };
+    let mut unsuccessful = TaskSet::default();
+    for found in client.task_states(&tasks).await? {
+        match found.state {
+            KnownState::Forgotten => return Ok(None),
+            KnownState::Failed | KnownState::Cancelled => unsuccessful.extend([found.range]),
+            KnownState::Open | KnownState::Done => {}
+        }
+    }
+    Ok(Some(unsuccessful))
+}
+
+fn prepare_replay(
+    args: &RetryArgs,
+    run: UnfinishedRun,
+    master: &MasterAddressArgs,
+) -> Result<Replay, CommandError> {
+    let (mut dependencies, mut replaced) = (run.start.dependencies.clone(), TaskSet::default());
+    if !dependencies.is_empty() {
+        dependencies = master.with_client(async |client| {
+            let mut records = RecordedTasks::open(client.numbering().await?.master)?;
+            let predecessors = dependencies
+                .iter()
+                .flat_map(TaskDependency::successes)
+                .collect();
+            replaced = Superseded::find(client, &predecessors, &mut records)
+                .await?
+                .replaced;
+            redirect(client, dependencies, NewNumbers::new(), &replaced).await
+        })?;
+    }
+    Ok(Replay {
+        run,
+        changes: args.changes(),
+        dependencies,
+        replaced,
+    })
+}
