@@ -86,8 +86,18 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         .iter()
         .map(PathBuf::as_path)
         .chain(comparison.program());
-    let sources = sets.files_with_results(&known).into_iter().chain(common);
-    results.restart_if_outdated(&mut known, sources, reporter)?;
+    let used = Vec::from_iter(
+        sets.files_with_results(&known)
+            .into_iter()
+            .chain(common.clone()),
+    );
+    let members = sets.members.iter().flatten().map(|member| &*member.path);
+    results.restart_if_outdated(
+        &mut known,
+        &used,
+        &Vec::from_iter(members.chain(common)),
+        reporter,
+    )?;
     let [width, height] = sets.members.each_ref().map(Vec::len);
     if width.saturating_mul(height) > PAIRS_MAX {
         return Err(Unsupported(format!("a table of more than {PAIRS_MAX} pairs")).into());

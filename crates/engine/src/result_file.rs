@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_frontend::FileError;
+use muster_frontend::records::result_sources::ResultSources;
 use muster_proto::text::escape::escape_control;
 use muster_transport::clock::wall_ms;
 
@@ -69,31 +70,53 @@ impl ResultWriter {
         ))
     }
 
-    /// Begins again if a source of the `known` results has changed since the last one was written.
-    /// These move to `FILE.outdated`.
+    /// Begins again if one of the files that the `known` results have `used` has changed. The
+    /// results then move to `FILE.outdated`. `sources` are all files that this run reads.
     ///
     /// # Errors
     /// Fails if the file cannot be copied or emptied.
-    pub fn restart_if_outdated<'a>(
+    pub fn restart_if_outdated(
         &mut self,
         known: &mut Vec<u8>,
-        sources: impl IntoIterator<Item = &'a Path>,
+        used: &[&Path],
+        sources: &[&Path],
         reporter: &dyn Reporter,
     ) -> Result<(), FileError> {
-        let Some(written) = self.written.filter(|_| !known.is_empty()) else {
+        let Some(written) = self.written else {
             return Ok(());
         };
+        let versions = ResultSources::read(&self.path, sources).ok();
         // A file from the future would void the results at each start.
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms() + 1);
-        let is_newer = |source: &&Path| {
+        let is_newer = |source: &Path| {
             let found = fs::metadata(source).ok().filter(fs::Metadata::is_file);
             found
                 .and_then(|it| it.modified().ok())
                 .is_some_and(|at| written < at && at <= now)
         };
-        let Some(changed) = sources.into_iter().find(is_newer) else {
-            return Ok(());
+        // Results of an earlier release or of another computer have no fingerprints, so times decide.
+        let has_changed = |source| {
+            versions
+                .as_ref()
+                .and_then(|versions| versions.has_changed(source))
+                .unwrap_or_else(|| is_newer(source))
         };
+        if let Some(changed) = used
+            .iter()
+            .find(|source| !known.is_empty() && has_changed(source))
+        {
+            self.restart(changed, reporter)?;
+            known.clear();
+        }
+        if let Some(Err(error)) = versions.as_ref().map(ResultSources::save) {
+            reporter.message(&format!(
+                "the fingerprints of the inputs cannot be recorded: {error}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn restart(&mut self, changed: &Path, reporter: &dyn Reporter) -> Result<(), FileError> {
         let failed = |source| FileError::new(&self.path, source);
         let mut kept = self.path.clone().into_os_string();
         kept.push(".outdated");
@@ -103,7 +126,6 @@ impl ResultWriter {
             .map(|file| file.set_len(0))
             .transpose()
             .map_err(failed)?;
-        known.clear();
         reporter.message(&escape_control(&format!(
             "{} has changed, so all results are computed again; the earlier results are in {}",
             changed.display(),

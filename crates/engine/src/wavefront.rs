@@ -73,7 +73,8 @@ pub fn run(options: &WavefrontOptions, reporter: &dyn Reporter) -> Result<ExitCo
         }
     };
     let (mut file, mut known) = ResultWriter::open(results.as_deref())?;
-    file.restart_if_outdated(&mut known, [input.as_path(), &program], reporter)?;
+    let sources = [input.as_path(), &program];
+    file.restart_if_outdated(&mut known, &sources, &sources, reporter)?;
     let table = WavefrontTable::read(input, &known, size, options.start)?;
     compute(options, reporter, program, table, Some(file))
 }

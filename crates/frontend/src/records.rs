@@ -22,6 +22,7 @@ pub mod legacy;
 mod lines;
 pub mod recorded_tasks;
 pub mod remembered_submits;
+pub mod result_sources;
 pub mod run_index;
 pub mod run_record;
 pub mod running_runs;

@@ -1,0 +1,66 @@
+//! Remembers the fingerprints of the files from which All-Pairs or Wavefront computed a result file.
+
+use std::collections::BTreeMap;
+use std::path::{self, Path, PathBuf};
+
+use muster_proto::diagnostic::CommandError;
+
+use super::run_record::text_of;
+use super::{dirs, fingerprint, lines};
+use crate::describe::ensemble::short_digest;
+
+/// The sources of one result file, as they were and as they are.
+#[derive(Debug)]
+pub struct ResultSources {
+    path: PathBuf,
+    recorded: BTreeMap<String, u64>,
+    current: BTreeMap<String, u64>,
+}
+
+impl ResultSources {
+    /// Reads what is recorded for the file `results`, and takes the fingerprints of `sources`.
+    ///
+    /// # Errors
+    /// Fails if the state directory cannot be read.
+    pub fn read(results: &Path, sources: &[&Path]) -> Result<ResultSources, CommandError> {
+        let name = short_digest(&text_of(path::absolute(results).unwrap_or_default()));
+        let (path, mut recorded) = (
+            dirs::state()?.join(format!("sources/{name:016x}")),
+            BTreeMap::new(),
+        );
+        lines::read(&path, 0, &mut |source: (String, u64)| {
+            recorded.extend([source])
+        })?;
+        let current = sources
+            .iter()
+            .map(|source| (text_of(source), fingerprint::of_path(source)))
+            .collect();
+        Ok(ResultSources {
+            path,
+            recorded,
+            current,
+        })
+    }
+
+    /// Returns whether a source has changed, or `None` if its fingerprint was not recorded.
+    pub fn has_changed(&self, source: &Path) -> Option<bool> {
+        let name = text_of(source);
+        Some(self.recorded.get(&name)? != self.current.get(&name)?)
+    }
+
+    /// Records the current fingerprints.
+    ///
+    /// # Errors
+    /// Fails if the state directory cannot be written.
+    pub fn save(&self) -> Result<(), CommandError> {
+        let changed = self
+            .current
+            .iter()
+            .filter(|(name, now)| self.recorded.get(*name) != Some(now));
+        Ok(lines::append(
+            &lines::open_for_append(&self.path)?,
+            &self.path,
+            &Vec::from_iter(changed),
+        )?)
+    }
+}
