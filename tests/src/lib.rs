@@ -115,7 +115,7 @@ mod result_files;
 #[cfg(test)]
 mod result_origins;
 #[cfg(test)]
-mod resume_model;
+mod resumed_runs;
 #[cfg(test)]
 mod retries;
 #[cfg(test)]

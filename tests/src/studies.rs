@@ -1,5 +1,5 @@
 //! U2: tests the state that `run`, `submit`, `wait` and `retry` share. For a seeded model of two
-//! studies, see `crates/python/tests/test_studies_model.py`.
+//! studies, see `crates/python/tests/test_reruns_model.py`.
 
 use std::fs;
 

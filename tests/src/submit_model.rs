@@ -10,7 +10,6 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, Running, finished};
-use crate::resume_model::seeds;
 use crate::wait::{SOON, until_true};
 
 #[test]
@@ -291,4 +290,16 @@ fn line(command: &str, names: &[&str]) -> String {
         "{command} --output {{}}.out sh sim {{}} ::: {}",
         names.join(" ")
     )
+}
+
+/// Returns the seeds of a model test that has `quick` sequences in the suite.
+fn seeds(quick: u64) -> std::ops::Range<u64> {
+    let variable = |name| std::env::var(name).ok();
+    let first: u64 = variable("MUSTER_SEED").map_or(1, |it| it.parse().expect("a number"));
+    let count = match variable("MUSTER_SOAK").as_deref() {
+        Some("resume") => 500,
+        _ if crate::fixture::is_soak() => 5 * quick,
+        _ => quick,
+    };
+    first..first + count
 }

@@ -13,6 +13,7 @@ mod handle;
 mod inputs;
 mod legacy_keys;
 mod live_output;
+mod map_rows;
 mod new_task;
 mod notes;
 mod outcome;
@@ -45,6 +46,7 @@ pub use checked_options::{CheckedOptions, input_name};
 pub use handle::{LocalWorkers, QueueHandle};
 pub use inputs::{QueueInput, QueueInputs};
 pub use live_output::{OutputReceiver, WatchedOutput, WrittenPart};
+pub use map_rows::MapRows;
 pub use new_task::{
     InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,
     parse_command, parse_name, plain_words, shell_words,

@@ -12,6 +12,9 @@ mod delivery;
 mod end_recorder;
 mod events;
 mod final_scan;
+mod kept_tasks;
+mod map_plan;
+mod map_run;
 mod origins;
 mod plan;
 mod plan_recorder;
@@ -21,6 +24,7 @@ mod submitter;
 mod touched_files;
 mod unfinished;
 mod unnamed_files;
+mod unplaced;
 mod unstored;
 mod window;
 
@@ -43,14 +47,17 @@ use delivery::Delivery;
 use submitter::Submitter;
 use window::Window;
 
-pub use changes::KeptTasks;
-pub use delivery::UnplacedResults;
 pub use events::{DeliveredTask, RunEvent, RunObserver};
+pub use kept_tasks::KeptTasks;
+pub use map_plan::{EarlierRow, MapCall, MapPlan};
+pub(crate) use map_run::MapResult;
+pub use map_run::MapRun;
 pub use plan::{Repeat, RunPlan, table_digest};
 pub(crate) use plan_recorder::PlanRecorder;
 pub use resume::{LoggedEnds, Resume};
 pub use unfinished::{UnfinishedRun, count_older_results};
 pub use unnamed_files::UnnamedChanges;
+pub use unplaced::UnplacedResults;
 pub use unstored::store_again;
 
 /// The ways in which the released commands differ in behaviour.

@@ -28,7 +28,7 @@ pub use confirm::confirm;
 pub use dry_run::dry_run;
 pub use duration::{format_minutes, local_time};
 pub use excluded_names::{warn_of_excluded, warn_of_excluded_here};
-pub use kept_tasks::{describe_older_tasks, report_kept, report_nothing_to_run, save_overwritten};
+pub use kept_tasks::{report_kept, report_nothing_to_run};
 pub use missing_part::MissingPart;
 pub use muster_proto::text::shell::quote_line as shell_quote;
 pub use on_done::run_on_done;

@@ -274,7 +274,7 @@ impl Core {
 
 impl Core {
     /// Sends a request and waits for its reply. Ctrl-C interrupts the wait.
-    fn request<T: Send>(
+    pub fn request<T: Send>(
         &self,
         py: Python<'_>,
         request: impl FnOnce(ReplySender<T>) -> QueueRequest,

@@ -10,6 +10,7 @@ mod core;
 mod errors;
 mod inputs;
 mod map_files;
+mod map_record;
 mod options;
 mod outcome;
 mod outputs;
@@ -27,6 +28,8 @@ mod _core {
     use super::inputs::goes_along;
     #[pymodule_export]
     use super::map_files::MapFiles;
+    #[pymodule_export]
+    use super::map_record::MapRecord;
     #[pymodule_export]
     use super::options::{Options, parse_memory, parse_time_limit, shell_words};
     #[pymodule_export]

@@ -18,7 +18,7 @@ use crate::errors::{to_python, value_error};
 pub struct Options(pub CheckedOptions);
 
 /// The name of an option, and one value.
-type Setting<'py> = (String, Bound<'py, PyAny>);
+pub type Setting<'py> = (String, Bound<'py, PyAny>);
 
 #[pymethods]
 impl Options {
@@ -76,7 +76,8 @@ pub fn shell_words(value: Bound<'_, PyAny>) -> PyResult<Vec<String>> {
     Ok(collect(&[("shell".to_owned(), value)])?.shell.words())
 }
 
-fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {
+/// Converts settings to options.
+pub fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {
     let mut options = TaskOptions::default();
     for (name, value) in settings {
         let wrong_type = |message: String| match value.get_type().name() {

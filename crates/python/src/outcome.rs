@@ -212,6 +212,12 @@ impl Outcome {
         self.0.record.note.as_deref()
     }
 
+    /// Whether standard output and standard error are incomplete, because they come from a record.
+    #[getter]
+    fn cut_streams(&self) -> (bool, bool) {
+        self.0.downloaded.cut_streams.into()
+    }
+
     /// All that was written to standard output.
     #[getter]
     fn stdout<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {

@@ -44,7 +44,7 @@ impl Pattern {
         let columns = names.into_iter().map(column).collect();
         let sources = ArgumentSources::new(vec![Group::of(columns)]);
         let mut sources = sources.map_err(|error| value_error(error.to_string()))?;
-        sources.derive(formats);
+        sources.derive(formats, Vec::new());
         let shell = shell.map(Shell::parse).transpose().map_err(value_error)?;
         let is_line = matches!(command, CommandText::Line(_));
         let command = match command {

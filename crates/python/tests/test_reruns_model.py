@@ -10,9 +10,11 @@ import random
 import shutil
 import signal
 import subprocess
+import warnings
 from contextlib import contextmanager
 from pathlib import Path
 
+import muster
 from conftest import until
 
 MUSTER = os.environ.get("MUSTER_BIN", "muster")
@@ -32,7 +34,7 @@ echo {version} $text > $output
 def test_u2_reruns_are_right_harmless_honest_and_quiet(sequence, lab, tmp_path):
     rng = random.Random(sequence)
     # Any three consecutive sequences have all ways to handle files.
-    study = Study(rng, tmp_path, ["named", "whole", "in place"][sequence % 3])
+    study = (PythonStudy if sequence % 4 == 3 else Study)(rng, tmp_path, ["named", "whole", "in place"][sequence % 3])
     edits = [study.edit_sample, study.edit_program, study.add_sample, study.delete_result, study.edit_settings, study.relink, study.chmod]
     mishaps = [study.run_any, study.cancel, study.interrupt, study.mistype, study.fail_and_retry, study.edit_during_run, study.edit_result]
     study.run_all("")
@@ -169,7 +171,7 @@ class Study:
 
     def mistype(self):
         """Harmless: a mistyped command empties an output. After the correction, a retry must not do that again."""
-        self.muster(self.line(self.front_end(), "one", "", "sh eno.sh {} > {}.one"), status=1)
+        self.fail_first_step("", "sh eno.sh {} > {}.one")
         self.check()
         if not self.is_local:
             results = self.results(self.path)
@@ -180,7 +182,7 @@ class Study:
     def fail_and_retry(self):
         """A bad sample fails, and a retry after the correction runs only that sample."""
         self.write("b.in", "bad")
-        self.muster(self.line(self.rng.choice(self.waiting_front_ends()), "one", "--resume-changed"), status=1)
+        self.fail_first_step("--resume-changed")
         self.write("b.in")
         count = len(self.ledger())
         for _ in range(2):
@@ -231,6 +233,9 @@ class Study:
             messages["wait"] = self.muster("wait all", status=None)
         return messages
 
+    def fail_first_step(self, resume, command=None):
+        self.muster(self.line(self.rng.choice(self.waiting_front_ends()), "one", resume, command), status=1)
+
     def front_end(self):
         return self.waiting_front_ends()[0]
 
@@ -270,3 +275,42 @@ class Study:
         print(output + message, end="")
         assert command.returncode in ([0, 1, CANCELLED] if status is None else [status])
         return message
+
+
+class PythonStudy(Study):
+    """A study whose steps are calls of `map`. Cancellations and interrupts still come from the command line."""
+
+    def run_all(self, resume, must_succeed=True):
+        messages, after = {}, None
+        with self.queue() as queue:
+            for step in self.steps:
+                after, messages[step] = self.map(queue, step, resume, after)
+                assert all([result.ok for result in after.results()]) or not must_succeed
+        return messages
+
+    def fail_first_step(self, resume, command=None):
+        with self.queue() as queue:
+            assert not all([result.ok for result in self.map(queue, "one", resume, None, command)[0].results()])
+
+    @contextmanager
+    def queue(self):
+        os.chdir(self.path)
+        with muster.Federation.local(workers=2) if self.is_local else muster.connect("lab") as queue, warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            yield queue
+        os.chdir(self.path.parent)
+
+    def map(self, queue, step, resume, after, command=None):
+        options = {"named": {}, "whole": {"inputs": "."}, "in place": {"in_place": True}}[self.files]
+        if self.declares_outputs or self.files == "whole":
+            options["outputs"] = self.output(step).replace("{}", "{s}") if self.declares_outputs else "."
+        if step == "one" and self.files == "in place":
+            options["inputs"] = "reference"
+        options.update({"after": after} if step == "merge" else {"after_each": after, "s": self.samples})
+        options["resume"] = {"": False, "--resume-changed": True}.get(resume, "failed")
+        with warnings.catch_warnings(record=True) as caught:
+            warnings.simplefilter("always")
+            tasks = queue.map((command or self.command(step)).replace("{}", "{s}"), **options)
+            print(f">>> map({step}, {options}):", [result.task_number for result in tasks.results()])
+        print(text := "".join(f" warning: {warning.message}\n" for warning in caught), end="")
+        return tasks, text

@@ -40,7 +40,6 @@ pub fn run_models() -> Result<ExitCode> {
     let keys = [
         "crates/python/tests/test_keys_model.py",
         "crates/python/tests/test_reruns_model.py",
-        "crates/python/tests/test_studies_model.py",
         "--sequences=500",
     ];
     let ended = suite::build_artifacts(&mut steps)

@@ -19,6 +19,7 @@ mod in_submit;
 mod input;
 mod input_files;
 pub(crate) mod made_inputs;
+mod map_spec;
 mod options;
 mod passed_files;
 mod planned_files;
@@ -62,6 +63,7 @@ pub(crate) use in_submit::is_of_session;
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use made_inputs::TaskDependency;
+pub use map_spec::MapSpec;
 pub use planned_files::{EnsembleTask, PlannedInput};
 pub use row_requests::{RowOption, RowRequest};
 pub use spec::{ArgumentOptions, EnsembleSpec};
@@ -117,6 +119,7 @@ pub struct Ensemble {
     passed_files: passed_files::PassedFiles,
     steps: step_overlays::StepGraph,
     skipped_predecessors: TaskSet,
+    map: Option<Arc<MapSpec>>,
     /// The working directory and what earlier runs have delivered, if the tasks have checkpoints.
     deliveries: Option<(PathBuf, Deliveries)>,
     /// The directory of each task, if they differ, with the working directory and its signer.
@@ -166,7 +169,7 @@ impl Ensemble {
             None => LocalEntries::of_current_dir(),
         };
         let command = ParsedCommand::new(spec, &words, &sources, &entries);
-        if !spec.is_verbatim {
+        if !spec.is_verbatim && spec.map.is_none() {
             warnings.extend(check_placeholders(spec, &command.given, &sources)?);
             warnings.extend(command.warning);
         }
@@ -204,6 +207,7 @@ impl Ensemble {
             steps: step_overlays::StepGraph::default(),
             skipped_predecessors: TaskSet::default(),
             deliveries: None,
+            map: spec.map.clone(),
             own_output_dirs: None,
             submitted_count: 0,
             sources,
@@ -347,7 +351,7 @@ impl Ensemble {
     /// Returns an error that names the first conflicting output.
     pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
         self.check_destinations()?;
-        if self.task_count() <= 1 || self.settings.in_place.is_some() {
+        if self.task_count() <= 1 || self.map.is_some() || self.settings.in_place.is_some() {
             return Ok(());
         }
         let returned = self.outputs.iter();
@@ -624,8 +628,16 @@ impl Ensemble {
         }
         let rows = self.sources.row(at).zip(self.sandbox_row(at));
         rows.map_or_else(String::new, |(row, sandbox_row)| {
-            text.fill_local(&row, &sandbox_row)
+            self.fill_path(text, &row, &sandbox_row)
         })
+    }
+
+    fn fill_path(&self, text: &PlaceholderText, row: &Row, sandbox_row: &Row) -> String {
+        match self.map {
+            // Python fills paths with the values as they were given.
+            Some(_) => text.fill(row),
+            None => text.fill_local(row, sandbox_row),
+        }
     }
 
     /// Returns the names and patterns of the outputs that the task at `at`, counted from 0, leaves at

@@ -28,7 +28,8 @@ pub use environment::{PassedVariables, select_variables};
 
 /// The options of tasks, named as in `muster submit`. Strings are encoded as described in
 /// [`os_text`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct TaskOptions {
     /// Input files and directories, as `PATH[=NAME]`.
     pub input: Vec<String>,

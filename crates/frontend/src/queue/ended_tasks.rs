@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use muster_executor::glob::PathPattern;
+use muster_proto::TaskId;
 use muster_proto::outcome::{DropReason, Outcome, OutcomeKind, RunResult};
 use muster_transfer::store_handle::blocking;
 
@@ -16,7 +17,7 @@ use crate::receive::destinations::{
     Destinations, OutputDestination, find_declared, split_file_name,
 };
 use crate::receive::download::{TaskStreams, download, single_files};
-use crate::receive::result_places::ResultPlaces;
+use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 use crate::{Client, ClientError, StreamContents};
 
 /// Receives the outcomes of one queue.
@@ -28,6 +29,8 @@ pub(super) struct OutcomeReceiver {
     written: Mutex<HashMap<PathBuf, (u64, u64)>>,
     /// The paths of which a warning has said that tasks share them.
     shared: Mutex<BTreeSet<PathBuf>>,
+    /// The tasks whose results could not be saved, and therefore stay at the master.
+    unsaved: Mutex<BTreeSet<TaskId>>,
 }
 
 impl OutcomeReceiver {
@@ -36,6 +39,28 @@ impl OutcomeReceiver {
             streams_dir,
             written: Mutex::default(),
             shared: Mutex::default(),
+            unsaved: Mutex::default(),
+        }
+    }
+
+    /// Returns the tasks whose outcomes must not be acknowledged.
+    pub(super) fn unsaved(&self) -> MutexGuard<'_, BTreeSet<TaskId>> {
+        self.unsaved.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Says why a result could not be saved, and where it is kept.
+    fn note_unsaved(&self, result: &UnplacedResult, keeper: Option<&Option<PathBuf>>) -> String {
+        let cause = format!("{}: {}", result.path.display(), result.error);
+        match keeper {
+            Some(Some(dir)) => format!("{cause}; the result is kept in {}", dir.display()),
+            Some(None) => {
+                self.unsaved().insert(result.task);
+                format!(
+                    "{cause}; the master keeps the result, and `muster wait {}` tries again",
+                    result.task.0
+                )
+            }
+            None => cause,
         }
     }
 
@@ -61,16 +86,27 @@ impl OutcomeReceiver {
         let places = Arc::new(ResultPlaces::default());
         let destinations = |task| Destinations::Declared(Arc::clone(&declared[&task]));
         let written = download(client, &self.streams_dir, &places, &outcomes, destinations).await?;
-        let unplaced =
-            BTreeMap::from_iter(places.take_unplaced().into_iter().map(|it| (it.task, it)));
+        let mut unplaced = BTreeMap::<_, Vec<_>>::new();
+        for result in places.take_unplaced() {
+            unplaced.entry(result.task).or_default().push(result);
+        }
+        let results = records
+            .iter()
+            .map(|record| record.number)
+            .zip(outcomes.iter().zip(&written));
+        let keepers = state
+            .map_rows
+            .add_results(client, results, &places, &unplaced)
+            .await;
         let mut ended = Vec::with_capacity(outcomes.len());
         for ((outcome, record), written) in outcomes.iter().zip(records).zip(written) {
             let mut files = match &outcome.kind {
                 OutcomeKind::Ran { ran, .. } => list_files(ran, &declared[&outcome.task], written),
                 OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => DownloadedFiles::default(),
             };
-            if let Some(result) = unplaced.get(&outcome.task) {
-                files.error = Some(format!("{}: {}", result.path.display(), result.error));
+            self.unsaved().remove(&outcome.task);
+            if let Some(results) = unplaced.get(&outcome.task) {
+                files.error = Some(self.note_unsaved(&results[0], keepers.get(&outcome.task)));
             }
             // The program may read the streams after the queue and its directory are gone.
             for stream in [&mut files.stdout, &mut files.stderr] {

@@ -114,10 +114,13 @@ impl QueueNotes {
             .filter(|_| !outcome.is_done() && !outcome.is_cancelled())
         {
             // The report has the master's numbers, which `muster explain` and `muster logs` accept.
-            notes
-                .failures
-                .0
-                .add(outcome, || command.split('\0').map(str::to_owned).collect());
+            notes.failures.0.add(outcome, || {
+                let mut words = Vec::from_iter(command.split('\0').map(str::to_owned));
+                if outcome.is_in_bash(false) {
+                    "bash".clone_into(&mut words[0]);
+                }
+                words
+            });
             notes.failures.1 += 1;
         }
         let OutcomeKind::Ran { ran, .. } = &outcome.kind else {

@@ -70,6 +70,8 @@ pub struct DownloadedFiles {
     pub stdout: StreamContents,
     /// Standard error.
     pub stderr: StreamContents,
+    /// Whether standard output and standard error are incomplete, because they come from a record.
+    pub cut_streams: [bool; 2],
     /// The reason why something could not be downloaded.
     pub error: Option<String>,
 }

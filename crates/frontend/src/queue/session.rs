@@ -41,6 +41,8 @@ pub(super) struct QueueSession<'a> {
     inputs: Arc<Mutex<QueueInputs>>,
     url_inputs: Arc<UrlInputs>,
     master_use: MasterUse,
+    /// The name of a shared master in records; empty if the queue has its own master.
+    master_name: String,
     has_dormant_tasks: bool,
     receiver: OutcomeReceiver,
     /// Signs the directory of tasks, at a master whose results a `muster wait` may take.
@@ -71,6 +73,13 @@ impl QueueSession<'_> {
             inputs: options.inputs,
             url_inputs: options.url_inputs,
             master_use: options.master_use,
+            master_name: match options.master_use {
+                MasterUse::Shared => options
+                    .client
+                    .project
+                    .unwrap_or_else(|| options.client.address.to_string()),
+                MasterUse::Exclusive => String::new(),
+            },
             signer: (options.master_use == MasterUse::Shared)
                 .then(Signer::open)
                 .and_then(Result::ok),
@@ -124,6 +133,11 @@ impl QueueSession<'_> {
                 // A reply cannot be sent if the caller has stopped waiting.
                 match request {
                     QueueRequest::Submit(task) => position.unsent.unchecked.push_back(*task),
+                    QueueRequest::BeginMap(call, reply) => {
+                        reply
+                            .send(call.begin(&self.client, self.master_name.clone()).await)
+                            .ok();
+                    }
                     QueueRequest::Cancel(numbers, reply) => {
                         self.submit(position, WhenFull::Wait).await?;
                         let unsent = self.cancel_unsent(position.unsent.remove(&numbers));
@@ -267,11 +281,21 @@ impl QueueSession<'_> {
                 self.fail(task, TaskError::Refused(detail.to_owned()));
                 continue;
             }
-            match position
-                .legacy_keys
-                .take_earlier(&self.client, &task)
-                .await?
-            {
+            task.body.output_dir = self
+                .signer
+                .as_ref()
+                .filter(|_| self.client.keeps_keys())
+                .and_then(|signer| self.state.map_rows.output_dir(task.number, signer));
+            let earlier = match self.state.map_rows.adopted_task(task.number) {
+                Some(id) => Earlier::Continued(id),
+                None => {
+                    position
+                        .legacy_keys
+                        .take_earlier(&self.client, &task)
+                        .await?
+                }
+            };
+            match earlier {
                 Earlier::Continued(id) if self.state.continue_earlier(task.number, id) => {
                     self.client.rely_on(&[(id, id)].into_iter().collect());
                     self.release_buffers(task.buffers);
@@ -460,6 +484,10 @@ impl QueueSession<'_> {
                     Some((task.number, self.client.identify(*id)?))
                 };
                 self.state.add_new_ids(tasks.iter().filter_map(identify));
+                self.state.map_rows.add_submitted(
+                    &self.client,
+                    tasks.iter().map(|(id, task)| (*id, task.number)),
+                );
                 self.state.register(&numbers, &ranges);
             }
             Err(
@@ -554,6 +582,12 @@ impl QueueSession<'_> {
                 .receiver
                 .receive(&self.client, self.state, arrivals.outcomes)
                 .await?;
+            if ended
+                .iter()
+                .any(|task| self.receiver.unsaved().contains(&TaskId(task.task)))
+            {
+                watch.leave_undelivered();
+            }
             self.state.add_ended(ended);
             if !arrivals.taken.is_empty() {
                 self.state.wake_waiters();
@@ -594,7 +628,8 @@ impl QueueSession<'_> {
     }
 
     async fn acknowledge_accepted(&self) -> Result<(), QueueError> {
-        let tasks = self.state.take_accepted();
+        let mut tasks = self.state.take_accepted();
+        tasks.retain(|task| !self.receiver.unsaved().contains(task));
         if !tasks.is_empty() {
             self.client.mark_delivered(&tasks).await?;
         }

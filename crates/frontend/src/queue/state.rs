@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use muster_proto::diagnostic::Diagnostic;
+use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::{DataPlace, FileRef, SiteDestination};
@@ -26,6 +26,7 @@ use super::live_output::{WatchedOutput, WatchedTask, WrittenPart};
 use super::outcome::{EndedTask, QueueTaskRecord};
 use super::submission_log::LoggedSubmission;
 use super::{OutputDestination, TaskError};
+use crate::run::{MapCall, MapPlan};
 use crate::{ClientError, TaskRange, to_ranges};
 
 /// The shared state of a queue.
@@ -42,6 +43,8 @@ pub struct QueueState {
     pub tasks_registered: Notify,
     /// Signals that outputs are to be copied while their tasks run.
     pub outputs_watched: Notify,
+    /// The tasks that belong to recorded maps.
+    pub map_rows: super::MapRows,
     pub(super) notes: super::notes::QueueNotes,
 }
 
@@ -52,6 +55,8 @@ pub enum QueueRequest {
     FindData(DataPlace, ReplySender<Result<FileRef, DataUnavailable>>),
     /// Asks sites whether they would write these outputs.
     CheckDestinations(Vec<SiteDestination>, ReplySender<Result<(), ClientError>>),
+    /// Plan and record a call of `muster.map`.
+    BeginMap(MapCall, ReplySender<Result<MapPlan, CommandError>>),
     /// Submit a task.
     Submit(Box<PendingTask>),
     /// Cancel tasks, and reply with how many of them had no outcome yet.
@@ -532,6 +537,7 @@ impl QueueState {
 
     /// Ends a task that was not submitted.
     pub fn fail_task(&self, number: u64, error: TaskError) {
+        self.map_rows.remove(number);
         let mut state = self.lock();
         state.watched.remove(&number);
         let open_task = state.tasks.remove(&number).unwrap_or_default();
@@ -682,6 +688,7 @@ impl QueueState {
 
     /// Records that the connection has ended, for this reason.
     pub fn fail(&self, reason: QueueFailed) {
+        self.map_rows.clear();
         let mut state = self.lock();
         state.failure.get_or_insert(reason);
         // Dropping the requests ends the wait for their replies.

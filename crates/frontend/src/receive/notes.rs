@@ -277,7 +277,7 @@ pub(crate) fn shown(text: &str) -> String {
 }
 
 /// Lists the first names.
-fn list(names: &[String]) -> String {
+pub(crate) fn list(names: &[String]) -> String {
     let first = names.iter().take(NAMES_SHOWN_MAX).map(|name| shown(name));
     let rest = (names.len() > NAMES_SHOWN_MAX).then(|| "...".to_owned());
     Vec::from_iter(first.chain(rest)).join(", ")

@@ -32,7 +32,7 @@ pub struct ResultPlaces {
     /// The time of the file system when the command began: seconds and nanoseconds. Files that changed later are the
     /// user's.
     since: Option<FileTime>,
-    /// Whether files that are there can stay, and the placed ones are listed for a record.
+    /// Whether files that are there can stay.
     is_for_command: bool,
     /// The directory in which the command's own workers leave outputs.
     direct_dir: Option<PathBuf>,
@@ -222,13 +222,11 @@ impl ResultPlaces {
 
     /// Notes a directory that a task has returned. Its digest is 0.
     pub(crate) fn add_directory(&self, task: TaskId, path: PathBuf) {
-        if self.is_for_command {
-            self.lock().files.entry(task).or_default().push(PlacedFile {
-                path,
-                digest: 0,
-                wanted: None,
-            });
-        }
+        self.lock().files.entry(task).or_default().push(PlacedFile {
+            path,
+            digest: 0,
+            wanted: None,
+        });
     }
 
     /// Changes what the user is told.
@@ -256,6 +254,12 @@ impl ResultPlaces {
         digest: Digest,
     ) -> io::Result<Vec<u8>> {
         if !self.is_for_command {
+            let file = PlacedFile {
+                path: path.to_owned(),
+                digest: short_contents(digest),
+                wanted: None,
+            };
+            self.lock().files.entry(task).or_default().push(file);
             return Ok(name.to_vec());
         }
         // By device and inode, because links can give one directory several paths.

@@ -199,6 +199,7 @@ impl EarlierRuns {
                 task.last.clone_from(&task.open);
                 task.runs.push(run);
             }
+            RunEntry::Map(_) => {}
             RunEntry::Withdrawn(identity) => {
                 let task = self.tasks.entry(identity).or_default();
                 task.open = None;

@@ -65,7 +65,12 @@ fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile
     {
         let mut record = record?;
         // An input directory may contain the outputs of later steps, but this step does not read them.
-        if !record.start.depends_on(start) && !record.has_ended_well() {
+        let is_own = record.start.command == start.command
+            && start
+                .description
+                .as_ref()
+                .is_some_and(|submit| submit.returns_whole_directory);
+        if !is_own && !record.start.depends_on(start) && !record.has_ended_well() {
             let (mut files, unfinished) = read_run(&mut record)?;
             // A later resume has either repeated the unfinished tasks, or found them up to date.
             if !resumed_commands.contains(&record.start.command) && doubtful.len() < UNFINISHED_MAX
@@ -112,7 +117,12 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFi
             let outputs = declared.remove(&task.number).unwrap_or_default();
             if task.failure.is_some() {
                 let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
-                let names = returned.map(|(name, _)| name).chain(outputs);
+                // A file such as `result.t7` was saved beside a complete result, which later steps read.
+                let suffix = format!(".{}", task.task);
+                let names = returned
+                    .map(|(name, _)| name)
+                    .filter(|name| !name.ends_with(&suffix))
+                    .chain(outputs);
                 failed.extend(names.map(at(task.delivered_ms)));
             }
         }

@@ -10,7 +10,7 @@ use muster_proto::task_set::TaskSet;
 use serde::{Deserialize, Serialize};
 
 use super::legacy;
-use super::run_record::RunStart;
+use super::run_record::{RunStart, describe_command};
 use super::submitted_tasks::{IndexEntry, SubmittedTasks, append_to_index};
 use crate::receive::result_places::FileTime;
 use crate::{Client, TaskRange};
@@ -57,15 +57,12 @@ pub enum SubmitProgress {
 impl LastSubmit {
     /// Describes the command that begins with `start`, at the master `name`.
     pub fn of(start: &RunStart, name: &str) -> LastSubmit {
-        let line = muster_proto::text::shell::quote_line(&start.words);
+        let line = describe_command(&start.words);
         LastSubmit {
             at: start.file_time,
             name: name.to_owned(),
             directory: start.directory.clone(),
-            command: format!(
-                "muster {}",
-                String::from_iter(line.chars().take(COMMAND_CHARS_MAX))
-            ),
+            command: line.chars().take(COMMAND_CHARS_MAX).collect(),
             is_run: !start.job_log.is_empty(),
             key: start.key,
             ..LastSubmit::default()

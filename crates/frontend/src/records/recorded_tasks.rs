@@ -4,6 +4,7 @@ use muster_proto::task_set::tasks_of;
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task_set::TaskSet;
@@ -13,6 +14,7 @@ use super::dirs;
 use super::fingerprint::{self, Directories, FileSet, InputsByPath};
 use super::run_record::{PlannedTask, RunEntry, RunRecord, RunStart, TaskEntry};
 use super::submitted_tasks::{RunPart, SubmitDescription, SubmittedTasks};
+use crate::describe::ensemble::MapSpec;
 use crate::receive::result_places::FileTime;
 use crate::records::submitted_tasks::RunPlace;
 use crate::{Client, FileError};
@@ -37,6 +39,8 @@ pub struct RecordedRun {
     pub is_running: bool,
     /// The exit code of its command.
     pub exit: Option<i32>,
+    /// The arguments of `muster.map`, if the run is one.
+    pub map: Option<Arc<MapSpec>>,
     /// Its tasks, by their numbers in the run.
     pub planned: HashMap<u64, PlannedTask>,
     /// Their ends, by the same number and that at the master.
@@ -76,6 +80,15 @@ impl RecordedTasks {
             state: dirs::state()?,
             runs: BTreeMap::new(),
         })
+    }
+
+    /// Opens the records for a caller that knows the run of each task.
+    pub(crate) fn without_index(state: PathBuf) -> RecordedTasks {
+        RecordedTasks {
+            submitted: SubmittedTasks::default(),
+            state,
+            runs: BTreeMap::new(),
+        }
     }
 
     /// Returns the directory below which the records are.
@@ -273,6 +286,7 @@ impl RecordedRun {
             start: record.start.clone(),
             is_running: record.is_running,
             exit: None,
+            map: None,
             planned: HashMap::new(),
             ended: BTreeMap::new(),
             shared: HashMap::new(),
@@ -305,6 +319,7 @@ impl RecordedRun {
             RunEntry::Directory(fingerprint, listing) => {
                 drop(self.directories.insert(fingerprint, listing))
             }
+            RunEntry::Map(map) => self.map = Some(map.into()),
             RunEntry::Exit(code) => self.exit = Some(code),
             RunEntry::Open(_)
             | RunEntry::Touched(_)

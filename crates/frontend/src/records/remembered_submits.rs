@@ -45,6 +45,9 @@ pub struct RememberedSubmit {
     /// Whether the arguments were given to `muster run`.
     #[serde(skip)]
     pub is_run: bool,
+    /// The tasks of a `muster.map`, which the arguments do not describe.
+    #[serde(skip)]
+    pub map: Option<std::sync::Arc<crate::describe::ensemble::MapSpec>>,
 }
 
 /// What the arguments of a submit took from the time at which it was typed.
@@ -111,6 +114,7 @@ impl RememberedSubmit {
                     key,
                     table,
                     is_run: false,
+                    map: None,
                 });
             }
         }
@@ -139,8 +143,9 @@ impl RememberedSubmit {
         let submits = starts.into_iter().map(|(run, start)| {
             let runs = records.submitted.tasks_of_run(client, run).into_iter();
             RememberedSubmit {
+                arguments: start.arguments(),
                 directory: start.directory,
-                arguments: start.words.into_iter().skip(1).collect(),
+                map: records.loaded_run(run).and_then(|run| run.map.clone()),
                 runs: runs.map(|it| (it.first.0, it.row, it.count)).collect(),
                 last: None,
                 context: start.context,

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::FileError;
 use crate::describe::command_files::normalize;
-use crate::describe::ensemble::TaskDependency;
+use crate::describe::ensemble::{MapSpec, TaskDependency};
 use crate::describe::sandbox_path::local_path;
 use crate::receive::result_places::{FileTime, file_system_time};
 use crate::records::fingerprint::{FileSet, Listing, TouchedFile};
@@ -107,6 +107,19 @@ pub fn text_of(text: impl AsRef<std::ffi::OsStr>) -> String {
     os_text::encode(text.as_ref().as_encoded_bytes()).into_owned()
 }
 
+/// Returns the command with the recorded `words`, such as `muster run gzip ::: a` or `muster.map 'gzip {}'`.
+pub fn describe_command(words: &[String]) -> String {
+    let separator = if words.first().is_some_and(|command| command == "map") {
+        '.'
+    } else {
+        ' '
+    };
+    format!(
+        "muster{separator}{}",
+        muster_proto::text::shell::quote_line(words)
+    )
+}
+
 impl RunStart {
     /// Describes the run that this process begins.
     pub fn now(job_log: Option<&Path>) -> RunStart {
@@ -166,6 +179,32 @@ impl RunStart {
         inside.map_or_else(|| path.clone(), str::to_owned)
     }
 
+    /// Returns whether the run is a call of `muster.map`.
+    pub fn is_map(&self) -> bool {
+        self.words.first().is_some_and(|command| command == "map")
+    }
+
+    /// Returns the arguments of the command. For a map, returns arguments of `muster run` that only
+    /// say where the tasks run, because [`RunEntry::Map`] describes the tasks.
+    pub fn arguments(&self) -> Vec<String> {
+        if !self.is_map() {
+            return self.words.iter().skip(1).cloned().collect();
+        }
+        let option = if self.master.contains(':') {
+            "--master"
+        } else {
+            "--on"
+        };
+        let master = (!self.master.is_empty()).then(|| format!("{option}={}", self.master));
+        let in_place = self.is_in_place.then(|| "--in-place".to_owned());
+        master
+            .into_iter()
+            .chain(in_place)
+            .chain(["--".to_owned()])
+            .chain(self.words[1..].iter().cloned())
+            .collect()
+    }
+
     /// Returns a digest of the run's directory.
     pub fn directory_digest(&self) -> u64 {
         short_contents(Digest(*blake3::hash(self.directory.as_bytes()).as_bytes()))
@@ -195,6 +234,8 @@ impl RunStart {
 pub enum RunEntry {
     /// It is going to run the tasks with these identities.
     Open(Vec<u64>),
+    /// The arguments of `muster.map`, for a retry.
+    Map(Box<MapSpec>),
     /// It is going to submit this task.
     Planned(PlannedTask),
     /// The files that all tasks share. If a time is given, a retry read the files at that time.
@@ -232,6 +273,9 @@ pub struct PlannedTask {
     /// The names and patterns of the outputs that it returns if it succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outputs: Vec<String>,
+    /// The outputs that `muster.map` saves under another path: name and path.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub renamed_outputs: Vec<(String, String)>,
     /// The outputs that stay at the task's site.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub site_outputs: Vec<String>,

@@ -15,7 +15,7 @@ use super::{RunEvent, RunObserver, RunPlan};
 use crate::Client;
 use crate::describe::sandbox_path::local_path;
 use crate::records::left_results::{LeftResults, recovered_outcome};
-use crate::records::run_record::KeptOutputs;
+use crate::records::run_record::{KeptOutputs, PlannedTask, TaskEntry};
 use crate::records::submitted_tasks::RunPart;
 
 /// What a resume has decided about earlier tasks. Wanted tasks are named by their numbers in the run.
@@ -33,6 +33,8 @@ pub(super) struct Adoption {
     pub unsuccessful: TaskSet,
     /// The ended tasks of this master that do not run again.
     pub kept_tasks: Vec<(u64, TaskId)>,
+    /// For `muster.map`, which returns the results of kept tasks too: their runs and records.
+    pub kept_ends: BTreeMap<u64, (u64, PlannedTask, TaskEntry)>,
     /// The tasks of an embedded federation whose results may still be on this host.
     pub recoverable: BTreeMap<u64, (RunPart, u64)>,
     /// The outputs of recoverable tasks that could not be written to their destinations.

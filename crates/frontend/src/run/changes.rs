@@ -13,7 +13,7 @@ use std::rc::Rc;
 use muster_proto::Digest;
 use muster_proto::earlier_work::EarlierTask;
 
-use super::{RunPlan, UnnamedChanges};
+use super::{KeptTasks, RunPlan};
 use crate::describe::command_files::with_directories;
 use crate::describe::ensemble::{Ensemble, TaskVersions};
 use crate::receive::result_places::{FileTime, is_after};
@@ -23,39 +23,6 @@ use crate::records::fingerprint::{
 };
 use crate::records::legacy::OldVersions;
 use crate::records::run_record::{RunStart, TaskEntry, short_contents};
-
-/// What the user has to know about the tasks that a resume does not run.
-#[derive(Clone, Debug, Default)]
-pub struct KeptTasks {
-    /// Tasks that have failed.
-    pub failed: u64,
-    /// Successes of which an input has changed.
-    pub with_older_input: u64,
-    /// The first input that was found to have changed.
-    pub changed_input: Option<String>,
-    /// Successes of which an output is gone, or was replaced by another run.
-    pub with_lost_output: u64,
-    /// Successes that only a job log knows, so that their inputs are unknown.
-    pub uncompared: u64,
-    /// Successes that an interrupted run was going to repeat.
-    pub unrepeated: u64,
-    /// The number of that run.
-    pub interrupted_run: u64,
-    /// Whether an output at a site cannot be restored, because another program has changed it.
-    pub has_blocked_output: bool,
-    /// Outputs that were edited outside Muster.
-    pub edited: BTreeSet<String>,
-    /// Such outputs of tasks that run again.
-    pub overwritten: BTreeSet<String>,
-    /// Files that have changed while tasks ran in place, and that may be inputs.
-    pub unclear: BTreeSet<String>,
-    /// Named directories that are too large to be compared.
-    pub too_large: BTreeSet<String>,
-    /// Changes to the other files in the directory of in-place tasks.
-    pub unnamed: UnnamedChanges,
-    /// Warnings about sites and masters.
-    pub warnings: Vec<String>,
-}
 
 /// The comparison for one resume.
 pub(super) struct Comparison<'a> {
@@ -344,6 +311,12 @@ impl<'a> Comparison<'a> {
     fn is_predecessor(&self, task: Subject<'_>, write: &Write) -> bool {
         let start = &self.earlier.runs[task.submitted.run].start;
         let writer = &self.earlier.runs[write.run].start;
+        // A map is recorded before its predecessors have numbers at the master.
+        if start.is_map() {
+            return start.depends_on(writer)
+                && write.run < task.submitted.run
+                && (start.is_in_place || !writer.is_in_place);
+        }
         let is_awaited = |id| {
             start
                 .predecessors

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
+use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
 use muster_transport::clock::wall_ms;
 use muster_transport::tasks::spawn_blocking;
@@ -19,16 +19,14 @@ use super::adoption::AdoptedTask;
 use super::end_recorder::EndRecorder;
 use super::origins::{Origins, Route};
 use super::submitter::Submitter;
+use super::unplaced::{UnplacedResults, aside_dir};
 use super::{DeliveredTask, RunEvent, RunObserver, RunPolicy, RunReport};
-use crate::connect::client::write_files::path_of;
 use crate::describe::ensemble::EnsembleTask;
-use crate::receive::destinations::Destinations;
 use crate::receive::download::download;
-use crate::receive::result_places::{PlacedFile, ResultPlaces, UnplacedResult};
-use crate::records::dirs;
-use crate::records::run_record::{KeptOutputs, text_of};
+use crate::receive::result_places::{PlacedFile, ResultPlaces};
+use crate::records::recorded_tasks::RecordedTasks;
 use crate::submit::submit_ensemble::join_blocking;
-use crate::{Client, ClientError, FileError, MasterUse};
+use crate::{Client, ClientError, MasterUse};
 
 /// Delivers the results of one command.
 pub(super) struct Delivery<'a> {
@@ -44,21 +42,6 @@ pub(super) struct Delivery<'a> {
     unplaced: UnplacedResults,
 }
 
-/// Results that could not be written where they belong.
-#[derive(Clone, Debug, Default)]
-pub struct UnplacedResults {
-    /// The number of unplaced results that are kept.
-    pub count: u64,
-    /// The first of them.
-    pub first: Option<UnplacedResult>,
-    /// Their tasks.
-    pub tasks: TaskSet,
-    /// The directory that keeps them, unless the master does.
-    pub dir: Option<PathBuf>,
-    /// Results that the master has lost.
-    pub lost: Vec<UnplacedResult>,
-}
-
 impl<'a> Delivery<'a> {
     pub fn new(
         client: &'a Client,
@@ -68,7 +51,9 @@ impl<'a> Delivery<'a> {
     ) -> Result<Delivery<'a>, CommandError> {
         Ok(Delivery {
             origins: Origins::new(policy.output_dir.clone()),
-            recorder: Arc::new(Mutex::new(EndRecorder::open(client.master_id())?)),
+            recorder: Arc::new(Mutex::new(EndRecorder::new(RecordedTasks::open(
+                client.master_id(),
+            )?))),
             places: Arc::new(places),
             started_ms: wall_ms(),
             received: TaskSet::default(),
@@ -109,7 +94,7 @@ impl<'a> Delivery<'a> {
         for note in self.origins.notes.drain(..) {
             observer.observe(RunEvent::Note(note))?;
         }
-        let destinations = |task| Destinations::Below(routes[&task].dir.clone());
+        let destinations = |task| routes[&task].destinations();
         let streams = download(
             client,
             &self.streams_dir,
@@ -118,7 +103,15 @@ impl<'a> Delivery<'a> {
             destinations,
         )
         .await?;
-        let mut unplaced = self.keep_unplaced(outcomes).await?;
+        let mut unplaced = self
+            .unplaced
+            .keep(
+                client,
+                self.policy.master_use,
+                self.places.take_unplaced(),
+                outcomes,
+            )
+            .await?;
         if let Some(warning) = client.take_restore_warning() {
             observer.observe(RunEvent::Diverged(warning))?;
         }
@@ -188,16 +181,9 @@ impl<'a> Delivery<'a> {
                 .is_some_and(|(_, submit)| submit.returns_whole_directory),
         };
         if is_whole {
-            self.places.set_aside(id, &self.aside_dir()?);
+            self.places.set_aside(id, &aside_dir(self.started_ms)?);
         }
         Ok(self.places.take_files(id))
-    }
-
-    /// Returns the directory for results that cannot have their places.
-    fn aside_dir(&self) -> Result<PathBuf, CommandError> {
-        Ok(dirs::data()?
-            .join("results")
-            .join(self.started_ms.to_string()))
     }
 
     /// Finds where the outputs go, and asks the master about tasks that this command does not know.
@@ -240,69 +226,6 @@ impl<'a> Delivery<'a> {
         let origins = routes.iter().map(|(task, route)| (*task, route.origin));
         self.places.set_origins(origins.collect());
         Ok((routes, listed))
-    }
-
-    /// Returns the tasks with an output that could not be placed. An embedded master ends with this
-    /// command, so its outputs are downloaded to a directory of Muster's, where a resume finds them.
-    async fn keep_unplaced(
-        &mut self,
-        outcomes: &[Outcome],
-    ) -> Result<BTreeMap<TaskId, Option<KeptOutputs>>, CommandError> {
-        let mut tasks = BTreeMap::<_, Option<KeptOutputs>>::new();
-        for result in self.places.take_unplaced() {
-            let kept = tasks.entry(result.task).or_default();
-            if result.is_lost {
-                self.unplaced.lost.push(result);
-                continue;
-            }
-            if self.policy.master_use == MasterUse::Exclusive {
-                let path = self.download_aside(&result).await?;
-                kept.get_or_insert_default()
-                    .files
-                    .push((result.file.target.file.digest, text_of(path)));
-            }
-            self.unplaced.count += 1;
-            self.unplaced.tasks.insert(result.task);
-            self.unplaced.first.get_or_insert(result);
-        }
-        for outcome in outcomes {
-            if let (Some(Some(kept)), OutcomeKind::Ran { ran, .. }) =
-                (tasks.get_mut(&outcome.task), &outcome.kind)
-            {
-                let is_kept = |output: &ReturnedFile| {
-                    kept.files
-                        .iter()
-                        .any(|(digest, _)| *digest == output.file.digest)
-                };
-                *kept = KeptOutputs::of(ran, kept.files.clone(), is_kept);
-            }
-        }
-        Ok(tasks)
-    }
-
-    async fn download_aside(&mut self, result: &UnplacedResult) -> Result<PathBuf, CommandError> {
-        let dir = self.aside_dir()?;
-        self.unplaced.dir = Some(dir.clone());
-        let (dir, places) = (
-            dir.join(result.task.to_string()),
-            Arc::new(ResultPlaces::default()),
-        );
-        self.client
-            .get_results(
-                &dir,
-                &places,
-                std::slice::from_ref(&result.file),
-                self.client.durability(),
-            )
-            .await?;
-        if places.take_unplaced().is_empty() {
-            return Ok(dir.join(path_of(&result.file.target.name)));
-        }
-        let cause = format!(
-            "{}. After you free disk space, --resume-failed runs the task again",
-            result.error
-        );
-        Err(FileError::new(&result.path, std::io::Error::other(cause)).into())
     }
 
     pub fn report(&self) -> RunReport {

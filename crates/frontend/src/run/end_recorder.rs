@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::PathBuf;
 
-use muster_proto::MasterId;
-use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::OutcomeKind;
 use muster_proto::text::failure_text::describe_outcome;
 use muster_proto::text::shell::quote_line;
@@ -46,9 +44,8 @@ struct PendingEnd {
 }
 
 impl EndRecorder {
-    pub fn open(master: MasterId) -> Result<EndRecorder, CommandError> {
-        let records = RecordedTasks::open(master)?;
-        Ok(EndRecorder {
+    pub fn new(records: RecordedTasks) -> EndRecorder {
+        EndRecorder {
             streams: Some(StreamWriter::new(records.state())),
             records,
             pending: BTreeMap::new(),
@@ -57,7 +54,7 @@ impl EndRecorder {
             last_ends: BTreeMap::new(),
             warnings: Vec::new(),
             has_failed: false,
-        })
+        }
     }
 
     /// Adds the end of a task, if it has a `place` in a run, and stores its streams.

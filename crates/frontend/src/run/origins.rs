@@ -8,13 +8,15 @@ use std::path::PathBuf;
 
 use muster_proto::os_text;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
+use muster_proto::task::WHOLE_DIRECTORY;
 use muster_proto::text::escape::escape_control;
 
 use super::submitter::Submitter;
 use crate::describe::sandbox_path::local_path;
+use crate::receive::destinations::{Destinations, OutputDestination};
 use crate::receive::replacement::{Provenance, TaskOrigin};
 use crate::records::deliveries::ResultSource;
-use crate::records::recorded_tasks::RecordedTasks;
+use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
 use crate::records::run_record::text_of;
 use crate::records::signer::{Signer, locate};
 use crate::records::submitted_tasks::RunPart;
@@ -40,6 +42,36 @@ pub(super) struct Route {
     pub origin: TaskOrigin,
     /// Its recorded run, and its number there.
     pub place: Option<(RunPart, u64)>,
+    /// The outputs of a map that do not go to `dir`.
+    renamed: Vec<OutputDestination>,
+}
+
+impl Route {
+    pub fn destinations(&self) -> Destinations {
+        if self.renamed.is_empty() {
+            return Destinations::Below(self.dir.clone());
+        }
+        let rest = OutputDestination {
+            name: WHOLE_DIRECTORY.to_owned(),
+            path: Some(self.dir.clone()),
+            required: false,
+        };
+        Destinations::Declared(self.renamed.iter().cloned().chain([rest]).collect())
+    }
+}
+
+fn renamed_outputs(task: TaskInRun<'_>) -> Vec<OutputDestination> {
+    let outputs = task
+        .planned
+        .iter()
+        .flat_map(|planned| &planned.renamed_outputs);
+    outputs
+        .map(|(name, path)| OutputDestination {
+            name: name.clone(),
+            path: Some(task.run.start.locate(path)),
+            required: true,
+        })
+        .collect()
 }
 
 impl Origins {
@@ -92,12 +124,21 @@ impl Origins {
             is_interrupted: outcome.is_cancelled(),
             provenance: Provenance::Here,
         };
+        let renamed = found
+            .filter(|_| self.given.is_none())
+            .map(renamed_outputs)
+            .unwrap_or_default();
         if let Some(own) = own {
             let dir = local_path(
                 &own.ensemble
                     .fill(&own.output_dir, own.rows.row(task).unwrap_or_default()),
             );
-            return Ok(Route { dir, origin, place });
+            return Ok(Route {
+                dir,
+                origin,
+                place,
+                renamed,
+            });
         }
         let directory = found
             .map(|found| found.run.start.directory.clone())
@@ -125,6 +166,7 @@ impl Origins {
             dir: dir.unwrap_or_else(|| ".".into()),
             origin,
             place,
+            renamed,
         })
     }
 

@@ -33,6 +33,8 @@ pub struct RunPlan {
     pub repeat: Option<Repeat>,
     /// Set for `muster retry --run`.
     pub(super) rest: Option<RestOfRun>,
+    /// For each task of a map, the newest run among its predecessors.
+    pub(super) predecessor_runs: Vec<u64>,
     pub(super) identities: TaskIdentities,
     pub(super) adoption: Adoption,
 }
@@ -90,9 +92,10 @@ impl RunPlan {
             ensemble: Arc::new(ensemble),
             start,
             output_dir,
-            has_output_dir: given != ".",
+            has_output_dir: given != "." || spec.map.is_some(),
             repeat: None,
             rest: None,
+            predecessor_runs: Vec::new(),
             adoption: Adoption::default(),
         })
     }

@@ -108,6 +108,7 @@ impl PlanRecorder {
                 command: recorded_command(ensemble, at),
                 place: place.unwrap_or_default(),
                 outputs: ensemble.results_of(at, OutputLocation::Master),
+                renamed_outputs: ensemble.renamed_outputs(at),
                 site_outputs: ensemble.results_of(at, OutputLocation::Site),
                 destinations: ensemble.destinations_at(at),
                 files: Some(files),

@@ -294,6 +294,18 @@ impl Resume {
         found.collect()
     }
 
+    fn last_unfinished_step(&self) -> Option<u64> {
+        let steps: HashSet<u64> = self.predecessor_runs.values().copied().collect();
+        let open = self
+            .earlier
+            .tasks
+            .values()
+            .filter_map(|task| task.open.as_ref());
+        open.map(|open| self.earlier.runs[open.run].number)
+            .filter(|run| steps.contains(run))
+            .max()
+    }
+
     /// Removes the kept tasks from the plan, and tells it which tasks to adopt.
     ///
     /// # Errors
@@ -316,6 +328,9 @@ impl Resume {
             options: plan.ensemble.options_digest(),
             joined: None,
             kept_parts: KeptParts::new(),
+            unfinished_step: self
+                .last_unfinished_step()
+                .filter(|_| plan.ensemble.sends_whole_directory()),
             resume: &self,
             plan,
         };
@@ -385,6 +400,8 @@ struct Decision<'a> {
     /// A run whose tasks are adopted.
     joined: Option<usize>,
     kept_parts: KeptParts,
+    /// The newest run of predecessors whose results will change the input `.` of every task.
+    unfinished_step: Option<u64>,
 }
 
 impl Decision<'_> {
@@ -416,11 +433,9 @@ impl Decision<'_> {
         let end = history.and_then(|history| history.end.as_ref());
         let own_task = self.ended_task(at);
         if state == EarlierTask::Succeeded
-            && end.is_some_and(|(_, submitted)| match own_task {
-                Some(task) => self.has_newer_predecessor(number, task),
-                None => {
-                    self.has_predecessor_after(number, resume.earlier.runs[submitted.run].number)
-                }
+            && end.is_some_and(|(_, submitted)| {
+                self.has_newer_predecessor(number, own_task, submitted)
+                    || self.unfinished_step > Some(resume.earlier.runs[submitted.run].number)
             })
         {
             state = EarlierTask::OlderInput;
@@ -438,7 +453,13 @@ impl Decision<'_> {
         kept.failed += u64::from(state == EarlierTask::Failed);
         kept.with_older_input += u64::from(state == EarlierTask::OlderInput);
         kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
-        if let Some((_, submitted)) = end.filter(|_| state != EarlierTask::Failed) {
+        if let Some((end, submitted)) = end.filter(|_| state != EarlierTask::Failed) {
+            if self.plan.start.is_map() {
+                let run = resume.earlier.runs[submitted.run].number;
+                self.adoption
+                    .kept_ends
+                    .insert(number, (run, (*submitted.planned).clone(), end.clone()));
+            }
             if let Some(run) = history.and_then(|history| history.wanted_by) {
                 kept.unrepeated += 1;
                 kept.interrupted_run = resume.earlier.runs[run].number;
@@ -510,7 +531,7 @@ impl Decision<'_> {
         let state = if known == KnownState::Cancelled {
             EarlierTask::Absent
         } else if has_other_options
-            || self.has_newer_predecessor(number, task)
+            || self.has_newer_predecessor(number, Some(task), submitted)
             || self.is_outdated(at, submitted)
             || known == KnownState::Done
                 && resume.resumed == Resumed::Unchanged
@@ -585,19 +606,24 @@ impl Decision<'_> {
             .is_outdated(at, submitted, self.resume.resumed == Resumed::Unchanged)
     }
 
-    /// Task numbers only grow, so a predecessor with a greater one has been submitted again.
-    fn has_newer_predecessor(&self, number: u64, task: TaskId) -> bool {
-        self.plan
-            .ensemble
-            .dependencies_of(number)
-            .any(|dependency| dependency.last > task)
-    }
-
-    /// Compares by run numbers, for a success that was local or at another master.
-    fn has_predecessor_after(&self, number: u64, run: u64) -> bool {
-        let mut dependencies = self.plan.ensemble.dependencies_of(number);
-        dependencies
-            .any(|dependency| self.resume.predecessor_runs.get(&dependency.last) > Some(&run))
+    /// Returns whether a predecessor was submitted again after the earlier task of the row `number`.
+    /// Without that task's number at this master, the numbers of the runs decide.
+    fn has_newer_predecessor(
+        &self,
+        number: u64,
+        task: Option<TaskId>,
+        submitted: &Submitted,
+    ) -> bool {
+        let run = self.resume.earlier.runs[submitted.run].number;
+        self.plan.predecessor_runs.get(number as usize - 1) > Some(&run)
+            || self
+                .plan
+                .ensemble
+                .dependencies_of(number)
+                .any(|dependency| match task {
+                    Some(task) => dependency.last > task,
+                    None => self.resume.predecessor_runs.get(&dependency.last) > Some(&run),
+                })
     }
 
     /// Joins what the records and the job log say of a task. Also returns its edited outputs.

@@ -310,7 +310,7 @@ fn open_record(
     })
 }
 
-fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
+pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
     let RunPlan {
         ensemble,
         start,
@@ -319,7 +319,9 @@ fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandError> {
     } = plan;
     start.predecessors = ensemble.predecessors().ranges().collect();
     start.dependencies = ensemble.dependencies().to_vec();
-    start.earlier_steps = ensemble.earlier_steps().clone();
+    if !start.is_map() {
+        start.earlier_steps = ensemble.earlier_steps().clone();
+    }
     start.excluded = ensemble.excluded().to_vec();
     start.running_max = ensemble.running_max();
     let mut record = RecordWriter::create(&dirs::state()?, start)?;

@@ -4,11 +4,13 @@
 //! the run, so a second retry does not repeat them.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
 
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::text::quantity::counted;
 
 use super::RunPlan;
+use crate::describe::ensemble::MapSpec;
 use crate::records::dirs;
 use crate::records::earlier_runs::EarlierRuns;
 use crate::records::run_record::{RunEntry, RunRecord, RunStart};
@@ -21,6 +23,8 @@ pub struct UnfinishedRun {
     pub number: u64,
     /// The command and its directory.
     pub start: RunStart,
+    /// The tasks, if the run is a call of `muster.map`.
+    pub map: Option<Arc<MapSpec>>,
     /// The identities of the tasks. A very large run lists only those that it has reached.
     wanted: HashSet<u64>,
     /// The identities of the submitted tasks, by their numbers in the run.
@@ -45,6 +49,7 @@ impl UnfinishedRun {
         let mut run = UnfinishedRun {
             number: record.number,
             start: record.start.clone(),
+            map: None,
             wanted: HashSet::new(),
             submitted: HashMap::new(),
             succeeded: HashSet::new(),
@@ -52,6 +57,8 @@ impl UnfinishedRun {
         record.read_entries(&mut |entry| {
             if let RunEntry::Open(identities) = entry {
                 run.wanted.extend(identities);
+            } else if let RunEntry::Map(map) = entry {
+                run.map = Some(map.into());
             } else if let RunEntry::Planned(task) = entry {
                 run.wanted.insert(task.identity);
                 run.submitted.insert(task.number, task.identity);
@@ -64,16 +71,17 @@ impl UnfinishedRun {
         Ok(run)
     }
 
-    /// Returns `run` or `submit`, and the arguments of that command.
+    /// Checks that the record has everything that is needed to submit the tasks again.
     ///
     /// # Errors
-    /// Fails if another command has made the record.
-    pub fn command(&self) -> Result<(&str, &[String]), CommandError> {
-        match self.start.words.split_first() {
-            Some((command, arguments)) if ["run", "submit"].contains(&command.as_str()) => {
-                Ok((command, arguments))
+    /// Fails for a map whose tasks need the script, and for the records of other commands.
+    pub fn check_repeatable(&self) -> Result<(), CommandError> {
+        match (&self.map, self.start.words.first().map(String::as_str)) {
+            (Some(map), _) if !map.is_repeatable => {
+                Err(CannotFinish::NeedsScript(self.number).into())
             }
-            Some(_) | None => Err(CannotFinish::OtherCommand(self.number).into()),
+            (Some(_), _) | (None, Some("run" | "submit")) => Ok(()),
+            (None, _) => Err(CannotFinish::OtherCommand(self.number).into()),
         }
     }
 
@@ -144,6 +152,10 @@ enum CannotFinish {
         "run {0} was not started by `muster run` or `muster submit`; repeat its command instead"
     )]
     OtherCommand(u64),
+    #[error(
+        "the tasks of run {0} need inputs, options, predecessors or workers of their Python script; call map() again with resume=True"
+    )]
+    NeedsScript(u64),
     #[error(
         "the command of run {run} no longer gives its {}: use the same argument files, standard input and \
      --env variables as then, or repeat the command with --resume-failed",

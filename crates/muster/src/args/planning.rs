@@ -14,9 +14,9 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::OptionChanges;
 use muster_transport::tasks::spawn_blocking;
 
-use super::{AfterArgs, MasterAddressArgs};
+use super::{AfterArgs, MasterAddressArgs, TaskHosts};
 use crate::error::SystemError;
-use crate::output::{dry_run, print_warnings, save_overwritten};
+use crate::output::{dry_run, print_warnings};
 
 /// The options that resume earlier work, and `--dry-run`.
 #[derive(Args, Debug)]
@@ -71,9 +71,17 @@ impl PlanningArgs {
         self.dry_run && self.resumed() == Resumed::Nothing
     }
 
-    /// Applies the options of `muster retry --run`, such as `--memory`.
+    /// Applies the options of `muster retry --run`, such as `--memory`, and the tasks of a recorded map.
     pub fn override_options(&self, spec: &mut EnsembleSpec) {
-        if let Some(Replay { changes, .. }) = &self.replay {
+        if let Some(Replay { changes, run, .. }) = &self.replay {
+            if let Some(map) = &run.map {
+                let hosts = if run.start.master.is_empty() {
+                    TaskHosts::Own
+                } else {
+                    TaskHosts::Others
+                };
+                *spec = map.to_ensemble(hosts, spec.settings.in_place.take());
+            }
             changes.apply(&mut spec.settings);
             spec.row_options
                 .retain(|(option, _)| !option.is_replaced_by(changes));
@@ -121,7 +129,7 @@ impl PlanningArgs {
                 self.resume(plan, master)?.decide(plan, logged)?
             }
         };
-        save_overwritten(&kept, self.dry_run)?;
+        print_warnings(kept.save_overwritten(self.dry_run)?);
         if !self.dry_run {
             kept.unnamed.mark_reported()?;
         }

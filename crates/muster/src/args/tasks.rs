@@ -365,6 +365,7 @@ impl TaskArgs {
             filled_texts: Vec::new(),
             row_options: self.row_options(),
             is_verbatim: false,
+            map: None,
             may_read_stdin: true,
             argument_options: ArgumentOptions {
                 is_null_separated: self.is_null_separated,

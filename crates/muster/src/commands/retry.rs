@@ -19,7 +19,7 @@ use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::legacy;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::remembered_submits::RememberedSubmit;
-use muster_frontend::records::run_record::RunStart;
+use muster_frontend::records::run_record::{RunStart, describe_command};
 use muster_frontend::records::submitted_tasks::{
     RunPart, SubmitDescription, SubmitRecorder, SubmittedTasks, add_to_run,
 };
@@ -271,26 +271,29 @@ fn print_commands(submits: &[RememberedSubmit], tasks: &TaskSet) {
     }
     for (index, tasks) in by_submit {
         let submit = &submits[index];
-        let command = if submit.is_run { "run" } else { "submit" };
+        let (command, arguments) = match &submit.map {
+            Some(map) => ("map", &map.command),
+            None if submit.is_run => ("run", &submit.arguments),
+            None => ("submit", &submit.arguments),
+        };
         print_command(
             &describe_tasks(&to_ranges(tasks)),
             &submit.directory,
-            command,
-            &submit.arguments,
+            &[&[command.to_owned()], &arguments[..]].concat(),
         );
     }
 }
 
 /// Prints a line such as `run 3, in /data/study: muster run gzip ::: a b`.
-fn print_command(subject: &str, directory: &str, command: &str, arguments: &[String]) {
-    let mut arguments = shell_quote(arguments);
+fn print_command(subject: &str, directory: &str, words: &[String]) {
+    let mut arguments = describe_command(words);
     if let Some((end, _)) = arguments.char_indices().nth(ARGUMENT_CHARS_MAX) {
         arguments.replace_range(end.., "...");
     }
     eprintln!(
         " {}",
         escape_control(&os_text::display(&format!(
-            "{subject}, in {directory}: muster {command} {arguments}"
+            "{subject}, in {directory}: {arguments}"
         )))
     );
 }

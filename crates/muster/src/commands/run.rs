@@ -282,12 +282,12 @@ impl RunArgs {
         };
         let mut spec = self.tasks.spec(hosts, in_place);
         spec.settings.policy.wall_max = self.timeout.or(spec.settings.policy.wall_max);
-        self.planning.override_options(&mut spec);
         if self.allocation().is_some() {
             self.adapt_to_nodes(&mut spec.settings);
         }
         spec.filled_texts =
             Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
+        self.planning.override_options(&mut spec);
         Ok(spec)
     }
 

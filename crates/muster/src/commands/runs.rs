@@ -188,7 +188,7 @@ impl RunSummary<'_> {
     }
 
     fn command_line(&self) -> String {
-        format!("muster {}", shell_quote(&self.run.start.words))
+        muster_frontend::records::run_record::describe_command(&self.run.start.words)
     }
 
     fn to_json(&self) -> Value {

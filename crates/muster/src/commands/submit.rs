@@ -60,7 +60,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         print_note(&notice);
     }
     let (related, hint) = (
-        plan.ensemble.related_files(),
+        (plan.ensemble.task_count() > 0).then(|| plan.ensemble.related_files()),
         hint_at_expanded_input(&spec, &plan.ensemble),
     );
     let runtime = runtime()?;
@@ -73,7 +73,11 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     runtime.shutdown_background();
     let exit = exit?;
     let has_failed = args.wait && exit == ExitCode::Failed;
-    print_warnings(related.describe(Syntax::CommandLine, has_failed));
+    print_warnings(
+        related
+            .unwrap_or_default()
+            .describe(Syntax::CommandLine, has_failed),
+    );
     print_warnings(hint.filter(|_| has_failed));
     UnreadPipe::default().check();
     Ok(report_kept(&kept, exit))

@@ -141,7 +141,7 @@ fn describe_renamed(result: &RenamedResult) -> String {
 }
 
 /// Lists the first names.
-pub(super) fn list(names: impl Iterator<Item = String>, count: usize) -> String {
+fn list(names: impl Iterator<Item = String>, count: usize) -> String {
     let shown: Vec<String> = names.take(NAMES_SHOWN_MAX).collect();
     let rest = if count > shown.len() { ", ..." } else { "" };
     format!("{}{rest}", shown.join(", "))

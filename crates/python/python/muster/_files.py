@@ -144,6 +144,9 @@ def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[
             files.append((result.staying[output], name, "auto"))
         elif result is not None and output in result.outputs:
             files.append((os.path.abspath(result.outputs[output]), name, "auto"))
+        elif is_kept(source.task):
+            # The output is a directory, whose files the result lists one by one.
+            files.append((os.path.join(getattr(source.task, "output_dir", None) or "", source.task.outputs.get(output) or output), name, "auto"))
         else:
             awaited.append(dependency(source.task, "input_from", (output, name)))
     return files
@@ -175,7 +178,13 @@ def await_in_place(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) 
             written = source.name if getattr(source.task, "in_place", False) else path
             if written is None or os.path.abspath(written) != os.path.abspath(name):
                 raise ValueError(f"in_place copies no files, and {source.task!r} has not written {name!r} here: let both tasks run in place")
-            awaited.append(dependency(source.task, "after"))
+            if not is_kept(source.task):
+                awaited.append(dependency(source.task, "after"))
+
+
+def is_kept(task: Maker) -> bool:
+    """Whether a task has the result of an earlier run, so that the master does not know the task."""
+    return task.result is not None and task.result.ok and task.result.task_number == 0
 
 
 def dependency(task: Maker, option: str, name: tuple[str, str] = ("", "")) -> Awaited:

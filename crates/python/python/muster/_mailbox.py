@@ -64,9 +64,10 @@ class Mailbox:
         options: Options,
         body: tuple[Sequence[str], list[Any], list[Any], list[Any]],
         reader: Reader | None = None,
+        reserved: int | None = None,
     ) -> int:
         """Submits a task or call with its arguments, inputs, outputs and dependencies. Returns its number."""
-        number = self._core.reserve()
+        number = reserved or self._core.reserve()
         # Set up the task before its outcome can arrive.
         if isinstance(owner, Task):
             note = json.dumps({"tag": owner.tag, "command": owner.command}, default=str) if self._keeps else None
@@ -91,6 +92,14 @@ class Mailbox:
         if reader is not None:
             self._core.follow(number)
         return number
+
+    def add_kept(self, task: Task, outcome: Outcome) -> None:
+        """Gives a task the recorded result of an earlier run."""
+        with self._lock:
+            task.id = outcome.number
+            self.tasks[outcome.number] = task
+            self._file(outcome)
+        self._ring()
 
     # -- receiving
 

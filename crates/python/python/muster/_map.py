@@ -12,12 +12,12 @@ import time
 import warnings
 from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, Sequence
 
-from . import _files, _options
+from . import _files, _map_run, _options
 from ._core import MapFiles, Pattern, find_matches, goes_along
 from ._formats import find_formats, format_values
 from ._newest_outputs import CALLS_DIR, NEWEST_DIR, NewestDir, new_call_dir
 from ._progress import track
-from ._task import Result, Task, TaskFailed, meant, protect_earlier_results, task_list
+from ._task import Result, Task, TaskFailed, meant, task_list
 
 if TYPE_CHECKING:
     from ._queue import Queue
@@ -29,9 +29,9 @@ _RESERVED = frozenset(
 )
 #: Keywords that are options unless they are used as parameters. Scripts written for earlier
 #: releases may have parameters with these names.
-_SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each"}) - {"self", "command"} - _RESERVED
+_SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each", "resume"}) - {"self", "command"} - _RESERVED
 #: The shared keywords that take a single value. A list makes them parameters.
-_SINGLE = _SHARED & {"key", "shell", *_options.NAMES} - set(_options.REPEATED)
+_SINGLE = _SHARED & {"key", "shell", "resume", *_options.NAMES} - set(_options.REPEATED)
 
 #: The options whose texts are checked for placeholders that nothing fills.
 _FILLED = (
@@ -73,10 +73,15 @@ class Ensemble:
     gets its own directory in ``muster-results``, which its results point to, and ``muster-run/{#}``
     holds hard links to the newest files.
 
+    Each call is recorded, like ``muster run``. With ``resume=True`` (or ``"changed"``), only the tasks run
+    that are new, have not succeeded, or whose inputs or outputs have changed. ``resume="failed"`` keeps
+    every success. The other tasks return their earlier results, and tasks that a project still has are
+    continued.
+
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``output_to``, ``allocation``, ``jobs``, ``delay``, ``feature``,
     ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``shell``, ``after_each``, ``after_end``,
-    ``after_failure``, ``exclude``, ``exclude_input`` and ``input_from``. Such a keyword
+    ``after_failure``, ``exclude``, ``exclude_input``, ``resume`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
 
@@ -98,7 +103,7 @@ class Ensemble:
         cases = common.pop("cases", None)
         output_dir = common.pop("output_dir", None)
         output_dir = None if output_dir is None else os.fspath(output_dir)
-        after_each = common.pop("after_each", None)
+        after_each, resume = common.pop("after_each", None), common.pop("resume", None)
         common["outputs"] = {**_files.outputs(common.pop("output", None)), **_files.outputs(common.get("outputs"))}
         rows = _rows(given, cases, link)
         names = [str(name) for name in rows[0]] if rows else []
@@ -112,10 +117,23 @@ class Ensemble:
         call_dir = new_call_dir()
         #: The tasks, in the order of the parameters.
         self.tasks: list[Task] = [_task(pattern, row, common, output_dir, len(rows), call_dir) for row in filled]
-        self._files: MapFiles | None = _add_named_files(pattern, self.tasks, filled, common)
+        files, self._notice = _add_named_files(pattern, self.tasks, filled, common)
+        self._files: MapFiles | None = files
         if after_each is not None:
             _wait_for_each(self.tasks, task_list(after_each))
         _check_shared_limits(self.tasks)
+        #: What the record of the run stores.
+        self._description: dict[str, Any] = {
+            "command": [command] if isinstance(command, str) else _text(command),
+            "is_line": isinstance(command, str),
+            "names": names,
+            "formats": formats,
+            "rows": [row.given for row in filled],
+            "resume": _map_run.parse_resume(resume, self.tasks),
+        }
+        if self.tasks:
+            directory = call_dir + "/{#}" if self.tasks[0]._newest_dir else output_dir
+            self._description.update(_map_run.describe_options(common, directory, self.tasks))
         self._directory = os.getcwd()
         #: The patterns of outputs that are not checked yet, each with its filled text for every task.
         self._patterns = {
@@ -126,9 +144,12 @@ class Ensemble:
 
     def _submit(self, queue: Queue) -> None:
         self._queue = queue
-        protect_earlier_results(self.tasks)
-        for task in self.tasks:
-            queue.submit(task)
+        if self.tasks:
+            _map_run.submit(queue, self.tasks, self._description, _warn)
+        notice = self._notice
+        if notice is not None and notice not in _notices and sys.stderr is not None and not all(_files.is_kept(task) for task in self.tasks):
+            _notices.add(notice)
+            print(f"muster: {notice}", file=sys.stderr)
 
     def __len__(self) -> int:
         return len(self.tasks)
@@ -174,7 +195,7 @@ class Ensemble:
     def _warn_of_results(self) -> None:
         """Issues the warnings about the results, at most once."""
         files, self._files = self._files, None
-        if files is not None:
+        if files is not None and not all(_files.is_kept(task) for task in self.tasks):
             for at, task in enumerate(self.tasks):
                 if task.result is not None:
                     files.add_result(at, task.words[0], task.result._outcome)
@@ -381,7 +402,8 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
     has_all = any(re.search(r"\{[-+./\d]*\}", text) for text in texts)
     unnamed = [name for name in names if not _is_named(name, texts)]
     for name in {"dry_run", "resume_failed", "resume_changed"}.intersection(unnamed):
-        raise TypeError(f"{name!r} is an option of muster run, which map() does not have. To use it as a parameter, write {{{name}}}")
+        hint = "" if name == "dry_run" else f": use resume={name.partition('_')[2]!r}"
+        raise TypeError(f"{name!r} is an option of muster run, which map() does not have{hint}. To use it as a parameter, write {{{name}}}")
     for name in () if has_all else unnamed:
         if name in _SHARED:
             continue
@@ -479,9 +501,9 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
     return task
 
 
-def _add_named_files(pattern: Pattern, tasks: Sequence[Task], rows: Sequence[_Row], common: Mapping[str, Any]) -> MapFiles:
+def _add_named_files(pattern: Pattern, tasks: Sequence[Task], rows: Sequence[_Row], common: Mapping[str, Any]) -> tuple[MapFiles, str | None]:
     """Adds the files named in the command to the tasks' inputs. Returns the object that collects
-    warnings about the results.
+    warnings about the results, and the notice about the files that are not sent.
     """
     outputs = [(*task.outputs, *task.output_on_success, *task.output_on_failure, *task.output_at_site, *task.checkpoint) for task in tasks]
     files = MapFiles(pattern, [os.fspath(name) for names in outputs for name in names], bool(common.get("in_place")))
@@ -497,10 +519,7 @@ def _add_named_files(pattern: Pattern, tasks: Sequence[Task], rows: Sequence[_Ro
     program = getattr(sys.modules.get("__main__"), "__file__", None)
     known = [*results, CALLS_DIR, NEWEST_DIR, *([os.path.relpath(program)] if program else [])]
     notice = files.sandbox_notice(shared, known, [os.fspath(each) for each in _options.repeated(common.get("exclude_input"))])
-    if tasks and notice is not None and notice not in _notices and sys.stderr is not None:
-        _notices.add(notice)
-        print(f"muster: {notice}", file=sys.stderr)
-    return files
+    return files, notice
 
 
 def _inside(value: Any) -> str:

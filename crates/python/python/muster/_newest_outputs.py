@@ -16,6 +16,8 @@ from typing import NamedTuple
 CALLS_DIR = "muster-results"
 #: Has hard links to the files of the newest call.
 NEWEST_DIR = "muster-run"
+#: Has hard links to the files of results that the script holds, and that a later call may replace.
+EARLIER_DIR = ".muster-earlier"
 
 #: For each directory, the start time of the ``map`` call whose files it shows.
 _shown: dict[str, int] = {}
@@ -36,7 +38,7 @@ class NewestDir(NamedTuple):
 
     def show(self) -> None:
         """Links the task's files here, unless a later call has done so."""
-        if _shown.get(self.path, 0) > self.created_ns or not os.path.isdir(self.source):
+        if _shown.get(self.path, 0) > self.created_ns or not os.path.isdir(self.source) or self.source == self.path:
             return
         _shown[self.path] = self.created_ns
         try:
@@ -49,7 +51,7 @@ def link_aside(owner: object, path: str) -> Path | None:
     """Preserves a file under a second name while ``owner`` lives, because a later ``map`` call may
     replace the original.
     """
-    kept = Path(".muster-earlier", uuid.uuid4().hex, os.path.basename(path)).absolute()
+    kept = Path(EARLIER_DIR, uuid.uuid4().hex, os.path.basename(path)).absolute()
     weakref.finalize(owner, _remove, kept, os.getpid())
     try:
         kept.parent.mkdir(parents=True)

@@ -80,15 +80,15 @@ def for_program(program: str, env: Mapping[str, str | None], values: Sequence[An
 
 def for_server(server: Sequence[str], env: Mapping[str, str | None], given: Mapping[str, Any]) -> Options:
     """Checks the options of calls that a server executes."""
-    return Options.for_server(list(server), list(_settings(env.items(), given.items())))
+    return Options.for_server(list(server), list(settings(env.items(), given.items())))
 
 
 @functools.lru_cache(maxsize=10_000, typed=True)
 def _cached(program: str, prefers_bash: bool, env: tuple[tuple[str, str | None], ...], *values: Any) -> Options:
-    return Options.for_program(program, list(_settings(env, zip(NAMES, values))), prefers_bash)
+    return Options.for_program(program, list(settings(env, zip(NAMES, values))), prefers_bash)
 
 
-def _settings(env: Iterable[tuple[str, str | None]], given: Iterable[tuple[str, Any]]) -> Iterator[tuple[str, Any]]:
+def settings(env: Iterable[tuple[str, str | None]], given: Iterable[tuple[str, Any]]) -> Iterator[tuple[str, Any]]:
     """Yields each option with one value at a time."""
     for name, text in env:
         yield "env", name if text is None else (text, name)

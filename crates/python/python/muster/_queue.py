@@ -81,6 +81,8 @@ class Queue:
         self._core = core
         self._keeps = keeps
         self._local = False
+        #: Whether the master runs in another process.
+        self._is_connected = False
         self._mailbox = Mailbox(core, keeps)
         # The threads do not reference the queue, so it closes when the script drops it.
         self._end = weakref.finalize(self, _close, core, not keeps)
@@ -104,15 +106,23 @@ class Queue:
             raise TypeError("submit() takes no keyword arguments with a Task: pass them to Task() instead")
         if task.id is not None and task.result is None:
             raise ValueError(f"{task!r} is already submitted and has not been returned yet")
-        awaited = [_files.dependency(other, option) for option in ("after", "after_end", "after_failure") for other in getattr(task, option)]
+        self._post(task, None)
+        return task
+
+    def _post(self, task: Task, number: int | None) -> None:
+        awaited = [
+            _files.dependency(other, option)
+            for option in ("after", "after_end", "after_failure")
+            for other in getattr(task, option)
+            if option == "after_failure" or not _files.is_kept(other)
+        ]
         if task.in_place:
             _files.await_in_place(task.inputs, awaited)
         inputs = _files.staged([] if task.in_place else _files.from_predecessors(task.inputs, task.after), awaited)
-        self._mailbox.post(task, task._options(), (task.words, inputs, _files.landings(task.outputs, ""), awaited))
+        self._mailbox.post(task, task._options(), (task.words, inputs, _files.landings(task.outputs, ""), awaited), None, number)
         for source, _ in task.inputs:
             if isinstance(source, _files.TaskOutput) and source.task.result is not None:
                 self._core.mark_taken(source.task.result.task_number)
-        return task
 
     def submit_all(self, tasks: Iterable[Task]) -> list[Task]:
         """Submits several tasks, and waits until the master has stored them durably."""
@@ -388,6 +398,7 @@ def connect(
     queue = Queue.__new__(Queue)
     core = Core.connect(project, keys, _places.catalog(catalog), patience)
     queue._begin(core, False)
+    queue._is_connected = True
     return queue
 
 

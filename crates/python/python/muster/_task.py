@@ -169,6 +169,10 @@ class Task(_files.Maker):
     exclude_input: tuple[Any, ...] = ()
     #: The directory that links to the task's outputs until a later ``map`` reuses it.
     _newest_dir: NewestDir | None = None
+    #: The recorded run that has submitted the task, if it belongs to a ``map``.
+    _run = 0
+    #: The digests of the commands of that run and of the steps before it.
+    _steps: frozenset[int] = frozenset()
 
     @_known_fields
     def __init__(
@@ -341,7 +345,7 @@ class Result:
         self._outcome = outcome
         if outcome.warning:
             warnings.warn(f"task {outcome.number}: {outcome.warning}", stacklevel=2)
-        if task is not None and outcome.seconds > 0 and task._prefers_bash() and not getattr(outcome, "ran_in_bash", True):
+        if task is not None and outcome.task and outcome.seconds > 0 and task._prefers_bash() and not getattr(outcome, "ran_in_bash", True):
             message = (
                 f"a command line ran in sh: worker {outcome.worker} has no bash, "
                 "or the worker, its foreman or the master runs an earlier release"
@@ -414,17 +418,23 @@ class Result:
     @property
     def stdout(self) -> str:
         """The program's complete standard output, as text."""
-        return self._outcome.stdout.decode(errors="replace")
+        return self._stream(0).decode(errors="replace")
 
     @property
     def stderr(self) -> str:
         """The program's complete standard error, as text."""
-        return self._outcome.stderr.decode(errors="replace")
+        return self._stream(1).decode(errors="replace")
 
     @property
     def stdout_bytes(self) -> bytes:
         """The program's standard output, as raw bytes."""
-        return self._outcome.stdout
+        return self._stream(0)
+
+    def _stream(self, index: int) -> bytes:
+        if getattr(self._outcome, "cut_streams", (False, False))[index]:
+            message = "the record of a resumed task has at most the last 64 KiB of what it printed; write longer output to a file"
+            warnings.warn(message, stacklevel=3)
+        return self._outcome.stderr if index else self._outcome.stdout
 
     @property
     def tag(self) -> Any:
@@ -433,7 +443,7 @@ class Result:
 
     @property
     def task_number(self) -> int:
-        """The task's number at the master, or 0 if the task never reached the master."""
+        """The task's number at the master, or 0 if the task never reached the master or a resume has kept it."""
         return self._outcome.task
 
     @property
@@ -514,7 +524,7 @@ class Result:
 #: The fields of an outcome.
 _RECORDED = (
     "number", "task", "kind", "code", "error", "worker", "site", "attempts", "seconds", "cpu_seconds", "rss_bytes", "submitted_ms",
-    "finished_ms", "outputs", "staying", "stored", "missing", "note", "stdout", "stderr",
+    "finished_ms", "outputs", "staying", "stored", "missing", "note", "stdout", "stderr", "cut_streams",
 )  # fmt: skip
 
 

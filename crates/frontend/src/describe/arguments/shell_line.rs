@@ -3,7 +3,7 @@
 use super::script_variables::Dialect;
 
 /// The shell of a command line.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Shell {
     /// The program of `--shell` and its options; none for the default of the front end.
     chosen: Vec<String>,

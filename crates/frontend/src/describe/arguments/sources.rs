@@ -68,8 +68,9 @@ pub struct ArgumentSources {
     combinations_per_task: Option<u64>,
     /// Whether the placeholders of GNU parallel's `--plus` are filled.
     has_plus: bool,
-    /// The names of values that the caller appends to each row. `{}` does not stand for them.
+    /// The names of values that follow the arguments of each row. `{}` does not stand for them.
     derived_names: Vec<String>,
+    derived_rows: Vec<Vec<String>>,
 }
 
 /// The arguments of one task.
@@ -312,9 +313,9 @@ impl ArgumentSources {
         self.has_plus = true;
     }
 
-    /// Names values that the caller appends to each row, such as formatted ones.
-    pub fn derive(&mut self, names: Vec<String>) {
-        self.derived_names = names;
+    /// Appends named values to each row, such as formatted numbers.
+    pub fn derive(&mut self, names: Vec<String>, rows: Vec<Vec<String>>) {
+        (self.derived_names, self.derived_rows) = (names, rows);
     }
 
     pub(super) fn takes_several(&self) -> bool {
@@ -444,6 +445,13 @@ impl ArgumentSources {
             }
         }
         values.reverse();
+        values.extend(
+            self.derived_rows
+                .get(at as usize)
+                .into_iter()
+                .flatten()
+                .cloned(),
+        );
         Some(Row::new(number, values))
     }
 

@@ -17,6 +17,9 @@ use crate::describe::sandbox_path::local_path;
 pub(super) fn parse_arguments(
     spec: &EnsembleSpec,
 ) -> Result<(Vec<String>, ArgumentSources, Vec<String>), EnsembleError> {
+    if let Some(map) = &spec.map {
+        return Ok((spec.command.clone(), map.sources()?, Vec::new()));
+    }
     if spec.is_verbatim {
         return Ok((spec.command.clone(), ArgumentSources::default(), Vec::new()));
     }

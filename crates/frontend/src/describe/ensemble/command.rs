@@ -41,6 +41,9 @@ impl ParsedCommand {
             _ => None,
         };
         let line = line.filter(|line| {
+            if let Some(map) = &spec.map {
+                return map.is_line;
+            }
             !shell.is_default()
                 || is_shell_line(line) && !entries.contains(line)
                 || *line == "{}" && has_command_lines(sources)
@@ -49,7 +52,11 @@ impl ParsedCommand {
             Some(line) => CommandPattern::shell_line(line, shell.clone(), sources),
             None => CommandPattern::new(words, sources),
         };
-        let given = given.or_appending(sources);
+        let given = if spec.map.is_some() {
+            given
+        } else {
+            given.or_appending(sources)
+        };
         let has_unused_shell = line.is_none() && !shell.is_default();
         let mut command = ParsedCommand {
             program: line.map_or_else(|| words[0].clone(), |_| given.first_word()),
@@ -64,7 +71,7 @@ impl ParsedCommand {
                     .to_owned()
             }),
         };
-        if line.is_none() {
+        if line.is_none() && spec.map.is_none() {
             command.rename_files(sources, entries);
             if !spec.is_verbatim && is_exported_function(&words[0]) {
                 let call = ["bash", "--norc", "-c", r#""$@""#, "bash"];

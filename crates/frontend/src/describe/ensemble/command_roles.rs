@@ -85,6 +85,12 @@ impl Ensemble {
         let mut values = BTreeMap::from_iter(
             variables.filter_map(|name| Some((format!("${name}"), env::var_os(name)?))),
         );
+        if let Some(map) = self.map.as_ref().filter(|map| !map.other_inputs.is_empty()) {
+            values.insert(
+                "an input from the script".to_owned(),
+                map.other_inputs.clone().into(),
+            );
+        }
         let mut texts = self.command.clone();
         while let Some(text) = texts.pop() {
             for name in text.split(|it: char| !it.is_alphanumeric() && it != '_') {

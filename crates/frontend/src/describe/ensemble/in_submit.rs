@@ -45,7 +45,7 @@ impl Ensemble {
 
     pub(super) fn output_dir_of(&self, row: &Row, sandbox_row: &Row) -> Option<Arc<OutputDir>> {
         let (dir, base, signer) = self.own_output_dirs.as_ref()?;
-        Some(signer.output_dir(base, dir.fill_local(row, sandbox_row)))
+        Some(signer.output_dir(base, self.fill_path(dir, row, sandbox_row)))
     }
 }
 

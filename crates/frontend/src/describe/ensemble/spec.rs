@@ -47,6 +47,8 @@ pub struct EnsembleSpec {
     pub may_read_stdin: bool,
     /// Whether the command has neither arguments nor placeholders, whatever its words look like.
     pub is_verbatim: bool,
+    /// The call of `muster.map` that gives the arguments, instead of the command line.
+    pub map: Option<std::sync::Arc<super::MapSpec>>,
 }
 
 impl EnsembleSpec {

@@ -164,6 +164,13 @@ impl Ensemble {
         &self.steps.summary
     }
 
+    /// Returns whether every task gets the current directory as an input.
+    pub(crate) fn sends_whole_directory(&self) -> bool {
+        self.shared_plan()
+            .iter()
+            .any(|input| normalize(&input.source).is_empty())
+    }
+
     /// Returns the dependencies that bring the input directories of a row up to date. The outputs
     /// in `passed` are already taken from predecessors.
     pub(super) fn directory_updates(

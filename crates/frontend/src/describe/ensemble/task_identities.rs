@@ -39,7 +39,17 @@ impl TaskIdentities {
         variables.index_sort_by(|a, b| a.0.cmp(&b.0));
         let parse = |(name, value): (String, String)| (name, ensemble.parse_placeholders(&value));
         let has_outputs = !ensemble.outputs.is_empty() && ensemble.in_place().is_none();
-        let places = spec.filled_texts.iter().skip(usize::from(!has_outputs));
+        let is_generated = spec.map.as_ref().is_some_and(|map| map.has_generated_dir);
+        let renamed = spec
+            .map
+            .iter()
+            .flat_map(|map| &map.renamed_outputs)
+            .map(|(_, path)| path);
+        let places = spec
+            .filled_texts
+            .iter()
+            .skip(usize::from(!has_outputs || is_generated))
+            .chain(renamed);
         TaskIdentities {
             variables: variables.into_iter().map(parse).collect(),
             places: places.map(|it| ensemble.parse_placeholders(it)).collect(),

@@ -69,7 +69,7 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 }
 
 /// The GPUs of a task: whole devices, or a share of one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct GpuAmount {
     /// The number of devices that it sees.
     pub devices: u32,

@@ -121,9 +121,9 @@ pub fn relative_words(words: Vec<CommandWord>) -> impl Iterator<Item = String> {
         .filter(|text| !text.starts_with('/'))
 }
 
-/// Whether an extension is that of a backup, or of the log of a batch job, such as `o1234`.
+/// Whether an extension is that of a backup, of a batch job's log (`o1234`), or of a renamed result (`t7`).
 fn is_leftover(ending: &str) -> bool {
-    let job = ending.strip_prefix(['o', 'e']).map(str::parse::<u64>);
+    let job = ending.strip_prefix(['o', 'e', 't']).map(str::parse::<u64>);
     matches!(ending, "bak" | "orig" | "old" | "save")
         || ending.ends_with('~')
         || matches!(job, Some(Ok(_)))

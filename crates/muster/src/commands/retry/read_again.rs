@@ -21,7 +21,7 @@ use muster_report::escape::escape_control;
 
 use super::predecessors::redirect;
 use super::{NewNumbers, Retry};
-use crate::args::SubmitArgs;
+use crate::args::{SubmitArgs, TaskHosts};
 use crate::output::print_warnings;
 use crate::receive::Waiter;
 
@@ -72,7 +72,11 @@ impl Retry<'_> {
             (true, Reading::Tasks { .. }) => return Ok(NewNumbers::new()),
         };
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
-        let mut spec = args.spec(in_place);
+        let mut spec = match &submit.map {
+            Some(map) if !map.is_repeatable => return Ok(NewNumbers::new()),
+            Some(map) => map.to_ensemble(TaskHosts::Others, in_place),
+            None => args.spec(in_place),
+        };
         let Some(context) = self.context_of(submit, tasks[0].task, &args, &spec, reading)? else {
             return Ok(NewNumbers::new());
         };
@@ -288,7 +292,7 @@ fn select_rows(
         let row = submit
             .row(record.task)
             .filter(|row| *row < ensemble.task_count());
-        let Some(row) = row.filter(is_same) else {
+        let Some(row) = row.filter(|row| submit.map.is_some() || is_same(row)) else {
             continue;
         };
         match find_lacking_input(ensemble, row, record, &mut files) {

@@ -32,20 +32,19 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     submit_command: SubmitCommand,
 ) -> Result<ExitCode, CommandError> {
     let run = UnfinishedRun::read(name.open(&dirs::state()?)?)?;
-    let (command, arguments) = run.command()?;
     print_command(
         &format!("run {}", run.number),
         &run.start.directory,
-        command,
-        arguments,
+        &run.start.words,
     );
     if run.is_complete() {
         eprintln!(" no tasks to retry");
         return Ok(ExitCode::Success);
     }
-    let directory = run.start.locate("");
+    run.check_repeatable()?;
+    let (directory, arguments) = (run.start.locate(""), &run.start.arguments());
     env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
-    if command == "run" {
+    if run.start.words[0] != "submit" {
         let master = parse_arguments::<Run>(arguments)?.into().master;
         return run_command(
             parse_arguments(arguments)?,

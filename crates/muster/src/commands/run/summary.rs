@@ -7,7 +7,7 @@ use muster_proto::earlier_work::Resumed;
 use muster_proto::text::quantity::counted;
 
 use super::{Completion, RunArgs};
-use crate::output::{RunPrinter, describe_older_tasks, shell_quote};
+use crate::output::{RunPrinter, shell_quote};
 
 /// Prints the hints about failed tasks, and the summary line.
 pub(super) fn print_summary(
@@ -42,7 +42,7 @@ pub(super) fn print_summary(
     eprintln!(
         "{stopped}{}{}",
         tally.summary(elapsed),
-        describe_older_tasks(kept)
+        kept.describe_older_tasks()
     );
 }
 

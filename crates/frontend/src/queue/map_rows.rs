@@ -1,0 +1,185 @@
+//! Connects the tasks of a queue with the recorded maps that they belong to.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use muster_proto::outcome::Outcome;
+use muster_proto::submit::OutputDir;
+use muster_proto::{Span, TaskId};
+
+use super::notes::tell;
+use super::outcome::{EndedTask, ReturnedOutput};
+use crate::receive::download::TaskStreams;
+use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+use crate::records::dirs;
+use crate::records::run_record::{PlannedTask, RunStart, TaskEntry, text_of};
+use crate::records::signer::Signer;
+use crate::run::{MapResult, MapRun};
+use crate::{Client, StreamContents};
+
+/// The map and the row of each open task that has one, by the task's number in the queue.
+#[derive(Debug, Default)]
+pub struct MapRows(Mutex<HashMap<u64, MapRow>>);
+
+type MapRow = (Arc<MapRun>, u64);
+
+impl MapRows {
+    /// Notes that the task `number` will be submitted for a `row` of a map, counted from 1.
+    pub fn insert(&self, number: u64, run: Arc<MapRun>, row: u64) {
+        self.lock().insert(number, (run, row));
+    }
+
+    /// Forgets a task that will have no outcome.
+    pub fn remove(&self, number: u64) {
+        self.lock().remove(&number);
+    }
+
+    /// Ends the records of all maps, because the queue is closed.
+    pub(super) fn clear(&self) {
+        self.lock().clear();
+    }
+
+    pub(super) fn adopted_task(&self, number: u64) -> Option<TaskId> {
+        self.lock()
+            .get(&number)
+            .and_then(|(run, row)| run.adopted_task(*row))
+    }
+
+    /// Returns the directory in which `muster wait` saves the outputs if this process dies.
+    pub(super) fn output_dir(&self, number: u64, signer: &Signer) -> Option<Arc<OutputDir>> {
+        self.lock()
+            .get(&number)
+            .map(|(run, row)| signer.output_dir(&run.start.locate(""), run.output_dir_of(*row)))
+    }
+
+    /// Records the master's ids of tasks, each with its number in the queue.
+    pub(super) fn add_submitted(
+        &self,
+        client: &Client,
+        tasks: impl Iterator<Item = (TaskId, u64)>,
+    ) {
+        let rows = tasks.filter_map(|(id, number)| {
+            self.lock()
+                .get(&number)
+                .map(|(run, row)| (Arc::clone(run), (id, *row)))
+        });
+        for (run, tasks) in group_by_run(rows) {
+            if let Err(error) = run.add_submitted(client, &tasks) {
+                tell(&format!(
+                    "warning: tasks are missing in the record of run {}: {error}",
+                    run.number
+                ));
+            }
+        }
+    }
+
+    /// Records downloaded results, each with its task's number in the queue. Returns where the
+    /// `unplaced` ones are kept, as [`MapRun::add_results`] does.
+    pub(super) async fn add_results(
+        &self,
+        client: &Client,
+        results: impl Iterator<Item = (u64, (&Outcome, &TaskStreams))>,
+        places: &ResultPlaces,
+        unplaced: &BTreeMap<TaskId, Vec<UnplacedResult>>,
+    ) -> BTreeMap<TaskId, Option<PathBuf>> {
+        let rows = results.filter_map(|(number, (outcome, streams))| {
+            let (run, number) = self.lock().remove(&number)?;
+            let unplaced = unplaced.get(&outcome.task).cloned().unwrap_or_default();
+            Some((
+                run,
+                MapResult {
+                    number,
+                    outcome,
+                    streams,
+                    files: places.take_files(outcome.task),
+                    unplaced,
+                },
+            ))
+        });
+        let mut keepers = BTreeMap::new();
+        for (run, results) in group_by_run(rows) {
+            match run.add_results(client, results).await {
+                Ok(kept) => keepers.extend(kept),
+                Err(error) => tell(&format!("warning: {error}")),
+            }
+        }
+        keepers
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, MapRow>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn group_by_run<T>(rows: impl Iterator<Item = (Arc<MapRun>, T)>) -> Vec<(Arc<MapRun>, Vec<T>)> {
+    let mut groups = BTreeMap::new();
+    for (run, row) in rows {
+        groups
+            .entry(Arc::as_ptr(&run))
+            .or_insert_with(|| (run, Vec::new()))
+            .1
+            .push(row);
+    }
+    groups.into_values().collect()
+}
+
+impl EndedTask {
+    /// Returns a recorded success as the result of the queue's task `number`.
+    pub fn from_record(
+        number: u64,
+        start: &RunStart,
+        planned: &PlannedTask,
+        end: TaskEntry,
+    ) -> EndedTask {
+        let mut task = EndedTask {
+            worker: end.worker,
+            ..EndedTask::default()
+        };
+        (task.record.number, task.record.finished_ms) = (number, end.delivered_ms);
+        (task.usage.wall, task.usage.cpu) = (Span(end.wall_ms * 1_000), Span(end.cpu_ms * 1_000));
+        task.usage.rss_bytes_max = end.memory_bytes;
+        let files = &mut task.downloaded;
+        if let Some(place) = &end.streams {
+            let streams = dirs::state()
+                .ok()
+                .and_then(|state| place.read(&state))
+                .unwrap_or_default();
+            files.cut_streams =
+                [0, 1].map(|index| (streams[index].len() as u64) < place.written[index]);
+            [files.stdout, files.stderr] = streams.map(StreamContents::Memory);
+        }
+        let places = planned
+            .renamed_outputs
+            .iter()
+            .map(|(name, path)| (name.as_str(), path))
+            .chain([("", &planned.place)]);
+        let outputs = end
+            .touched
+            .iter()
+            .filter(|_| !start.is_in_place)
+            .filter_map(|file| {
+                let path = start.locate(&file.path);
+                let name = places.clone().find_map(|(name, place)| {
+                    Some(
+                        Path::new(name)
+                            .components()
+                            .chain(path.strip_prefix(start.locate(place)).ok()?.components())
+                            .collect::<PathBuf>(),
+                    )
+                })?;
+                let bytes = path
+                    .metadata()
+                    .ok()
+                    .filter(std::fs::Metadata::is_file)?
+                    .len();
+                Some(ReturnedOutput {
+                    name: text_of(name),
+                    path: Some(path),
+                    bytes,
+                })
+            });
+        files.outputs = outputs.collect();
+        task
+    }
+}

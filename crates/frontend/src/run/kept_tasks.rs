@@ -1,0 +1,162 @@
+//! Describes the tasks that a resume does not run.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Component, PathBuf};
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::text::quantity::counted;
+use muster_transport::clock::wall_ms;
+
+use super::UnnamedChanges;
+use crate::FileError;
+use crate::describe::sandbox_path::local_path;
+use crate::receive::notes::list;
+use crate::records::dirs;
+
+/// What the user has to know about the tasks that a resume does not run.
+#[derive(Clone, Debug, Default)]
+pub struct KeptTasks {
+    /// Tasks that have failed.
+    pub failed: u64,
+    /// Successes of which an input has changed.
+    pub with_older_input: u64,
+    /// The first input that was found to have changed.
+    pub changed_input: Option<String>,
+    /// Successes of which an output is gone, or was replaced by another run.
+    pub with_lost_output: u64,
+    /// Successes that only a job log knows, so that their inputs are unknown.
+    pub uncompared: u64,
+    /// Successes that an interrupted run was going to repeat.
+    pub unrepeated: u64,
+    /// The number of that run.
+    pub interrupted_run: u64,
+    /// Whether an output at a site cannot be restored, because another program has changed it.
+    pub has_blocked_output: bool,
+    /// Outputs that were edited outside Muster.
+    pub edited: BTreeSet<String>,
+    /// Such outputs of tasks that run again.
+    pub overwritten: BTreeSet<String>,
+    /// Files that have changed while tasks ran in place, and that may be inputs.
+    pub unclear: BTreeSet<String>,
+    /// Named directories that are too large to be compared.
+    pub too_large: BTreeSet<String>,
+    /// Changes to the other files in the directory of in-place tasks.
+    pub unnamed: UnnamedChanges,
+    /// Warnings about sites and masters.
+    pub warnings: Vec<String>,
+}
+
+impl KeptTasks {
+    /// Returns the end of the summary line, if kept tasks are older than a file that they may have read.
+    pub fn describe_older_tasks(&self) -> String {
+        let files = &self.unnamed.since_run;
+        if files.is_empty() {
+            return String::new();
+        }
+        format!(
+            "; {} ran before {} changed",
+            counted(self.unnamed.older_tasks, "kept task"),
+            list_files(files)
+        )
+    }
+
+    /// Copies the edited outputs whose tasks are about to run again, and returns a warning that says
+    /// where the copies are.
+    ///
+    /// # Errors
+    /// A file cannot be copied. Nothing has replaced it then.
+    pub fn save_overwritten(&self, is_dry_run: bool) -> Result<Option<String>, CommandError> {
+        let mut text =
+            "edited outside Muster, and will be replaced because the task has to run again"
+                .to_owned();
+        if !is_dry_run && !self.overwritten.is_empty() {
+            let dir = dirs::data()?
+                .join("results")
+                .join(format!("{}-edited", wall_ms()));
+            for path in self
+                .overwritten
+                .iter()
+                .map(|name| local_path(name))
+                .filter(|path| path.is_file())
+            {
+                let names = path
+                    .components()
+                    .filter(|part| matches!(part, Component::Normal(_)));
+                let copy = dir.join(PathBuf::from_iter(names));
+                fs::create_dir_all(copy.parent().unwrap_or(&dir))
+                    .and_then(|()| fs::copy(&path, &copy))
+                    .map_err(|source| FileError::new(&copy, source))?;
+            }
+            text += &format!("; your version is kept in {}", dir.display());
+        }
+        Ok(about_files(&self.overwritten, &text))
+    }
+
+    /// Returns the warnings about results that may be outdated.
+    pub fn warnings(&self) -> Vec<String> {
+        let tasks = [
+            (
+                self.with_older_input,
+                "that succeeded before used an input that has changed since; --resume-changed runs such tasks again",
+            ),
+            (
+                self.with_lost_output,
+                "that succeeded before had an output that is now missing or replaced; --resume-changed runs such tasks again",
+            ),
+            (
+                self.uncompared,
+                "kept without a check for changed inputs, which a job log does not record",
+            ),
+        ];
+        let files = [
+            (
+                &self.edited,
+                "changed outside Muster after the task had written it, so your version is kept. To recompute the file, delete it and use --resume-changed. If these tasks also read the file, run them without a resume option",
+            ),
+            (
+                &self.unclear,
+                "changed while the earlier tasks ran, so it is treated as a log file or a result; if it is an input, run the tasks without a resume option, and declare it with --input",
+            ),
+            (
+                &self.too_large,
+                "not compared, because the directory has too many files; to compare it, declare it with --input",
+            ),
+            (
+                &self.unnamed.since_run,
+                "changed or deleted since the tasks ran, and not named by their command; if the tasks read or wrote it, run them without a resume option, and declare it with --input or --output",
+            ),
+            (
+                &self.unnamed.during_run(),
+                "changed during the earlier run, and not named by the command; if it is an input, run the tasks without a resume option, and declare it with --input",
+            ),
+        ];
+        let tasks = tasks
+            .iter()
+            .filter(|(count, _)| *count > 0)
+            .map(|(count, what)| format!("{} {what}", counted(count, "task")));
+        self.warnings
+            .iter()
+            .cloned()
+            .chain(tasks)
+            .chain(
+                files
+                    .iter()
+                    .filter_map(|(paths, what)| about_files(paths, what)),
+            )
+            .collect()
+    }
+}
+
+fn about_files(paths: &BTreeSet<String>, what: &str) -> Option<String> {
+    let count = if paths.len() > 1 {
+        format!(" ({} files)", paths.len())
+    } else {
+        String::new()
+    };
+    (!paths.is_empty()).then(|| format!("{}{count}: {what}", list_files(paths)))
+}
+
+fn list_files(paths: &BTreeSet<String>) -> String {
+    list(&Vec::from_iter(paths.iter().cloned()))
+}

@@ -1,0 +1,189 @@
+//! Plans a call of `muster.map`: decides which tasks a resume keeps or adopts, and records the others.
+//!
+//! The library's queue submits the tasks, because they may depend on its other tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::earlier_work::Resumed;
+use muster_proto::task::InPlace;
+use muster_transport::clock::wall_ms;
+use muster_transport::tasks::spawn_blocking;
+
+use super::{LoggedEnds, MapRun, Resume, RunEvent, RunObserver, RunPlan, adoption};
+use crate::Client;
+use crate::describe::ensemble::MapSpec;
+use crate::describe::task_options::TaskHosts;
+use crate::records::dirs;
+use crate::records::failed_outputs::warn_of_failed_outputs;
+use crate::records::recorded_tasks::RecordedTasks;
+use crate::records::run_record::{PlannedTask, RunStart, TaskEntry};
+use crate::submit::submit_ensemble::join_blocking;
+
+/// A call of `muster.map`.
+#[derive(Debug)]
+pub struct MapCall {
+    /// The tasks.
+    pub spec: Arc<MapSpec>,
+    /// The directory of in-place tasks.
+    pub in_place: Option<InPlace>,
+    /// Which earlier outcomes count.
+    pub resumed: Resumed,
+    /// For each task, the newest run among its predecessors.
+    pub predecessor_runs: Vec<u64>,
+    /// The values of [`RunStart::command`] of all earlier steps.
+    pub earlier_commands: BTreeSet<u64>,
+}
+
+/// What the library has to do for a map.
+#[derive(Debug)]
+pub struct MapPlan {
+    /// Records the tasks that the library submits.
+    pub run: Arc<MapRun>,
+    /// The tasks that do not run again, by their numbers in the map.
+    pub earlier: BTreeMap<u64, EarlierRow>,
+    /// Warnings for the user.
+    pub warnings: Vec<String>,
+}
+
+/// An earlier task that stands for a task of a map.
+#[derive(Debug)]
+pub struct EarlierRow {
+    /// The run that has submitted the task.
+    pub run: u64,
+    /// The directory of the outputs.
+    pub output_dir: PathBuf,
+    /// The record of a success, or `None` if the master still has the task.
+    pub kept: Option<(PlannedTask, TaskEntry)>,
+}
+
+impl MapCall {
+    /// Plans and records the call. `master` is empty if the master belongs to this process.
+    pub(crate) async fn begin(
+        self,
+        client: &Client,
+        master: String,
+    ) -> Result<MapPlan, CommandError> {
+        let (spec, resumed) = (Arc::clone(&self.spec), self.resumed);
+        let (mut plan, mut warnings) =
+            join_blocking(spawn_blocking(move || self.plan(master))).await?;
+        if plan.ensemble.has_site_inputs(0) {
+            let (ensemble, finder) = (Arc::clone(&plan.ensemble), client.data_finder());
+            // The queue reports a missing input when it submits the task.
+            join_blocking(spawn_blocking(move || {
+                drop(ensemble.find_site_inputs(finder))
+            }))
+            .await;
+        }
+        if resumed != Resumed::Nothing {
+            plan = resume(client, plan, resumed, &mut warnings).await?;
+        }
+        // A queue takes results only from its master.
+        plan.adoption.recoverable.clear();
+        plan.adoption.unplaced.clear();
+        let adopted = adoption::adopt(client, &mut plan, &mut warnings)
+            .await?
+            .tasks;
+        let (mut records, mut earlier) = (
+            RecordedTasks::without_index(dirs::state()?),
+            BTreeMap::new(),
+        );
+        for (number, (run, planned, end)) in std::mem::take(&mut plan.adoption.kept_ends) {
+            earlier.insert(
+                number,
+                EarlierRow {
+                    run,
+                    output_dir: plan.start.locate(&planned.place),
+                    kept: Some((planned, end)),
+                },
+            );
+        }
+        for open in &adopted {
+            if let Some(place) = open.place
+                && let Some(planned) = records
+                    .find_at(place, open.task)?
+                    .and_then(|found| found.planned)
+            {
+                earlier.insert(
+                    open.number,
+                    EarlierRow {
+                        run: place.0.run,
+                        output_dir: plan.start.locate(&planned.place),
+                        kept: None,
+                    },
+                );
+            }
+        }
+        let run = join_blocking(spawn_blocking(move || {
+            MapRun::create(plan, &spec, &adopted, records)
+        }))
+        .await?;
+        run.begin_index(client)?;
+        Ok(MapPlan {
+            run: Arc::new(run),
+            earlier,
+            warnings: warnings.0,
+        })
+    }
+
+    fn plan(self, master: String) -> Result<(RunPlan, Warnings), CommandError> {
+        // A map has no job log. A unique name keeps a resume from cancelling the tasks of other calls.
+        let job_log = dirs::state()?.join(format!("map-{}", wall_ms()));
+        let mut start = RunStart {
+            master,
+            words: [&["map".to_owned()], &self.spec.command[..]].concat(),
+            ..RunStart::now(Some(&job_log))
+        };
+        start.earlier_steps.commands = self.earlier_commands;
+        let mut plan = RunPlan::new(
+            &self.spec.to_ensemble(TaskHosts::Others, self.in_place),
+            start,
+        )?;
+        let has_predecessors = self.predecessor_runs.iter().any(|run| *run > 0);
+        let warning =
+            (!has_predecessors).then(|| warn_of_failed_outputs(&plan.start, &plan.ensemble));
+        plan.predecessor_runs = self.predecessor_runs;
+        Ok((plan, Warnings(Vec::from_iter(warning.flatten()))))
+    }
+}
+
+async fn resume(
+    client: &Client,
+    mut plan: RunPlan,
+    resumed: Resumed,
+    warnings: &mut Warnings,
+) -> Result<RunPlan, CommandError> {
+    let read = move || Resume::read(&mut plan, resumed).map(|resume| (resume, plan));
+    let (mut resume, mut plan) = join_blocking(spawn_blocking(read)).await?;
+    if !plan.start.master.is_empty() {
+        resume.ask(client, &plan).await?;
+    }
+    for name in resume.other_masters(&plan) {
+        warnings.0.push(format!(
+            "some of these tasks were submitted to {name}; they may run there too"
+        ));
+    }
+    let decide = move || {
+        resume
+            .decide(&mut plan, &LoggedEnds::default())
+            .map(|kept| (kept, plan))
+    };
+    let (kept, plan) = join_blocking(spawn_blocking(decide)).await?;
+    warnings.0.extend(kept.save_overwritten(false)?);
+    warnings.0.extend(kept.warnings());
+    kept.unnamed.mark_reported()?;
+    Ok(plan)
+}
+
+struct Warnings(Vec<String>);
+
+impl RunObserver for Warnings {
+    fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
+        if let RunEvent::Note(text) | RunEvent::Warning(text) = event {
+            self.0.push(text);
+        }
+        Ok(())
+    }
+}

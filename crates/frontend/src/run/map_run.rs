@@ -1,0 +1,281 @@
+//! Records the tasks of a `muster.map` while a library's queue submits and receives them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use muster_proto::TaskId;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::outcome::Outcome;
+use muster_transport::tasks::spawn_blocking;
+
+use super::adoption::AdoptedTask;
+use super::end_recorder::EndRecorder;
+use super::submitter::create_record;
+use super::{DeliveredTask, PlanRecorder, RunPlan, UnplacedResults};
+use crate::describe::arguments::PlaceholderText;
+use crate::describe::ensemble::{Ensemble, EnsembleTask, MapSpec};
+use crate::receive::download::TaskStreams;
+use crate::receive::result_places::{PlacedFile, UnplacedResult};
+use crate::records::last_submit::LastSubmit;
+use crate::records::recorded_tasks::RecordedTasks;
+use crate::records::run_record::{RecordWriter, RunEntry, RunStart};
+use crate::records::submitted_tasks::{
+    RunPart, SubmitDescription, SubmitRecorder, SubmittedTasks, add_to_run,
+};
+use crate::submit::submit_ensemble::join_blocking;
+use crate::{Client, MasterUse, TaskRange, to_ranges};
+
+/// The record of one map. Each open task holds a reference, and dropping the last one ends the record.
+pub struct MapRun {
+    /// The number in `muster runs`.
+    pub number: u64,
+    /// The first line of the record.
+    pub start: RunStart,
+    ensemble: Arc<Ensemble>,
+    output_dir: PlaceholderText,
+    adopted: HashMap<u64, AdoptedTask>,
+    writers: Mutex<Writers>,
+    /// A forked process must not end the record.
+    pid: u32,
+}
+
+struct Writers {
+    record: RecordWriter,
+    ends: EndRecorder,
+    /// The list of a shared master's tasks.
+    index: Option<SubmitRecorder>,
+    /// The tasks that `here` selects, each range with the number of its first row.
+    selection: Vec<(u64, TaskRange)>,
+    succeeded: u64,
+}
+
+/// A downloaded result of the task with the `number` in its map.
+pub(crate) struct MapResult<'a> {
+    pub number: u64,
+    pub outcome: &'a Outcome,
+    pub streams: &'a TaskStreams,
+    pub files: Vec<PlacedFile>,
+    pub unplaced: Vec<UnplacedResult>,
+}
+
+impl MapRun {
+    /// Records the new tasks of a plan. Blocks while their inputs are read.
+    pub(super) fn create(
+        mut plan: RunPlan,
+        spec: &MapSpec,
+        adopted: &[AdoptedTask],
+        records: RecordedTasks,
+    ) -> Result<MapRun, CommandError> {
+        plan.start.tasks = plan.ensemble.unsubmitted_count();
+        let mut record = create_record(&mut plan)?;
+        let mut ends = EndRecorder::new(records);
+        for (part, _) in adopted.iter().filter_map(|open| open.place) {
+            // The lock keeps another resume from adopting the same tasks.
+            ends.writer(part.run)?;
+        }
+        if plan.start.tasks == 0 {
+            record.discard();
+        } else {
+            record.add(&[RunEntry::Map(Box::new(spec.clone()))])?;
+            let mut recorder = PlanRecorder::new(
+                RunPart::of(record.number),
+                &plan.start,
+                plan.identities,
+                plan.output_dir.clone(),
+            )?;
+            recorder.read_shared(&plan.ensemble);
+            let rows = recorder.read(&plan.ensemble, 0..plan.start.tasks);
+            recorder.write(&plan.ensemble, rows)?;
+        }
+        let earlier = adopted
+            .iter()
+            .map(|open| (open.number, open.task))
+            .chain(plan.adoption.kept_tasks);
+        let selection = earlier
+            .map(|(number, task)| (number, (task, task)))
+            .collect();
+        Ok(MapRun {
+            number: record.number,
+            start: plan.start,
+            ensemble: plan.ensemble,
+            output_dir: plan.output_dir,
+            adopted: adopted.iter().map(|open| (open.number, *open)).collect(),
+            writers: Mutex::new(Writers {
+                record,
+                ends,
+                index: None,
+                selection,
+                succeeded: 0,
+            }),
+            pid: std::process::id(),
+        })
+    }
+
+    /// Begins to list the tasks for other commands, if those can reach the master.
+    pub(super) fn begin_index(&self, client: &Client) -> Result<(), CommandError> {
+        if self.master_use() == MasterUse::Shared {
+            let mut index = SubmitRecorder::begin(client, &self.start.master, client.master_id())?;
+            index.describe(SubmitDescription {
+                category: self.ensemble.category().to_owned(),
+                ..SubmitDescription::default()
+            });
+            self.lock().index = Some(index);
+        }
+        self.add_submitted(client, &[])
+    }
+
+    /// Returns the open task of an earlier run that stands for the task `number`.
+    pub(crate) fn adopted_task(&self, number: u64) -> Option<TaskId> {
+        Some(self.adopted.get(&number)?.task)
+    }
+
+    /// Returns the output directory of the task `number`, relative to the run's directory.
+    pub(crate) fn output_dir_of(&self, number: u64) -> String {
+        self.ensemble.fill(
+            &self.output_dir,
+            self.ensemble.place_of(number).unwrap_or_default(),
+        )
+    }
+
+    /// Records tasks that the master has accepted, each with its number in the map.
+    pub(crate) fn add_submitted(
+        &self,
+        client: &Client,
+        tasks: &[(TaskId, u64)],
+    ) -> Result<(), CommandError> {
+        let Writers {
+            index: Some(index),
+            selection,
+            ..
+        } = &mut *self.lock()
+        else {
+            return Ok(());
+        };
+        add_to_run(client, RunPart::of(self.number), tasks.iter().copied())?;
+        for range in to_ranges(tasks.iter().map(|(task, _)| *task)) {
+            index.add(client, range, |_| None)?;
+        }
+        let consecutive =
+            tasks.chunk_by(|before, next| (before.0.0 + 1, before.1 + 1) == (next.0.0, next.1));
+        selection
+            .extend(consecutive.map(|tasks| (tasks[0].1, (tasks[0].0, tasks[tasks.len() - 1].0))));
+        if selection.is_empty() {
+            return Ok(());
+        }
+        let mut last = LastSubmit::of(&self.start, &self.start.master);
+        last.select(selection);
+        last.write(client)
+    }
+
+    /// Records results. For each one that could not be saved, returns the directory that keeps its
+    /// files, or `None` if the caller has to leave the result at the master.
+    pub(crate) async fn add_results(
+        self: Arc<Self>,
+        client: &Client,
+        results: Vec<MapResult<'_>>,
+    ) -> Result<BTreeMap<TaskId, Option<PathBuf>>, CommandError> {
+        let (mut unplaced, mut keepers, mut left) =
+            (UnplacedResults::default(), BTreeMap::new(), Vec::new());
+        for result in results {
+            let (id, outcome) = (result.outcome.task, result.outcome);
+            let kept = unplaced
+                .keep(
+                    client,
+                    self.master_use(),
+                    result.unplaced,
+                    std::slice::from_ref(outcome),
+                )
+                .await?
+                .remove(&id);
+            if unplaced.tasks.contains(id) {
+                keepers.insert(
+                    id,
+                    unplaced.dir.as_ref().map(|dir| dir.join(id.to_string())),
+                );
+                if self.master_use() == MasterUse::Shared {
+                    left.extend(client.identify(id));
+                    continue;
+                }
+            }
+            let row = self
+                .ensemble
+                .place_of(result.number)
+                .map(|at| EnsembleTask {
+                    ensemble: &self.ensemble,
+                    at,
+                });
+            let task = DeliveredTask {
+                outcome,
+                output_dir: ".".as_ref(),
+                is_placed: kept.is_none(),
+                was_printed: false,
+                row,
+                listed: None,
+                submit: None,
+            };
+            let place = self
+                .adopted
+                .get(&result.number)
+                .map_or(Some((RunPart::of(self.number), result.number)), |open| {
+                    open.place
+                });
+            let mut writers = self.lock();
+            writers.succeeded += u64::from(outcome.is_done() && kept.is_none());
+            writers.ends.add(
+                place,
+                &task,
+                result.streams,
+                result.files,
+                kept.flatten().filter(|_| outcome.is_done()),
+            );
+        }
+        if !left.is_empty() {
+            SubmittedTasks::read(client.master_id())?.note_unplaced(left);
+        }
+        // The last reference may be dropped there too, which examines the directory.
+        for warning in join_blocking(spawn_blocking(move || self.lock().ends.write())).await {
+            tracing::warn!("{warning}");
+        }
+        Ok(keepers)
+    }
+
+    fn master_use(&self) -> MasterUse {
+        if self.start.master.is_empty() {
+            MasterUse::Exclusive
+        } else {
+            MasterUse::Shared
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Writers> {
+        self.writers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for MapRun {
+    fn drop(&mut self) {
+        if self.pid != std::process::id() {
+            return;
+        }
+        let writers = &mut *self.lock();
+        let exit = if writers.succeeded == self.ensemble.task_count() {
+            ExitCode::Success
+        } else {
+            ExitCode::Failed
+        };
+        let scanned = writers.ends.scan_directories();
+        if let Err(error) =
+            scanned.and_then(|()| writers.record.add(&[RunEntry::Exit(exit as i32)]))
+        {
+            tracing::warn!(%error, "the end of a map could not be recorded");
+        }
+    }
+}
+
+impl fmt::Debug for MapRun {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MapRun({})", self.number)
+    }
+}

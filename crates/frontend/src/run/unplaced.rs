@@ -1,0 +1,109 @@
+//! Keeps the results that cannot be saved at their destinations, for example on a full disk.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
+use muster_proto::task_set::TaskSet;
+use muster_transport::clock::wall_ms;
+
+use crate::connect::client::write_files::path_of;
+use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+use crate::records::dirs;
+use crate::records::run_record::{KeptOutputs, text_of};
+use crate::{Client, FileError, MasterUse};
+
+/// Results that could not be written where they belong.
+#[derive(Clone, Debug, Default)]
+pub struct UnplacedResults {
+    /// The number of unplaced results that are kept.
+    pub count: u64,
+    /// The first of them.
+    pub first: Option<UnplacedResult>,
+    /// Their tasks.
+    pub tasks: TaskSet,
+    /// The directory that keeps them, unless the master does.
+    pub dir: Option<PathBuf>,
+    /// Results that the master has lost.
+    pub lost: Vec<UnplacedResult>,
+}
+
+impl UnplacedResults {
+    /// Returns the tasks with an output that could not be placed. An embedded master ends with this
+    /// command, so its outputs are downloaded to a directory of Muster's, where a resume finds them.
+    pub(super) async fn keep(
+        &mut self,
+        client: &Client,
+        master_use: MasterUse,
+        results: Vec<UnplacedResult>,
+        outcomes: &[Outcome],
+    ) -> Result<BTreeMap<TaskId, Option<KeptOutputs>>, CommandError> {
+        let mut tasks = BTreeMap::<_, Option<KeptOutputs>>::new();
+        for result in results {
+            let kept = tasks.entry(result.task).or_default();
+            if result.is_lost {
+                self.lost.push(result);
+                continue;
+            }
+            if master_use == MasterUse::Exclusive {
+                let path = self.download_aside(client, &result).await?;
+                kept.get_or_insert_default()
+                    .files
+                    .push((result.file.target.file.digest, text_of(path)));
+            }
+            self.count += 1;
+            self.tasks.insert(result.task);
+            self.first.get_or_insert(result);
+        }
+        for outcome in outcomes {
+            if let (Some(Some(kept)), OutcomeKind::Ran { ran, .. }) =
+                (tasks.get_mut(&outcome.task), &outcome.kind)
+            {
+                let is_kept = |output: &ReturnedFile| {
+                    kept.files
+                        .iter()
+                        .any(|(digest, _)| *digest == output.file.digest)
+                };
+                *kept = KeptOutputs::of(ran, kept.files.clone(), is_kept);
+            }
+        }
+        Ok(tasks)
+    }
+
+    async fn download_aside(
+        &mut self,
+        client: &Client,
+        result: &UnplacedResult,
+    ) -> Result<PathBuf, CommandError> {
+        let dir = self.dir.clone().map_or_else(|| aside_dir(wall_ms()), Ok)?;
+        self.dir = Some(dir.clone());
+        let (dir, places) = (
+            dir.join(result.task.to_string()),
+            Arc::new(ResultPlaces::default()),
+        );
+        client
+            .get_results(
+                &dir,
+                &places,
+                std::slice::from_ref(&result.file),
+                client.durability(),
+            )
+            .await?;
+        if places.take_unplaced().is_empty() {
+            return Ok(dir.join(path_of(&result.file.target.name)));
+        }
+        let cause = format!(
+            "{}. After you free disk space, --resume-failed runs the task again",
+            result.error
+        );
+        Err(FileError::new(&result.path, std::io::Error::other(cause)).into())
+    }
+}
+
+/// Returns a directory for results that cannot be saved at their destinations.
+pub(super) fn aside_dir(time_ms: u64) -> Result<PathBuf, CommandError> {
+    Ok(dirs::data()?.join("results").join(time_ms.to_string()))
+}

@@ -1,0 +1,146 @@
+//! The record of one `muster.map`, as a Python object.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_frontend::describe::ensemble::MapSpec;
+use muster_frontend::queue::{EndedTask, QueueHandle, QueueRequest};
+use muster_frontend::records::run_record::text_of;
+use muster_frontend::run::{MapCall, MapPlan};
+use muster_proto::earlier_work::Resumed;
+use pyo3::prelude::*;
+
+use crate::core::Core;
+use crate::errors::MusterError;
+use crate::options::{Options, Setting, collect};
+use crate::outcome::Outcome;
+
+/// A map whose tasks are being submitted.
+#[pyclass(module = "muster._core")]
+pub struct MapRecord {
+    queue: Arc<QueueHandle>,
+    /// `None` once all tasks are submitted.
+    plan: Option<MapPlan>,
+    /// The number in `muster runs`.
+    #[pyo3(get)]
+    number: u64,
+    /// The digest of the command.
+    #[pyo3(get)]
+    command: u64,
+    /// Warnings for the user.
+    #[pyo3(get)]
+    warnings: Vec<String>,
+}
+
+/// The fields of [`MapSpec`] and [`MapCall`]. Texts are paths here, because they need not be UTF-8.
+#[derive(FromPyObject)]
+#[pyo3(from_item_all)]
+struct Description<'py> {
+    command: Vec<PathBuf>,
+    is_line: bool,
+    names: Vec<String>,
+    formats: Vec<String>,
+    rows: Vec<Vec<String>>,
+    settings: Vec<Setting<'py>>,
+    has_generated_dir: bool,
+    renamed_outputs: Vec<(PathBuf, PathBuf)>,
+    other_inputs: String,
+    is_repeatable: bool,
+    resume: Option<String>,
+    predecessor_runs: Vec<u64>,
+    earlier_commands: Vec<u64>,
+}
+
+#[pymethods]
+impl MapRecord {
+    /// Plans and records a map. `first` are the options of its first task.
+    #[new]
+    fn new(
+        py: Python<'_>,
+        core: &Core,
+        map: Description<'_>,
+        first: &Options,
+    ) -> PyResult<MapRecord> {
+        let spec = MapSpec {
+            command: map.command.iter().map(text_of).collect(),
+            is_line: map.is_line,
+            names: map.names,
+            formats: map.formats,
+            rows: map
+                .rows
+                .iter()
+                .map(|row| row.iter().map(text_of).collect())
+                .collect(),
+            options: collect(&map.settings)?,
+            has_generated_dir: map.has_generated_dir,
+            renamed_outputs: map
+                .renamed_outputs
+                .iter()
+                .map(|(name, path)| (text_of(name), text_of(path)))
+                .collect(),
+            other_inputs: map.other_inputs,
+            is_repeatable: map.is_repeatable,
+        };
+        let call = MapCall {
+            spec: Arc::new(spec),
+            in_place: first.0.template().in_place.clone(),
+            resumed: match map.resume.as_deref() {
+                None => Resumed::Nothing,
+                Some("failed") => Resumed::Succeeded,
+                Some(_) => Resumed::Unchanged,
+            },
+            predecessor_runs: map.predecessor_runs,
+            earlier_commands: map.earlier_commands.into_iter().collect(),
+        };
+        let plan = core.request(py, |reply| QueueRequest::BeginMap(call, reply))?;
+        let mut plan = plan.map_err(|error| MusterError::new_err(error.to_string()))?;
+        Ok(MapRecord {
+            queue: Arc::clone(&core.0),
+            number: plan.run.number,
+            command: plan.run.start.command,
+            warnings: std::mem::take(&mut plan.warnings),
+            plan: Some(plan),
+        })
+    }
+
+    /// Returns the tasks that do not run again: row, earlier run, output directory, and the outcome
+    /// unless the master still has the task.
+    fn take_earlier(&mut self) -> Vec<(u64, u64, PathBuf, Option<Outcome>)> {
+        let Some(plan) = &mut self.plan else {
+            return Vec::new();
+        };
+        let restore = |(planned, end)| {
+            EndedTask::from_record(
+                self.queue.state().reserve_number(),
+                &plan.run.start,
+                &planned,
+                end,
+            )
+            .into()
+        };
+        let earlier = std::mem::take(&mut plan.earlier).into_iter();
+        earlier
+            .map(|(row, task)| (row, task.run, task.output_dir, task.kept.map(restore)))
+            .collect()
+    }
+
+    /// Reserves the queue's number for the task of a row, counted from 1.
+    fn reserve(&self, row: u64) -> u64 {
+        let number = self.queue.state().reserve_number();
+        if let Some(plan) = &self.plan {
+            self.queue
+                .state()
+                .map_rows
+                .insert(number, Arc::clone(&plan.run), row);
+        }
+        number
+    }
+
+    /// Lets the record end with its last task. `unsent` is a reserved number that was not submitted.
+    fn close(&mut self, unsent: Option<u64>) {
+        self.plan = None;
+        if let Some(number) = unsent {
+            self.queue.state().map_rows.remove(number);
+        }
+    }
+}

@@ -1,0 +1,72 @@
+"""U2: the files that steps pass on through input directories, and the commands that finish a run."""
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+from conftest import shell
+
+WHOLE = "muster submit --input . --output ."
+
+
+def test_undownloaded_outputs_replace_old_copies_in_the_input_directory(lab):
+    shell("mkdir -p deep/er; echo old | tee deep/er/f1 deep/mine large small")
+    Path("make.sh").write_text("for i in $(seq 400); do echo new > deep/er/f$i; done; seq 500000 > large; echo first > small; ln -s small link")
+    shell(f"{WHOLE} sh make.sh; {WHOLE} --after here 'echo second > small'")
+    shell(f"{WHOLE} --after here '(cat deep/er/* | uniq -c; cat deep/mine link; tail -1 large; ls -A | grep -c step-) | xargs > seen'")
+    shell("muster wait all")
+    assert Path("seen").read_text() == "400 new old second 500000 0\n"
+    assert not list(Path().glob(".muster-step*"))
+
+
+def test_a_downloaded_output_comes_from_the_disk(lab):
+    shell(f"{WHOLE} --wait 'echo computed > a'; echo edited > a; {WHOLE} --wait --after here 'cat a > b'")
+    assert Path("b").read_text() == "edited\n"
+
+
+def test_conflicting_files_of_two_predecessors_are_reported(lab):
+    shell(f"echo old > clash; {WHOLE} 'echo {{}} > clash; echo same > equal' ::: 1 2")
+    merge = shell(f"{WHOLE} --wait --after here 'cat equal c?ash'", status=1)
+    assert merge.stdout.split()[1:] == ["same"] and "clash" in merge.stderr
+
+
+@pytest.mark.parametrize("front_end", ["run", "run --on lab", "submit --wait"])
+def test_a_retry_of_a_run_repeats_only_its_failures_with_the_new_options(lab, front_end):
+    shell(f"muster {front_end} --in-place 'echo {{}} >> ledger; [ {{}} = a ] || [ $MUSTER_CORES = 2 ]' ::: a b", status=1)
+    shell("cd ..; muster retry --run 1", status=1)
+    shell("muster retry --run 1 --cores 2 && muster retry --run 1")
+    assert sorted(Path("ledger").read_text().split()) == ["a", "b", "b", "b"]
+    assert "muster retry" not in shell("muster status").stdout
+
+
+def test_a_retry_refuses_a_run_whose_argument_file_has_changed():
+    shell("echo a > list; muster run 'false {}' :::: list", status=1)
+    assert "MU0311" in shell("echo b > list; muster retry --run last", status=1).stderr
+
+
+def test_a_skipped_failure_runs_with_the_command_that_retry_names(lab):
+    shell("muster submit --wait --in-place 'ehco 1 > result'; muster run --in-place 'echo 1 > result'")
+    skipped = shell("muster retry")
+    assert skipped.stdout == "" and "muster retry 1" in skipped.stderr
+    assert os.getcwd() in shell("muster retry 1").stderr
+
+
+def test_a_deleted_index_is_rebuilt(home):
+    shell("muster run echo ::: a")
+    (index,) = home.rglob("records/index")
+    shutil.rmtree(index)
+    assert shell("muster run --resume echo ::: a b").stdout == "b\n"
+    assert index.is_dir()
+
+
+def test_a_renamed_result_is_reported_by_a_quiet_run():
+    assert "out.t1" in shell('muster run -q --output out "echo result > out; cd $PWD; echo edit > out"').stderr
+
+
+def test_all_pairs_notices_a_file_that_an_older_one_has_replaced():
+    shell("""printf '#!/bin/sh\\ncat "$1"' > compare; chmod +x compare; echo 17 > a; echo a > set; echo 42 > corrected""")
+    shell("muster allpairs -o table set set ./compare && touch a && muster allpairs -o table set set ./compare")
+    assert not Path("table.outdated").exists()
+    shell("mv corrected a; muster allpairs -o table set set ./compare")
+    assert Path("table").read_text().split()[-1] == "42"

@@ -1,0 +1,116 @@
+//! U2: what a resumed `muster run` compares. `crates/python/tests/test_reruns_model.py` has the
+//! random sequences.
+
+use std::fs;
+
+use crate::fixture::{Fixture, Running};
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn u2_a_resumed_run_leaves_the_tasks_of_a_running_one_alone() {
+    let fixture = Fixture::new();
+    let line = |argument: &str| {
+        let script = "echo >> {}.ran; until [ {} = b -o -e go ]; do sleep 0.1; done";
+        format!("run -q --in-place --resume '{script}' ::: {argument}")
+    };
+    let first = Running::start(fixture.muster(line("a")));
+    until_true("a task runs", SOON, || {
+        fixture.work().join("a.ran").exists()
+    });
+
+    let refused = fixture.run(line("a"), SOON);
+    fixture.run(line("b"), SOON).ended_with(0);
+    fixture.write("go", "");
+    first.finish(SOON).ended_with(0);
+
+    assert!(
+        refused.code != Some(0) && refused.stderr.contains("run 1 is still"),
+        "{refused:?}"
+    );
+    assert_eq!(fixture.read("a.ran"), "\n");
+    let shown = fixture.run("runs 1", SOON).ended_with(0).stdout;
+    assert!(shown.contains("1 ok and 0 failed of 1"), "{shown}");
+    assert!(
+        shown.contains(&format!("muster {}\n", line("a"))),
+        "{shown}"
+    );
+}
+
+#[test]
+fn u2_files_that_stay_where_they_are_count_as_inputs() {
+    for place in ["--in-place", "--output {}.all"] {
+        let fixture = Fixture::new();
+        let (reference, ledger) = (fixture.work().join("reference"), fixture.path("ledger"));
+        let line = format!(
+            "run -q --resume-changed {place} 'echo >> {}; cat {} {{}}_* > {{}}.all' ::: a",
+            ledger.display(),
+            reference.display()
+        );
+        fixture.write("a_1", "1");
+        for (name, text, wanted) in [
+            ("reference", "r", "r1"),
+            ("reference", "s", "s1"),
+            ("a_2", "2", "s12"),
+            ("other", "", "s12"),
+        ] {
+            fixture.write(name, text);
+            fixture.run(line.clone(), SOON).ended_with(0);
+            assert_eq!(fixture.read("a.all"), wanted, "{place}");
+        }
+        assert_eq!(
+            fs::read_to_string(ledger).expect("a ledger"),
+            "\n\n\n",
+            "{place}"
+        );
+    }
+}
+
+#[test]
+fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "log",
+        "1\tw\t0\t1\t0\t0\t0\t0\ttouch a\n2\tw\t0\t1\t0\t0\t0\t0\ttouch b\n",
+    );
+    fixture.write("a", "kept");
+
+    let ran = fixture
+        .run(
+            "run -q --joblog log --resume-changed --output {} touch ::: a b",
+            SOON,
+        )
+        .ended_with(0);
+
+    assert!(
+        ran.stderr.contains("1 task kept without a check"),
+        "{ran:?}"
+    );
+    assert_eq!([fixture.read("a"), fixture.read("b")], ["kept", ""]);
+}
+
+#[test]
+fn u2_an_input_directory_counts_by_its_files_except_outputs() {
+    let fixture = Fixture::new();
+    let line = "run --resume-changed --input data --output data/sum 'cat data/deep/* > data/sum'";
+    let is_kept = || {
+        fixture
+            .run(line, SOON)
+            .ended_with(0)
+            .stderr
+            .contains("all tasks are done")
+    };
+    fixture.write("data/deep/a", "1");
+    assert_eq!([is_kept(), is_kept()], [false, true]);
+
+    fixture.write("data/deep/a", "2");
+
+    assert_eq!((is_kept(), fixture.read("data/sum").as_str()), (false, "2"));
+}
+
+/// The way in which the tasks of a sequence write their outputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outputs {
+    InPlace,
+    ToCurrentDir,
+    ToOutputDir,
+}
