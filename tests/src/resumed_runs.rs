@@ -106,11 +106,3 @@ fn u2_an_input_directory_counts_by_its_files_except_outputs() {
 
     assert_eq!((is_kept(), fixture.read("data/sum").as_str()), (false, "2"));
 }
-
-/// The way in which the tasks of a sequence write their outputs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outputs {
-    InPlace,
-    ToCurrentDir,
-    ToOutputDir,
-}

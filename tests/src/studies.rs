@@ -142,7 +142,7 @@ fn in_place_a_resume_names_a_changed_module_and_repeats_for_an_input_saved_durin
         fixture
             .run(line, SOON)
             .stderr
-            .contains("warning: module: changed since")
+            .contains("warning: module: changed or deleted since")
     );
 }
 

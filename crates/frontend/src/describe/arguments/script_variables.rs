@@ -218,7 +218,8 @@ mod tests {
             .iter()
             .flat_map(|outer| CONTEXTS.map(|inner| (outer, inner)))
         {
-            if outer.contains('`') && inner.contains('`') {
+            // Bash itself cannot parse these combinations.
+            if outer.contains('`') && inner.contains('`') || outer.contains("((") && inner.starts_with("case") {
                 continue;
             }
             let nested = outer.replace("END", "OUTER").replace("INNER", inner);

@@ -88,7 +88,8 @@ impl DroppedFiles {
 
     /// Returns a note for the summary, unless [`warn_of_discarded`] has already said everything.
     pub(super) fn describe(&self, syntax: Syntax) -> Option<String> {
-        self.has_other_kinds.then(|| {
+        // A script can only catch the summary, which Python issues as a `UserWarning`.
+        (self.has_other_kinds || syntax == Syntax::Python && self.files.tasks > 0).then(|| {
             format!(
                 "{} wrote undeclared files: {}; to keep all of them, {}",
                 self.files.tasks(),
