@@ -18,31 +18,44 @@ use crate::FileError;
 pub(super) fn open_for_append(path: &Path) -> Result<File, FileError> {
     let open = || {
         dirs::create_private(path.parent().unwrap_or(path))?;
-        let mut file = OpenOptions::new()
+        let file = OpenOptions::new()
             .create(true)
             .read(true)
             .append(true)
             .mode(0o600)
             .open(path)?;
-        file.write_all(b"\n").map(|()| file)
+        write_at_end(&file, b"\n").map(|()| file)
     };
     open().map_err(|source| FileError::new(path, source))
 }
 
 /// Appends lines with one write.
-pub(super) fn append(
-    mut file: &File,
-    path: &Path,
-    lines: &[impl Serialize],
-) -> Result<(), FileError> {
+pub(super) fn append(file: &File, path: &Path, lines: &[impl Serialize]) -> Result<(), FileError> {
     let mut bytes = Vec::new();
     let encoded = lines.iter().try_for_each(|line| {
         serde_json::to_writer(&mut bytes, line)?;
         bytes.write_all(b"\n")
     });
     encoded
-        .and_then(|()| file.write_all(&bytes))
+        .and_then(|()| write_at_end(file, &bytes))
         .map_err(|source| FileError::new(path, source))
+}
+
+/// Appends bytes. On NFS, each host appends at the end that it last saw, so two login nodes could
+/// overwrite each other's lines. There, a lock is held until the server has the bytes.
+fn write_at_end(mut file: &File, bytes: &[u8]) -> io::Result<()> {
+    let is_on_nfs =
+        rustix::fs::fstatfs(file).is_ok_and(|found| found.f_type == rustix::fs::NFS_SUPER_MAGIC);
+    // If the server has no locks, the write is still safe on a single host.
+    let lock = is_on_nfs.then(|| {
+        let lock = File::create(dirs::state().ok()?.join("append.lock")).ok()?;
+        lock.lock().ok().map(|()| lock)
+    });
+    file.write_all(bytes)?;
+    match lock.flatten() {
+        Some(_held) => file.sync_data(),
+        None => Ok(()),
+    }
 }
 
 /// Visits the complete lines from `offset` on, and returns the offset after them. A file that does
