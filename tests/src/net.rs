@@ -127,7 +127,8 @@ pub fn loopback_only_or_skip() -> Option<Vec<String>> {
     let is_possible = tried.is_ok_and(|tried| tried.status.success());
     // Some hosts, for example with Ubuntu 24.04, deny user namespaces. Root then repeats the test.
     let case = "a host of its own";
-    if (is_root || !is_possible) && require_root(case) && !is_possible {
+    let is_last_try = (is_root || !is_possible) && require_root(case);
+    if is_last_try && !is_possible {
         skip(case, "it needs network namespaces and iproute2");
     }
     is_possible.then_some(words)

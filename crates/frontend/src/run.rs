@@ -19,6 +19,7 @@ mod origins;
 mod plan;
 mod plan_recorder;
 mod resume;
+pub mod retry;
 mod stored_outputs;
 mod submitter;
 mod touched_files;
@@ -58,7 +59,7 @@ pub use resume::{LoggedEnds, Resume};
 pub use unfinished::{UnfinishedRun, count_older_results};
 pub use unnamed_files::UnnamedChanges;
 pub use unplaced::UnplacedResults;
-pub use unstored::store_again;
+pub use unstored::{describe_stored_again, store_again};
 
 /// The ways in which the released commands differ in behaviour.
 #[derive(Clone, Debug)]

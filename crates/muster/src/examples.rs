@@ -90,7 +90,6 @@ explain
     muster explain MU0504
 retry
     muster retry failed
-    muster retry 17
     muster retry --run last
     muster retry here --project first
 shell

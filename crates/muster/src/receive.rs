@@ -24,7 +24,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_note};
 use crate::runtime::Interrupt;
-pub use selection::{People, WaitSelection, note_results_of_others, store_kept_outputs};
+pub use selection::{People, WaitSelection, note_results_of_others};
 
 /// A run at a running master, with its printer.
 pub struct Waiter<'a> {

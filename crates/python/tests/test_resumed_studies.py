@@ -146,17 +146,17 @@ def test_retry_leaves_out_a_task_that_a_resume_is_repeating(cases):
     assert Path("ledger").read_text() == "x\n"
 
 
-def test_a_resume_completes_an_interrupted_rerun_with_the_edited_input(project, tmp_path):
-    (tmp_path / "control").mkdir()
-    study = Study("A", random.Random(1), tmp_path / "control")
-    study.run("")
-    study.edit_program()
-    study.interrupt()
+def test_a_resume_completes_an_interrupted_rerun_with_the_edited_input():
+    arguments = "-j 1 --in-place --output {}.out sh sim {} ::: a b c"
+    Path("sim").write_text("echo old > $1.out")
+    shell(f"muster run {arguments}")
+    Path("sim").write_text("touch began; until [ -e go ]; do sleep 0.02; done; echo new > $1.out")
+    rerun = subprocess.Popen(["env", "--default-signal=INT", MUSTER, "run", *arguments.split()])
+    until("the first task runs", Path("began").exists)
+    rerun.send_signal(signal.SIGINT)
+    assert rerun.wait(timeout=240) == 130
 
-    study.run("--resume")
-
-    assert len(study.started()) > 1
-    assert all(study.written(name) == (study.clean_result(name) or "partial") for name in study.names)
+    assert shell(f"touch go; muster run --resume {arguments}; cat ?.out").stdout == "new\n" * 3
 
 
 def test_a_library_reports_a_failure_under_the_number_that_explain_accepts(project):

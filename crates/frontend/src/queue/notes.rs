@@ -128,7 +128,7 @@ impl QueueNotes {
         };
         if !notes.has_named_discarded
             && let Some(warning) =
-                warn_of_discarded(ran, notes.syntax, task.returns_whole_directory)
+                warn_of_discarded(ran, notes.syntax, task.returns_whole_directory, &[])
         {
             notes.has_named_discarded = true;
             let place = if task.command.is_none() {

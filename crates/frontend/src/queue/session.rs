@@ -9,6 +9,7 @@ use std::time::Duration;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskState;
 use muster_proto::outcome::Failure;
+use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup};
@@ -166,13 +167,7 @@ impl QueueSession<'_> {
                     }
                     QueueRequest::Explain(number, reply) => {
                         self.submit(position, WhenFull::Wait).await?;
-                        let lines = match self.state.task_id(number) {
-                            Some(task) => {
-                                self.client.explanation(ExplainSubject::Task(task)).await?
-                            }
-                            None => Vec::new(),
-                        };
-                        reply.send(lines).ok();
+                        reply.send(self.explain(number).await?).ok();
                     }
                     QueueRequest::FindRunning(numbers, reply) => {
                         self.submit(position, WhenFull::Wait).await?;
@@ -189,6 +184,13 @@ impl QueueSession<'_> {
                 }
             }
             self.submit(position, WhenFull::Wait).await?;
+        }
+    }
+
+    async fn explain(&self, number: u64) -> Result<Vec<Sentence<Explanation>>, ClientError> {
+        match self.state.task_id(number) {
+            Some(task) => self.client.explanation(ExplainSubject::Task(task)).await,
+            None => Ok(Vec::new()),
         }
     }
 

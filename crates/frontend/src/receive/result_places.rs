@@ -222,9 +222,13 @@ impl ResultPlaces {
 
     /// Notes a directory that a task has returned. Its digest is 0.
     pub(crate) fn add_directory(&self, task: TaskId, path: PathBuf) {
+        self.add_file(task, path, 0);
+    }
+
+    fn add_file(&self, task: TaskId, path: PathBuf, digest: u64) {
         self.lock().files.entry(task).or_default().push(PlacedFile {
             path,
-            digest: 0,
+            digest,
             wanted: None,
         });
     }
@@ -254,12 +258,7 @@ impl ResultPlaces {
         digest: Digest,
     ) -> io::Result<Vec<u8>> {
         if !self.is_for_command {
-            let file = PlacedFile {
-                path: path.to_owned(),
-                digest: short_contents(digest),
-                wanted: None,
-            };
-            self.lock().files.entry(task).or_default().push(file);
+            self.add_file(task, path.to_owned(), short_contents(digest));
             return Ok(name.to_vec());
         }
         // By device and inode, because links can give one directory several paths.

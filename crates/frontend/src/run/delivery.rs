@@ -95,22 +95,11 @@ impl<'a> Delivery<'a> {
             observer.observe(RunEvent::Note(note))?;
         }
         let destinations = |task| routes[&task].destinations();
-        let streams = download(
-            client,
-            &self.streams_dir,
-            &self.places,
-            outcomes,
-            destinations,
-        )
-        .await?;
+        let (places, master_use) = (&self.places, self.policy.master_use);
+        let streams = download(client, &self.streams_dir, places, outcomes, destinations).await?;
         let mut unplaced = self
             .unplaced
-            .keep(
-                client,
-                self.policy.master_use,
-                self.places.take_unplaced(),
-                outcomes,
-            )
+            .keep(client, master_use, places.take_unplaced(), outcomes)
             .await?;
         if let Some(warning) = client.take_restore_warning() {
             observer.observe(RunEvent::Diverged(warning))?;
@@ -255,7 +244,7 @@ impl<'a> Delivery<'a> {
 }
 
 /// Returns the master's records of tasks. A master of wire version 1 lists none.
-async fn list_tasks(
+pub(super) async fn list_tasks(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskRecord>, ClientError> {

@@ -11,7 +11,7 @@ use muster_proto::task::{
     Argv, Command, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
     SiteDestination, TaskBody, Template,
 };
-use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::task_set::{TaskSet, describe_tasks, tasks_of};
 use muster_proto::wire::WriteFailure::{CacheFull, NoRoom, NotWritable, Storage};
 use muster_proto::{Resources, TaskId, tagged};
 
@@ -95,6 +95,16 @@ pub async fn store_again(
         repeats.insert(rows[&row], new);
     }
     Ok(repeats)
+}
+
+/// Returns the remark about the result of [`store_again`], if it has submitted any task.
+pub fn describe_stored_again(repeats: &BTreeMap<TaskId, TaskId>) -> Option<String> {
+    (!repeats.is_empty()).then(|| {
+        let failed = describe_tasks(&crate::to_ranges(repeats.keys().copied()));
+        format!(
+            "{failed}: writing the kept outputs to the site's storage, without computing them again"
+        )
+    })
 }
 
 fn describe(found: TaskInRun<'_>) -> Option<(Template, TaskBody)> {

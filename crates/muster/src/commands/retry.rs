@@ -1,11 +1,6 @@
 //! `muster retry`: resubmits tasks under new numbers, so the original tasks keep their outcomes.
-//!
-//! The master repeats a failed task from its recorded description. On the host that submitted the
-//! task, the input files are read again first, so that corrections take effect. If the master no
-//! longer has the task, this host rebuilds it from its row in the original submission.
 
-mod predecessors;
-mod read_again;
+mod recorded_commands;
 mod selection;
 mod whole_run;
 
@@ -20,19 +15,17 @@ use muster_frontend::records::legacy;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::remembered_submits::RememberedSubmit;
 use muster_frontend::records::run_record::{RunStart, describe_command};
-use muster_frontend::records::submitted_tasks::{
-    RunPart, SubmitDescription, SubmitRecorder, SubmittedTasks, add_to_run,
+use muster_frontend::records::submitted_tasks::SubmittedTasks;
+use muster_frontend::run::retry::{
+    NewNumbers, Records, Retry, find_replaced_predecessors, prevented_by,
 };
-use muster_frontend::records::superseded::Superseded;
-use muster_frontend::{Client, TaskRange, to_ranges};
+use muster_frontend::{Client, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{KnownState, OptionChanges, QueueSize};
 use muster_proto::{Span, TaskId, os_text};
 use muster_report::escape::escape_control;
-use tokio::runtime::Runtime;
 
 use crate::args::values::parse_cores;
 use crate::args::{
@@ -41,11 +34,11 @@ use crate::args::{
 };
 use crate::error::SystemError;
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, shell_quote};
-use crate::receive::{People, WaitSelection, Waiter, store_kept_outputs};
+use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
-use read_again::Reading;
-use selection::{RetrySelection, prevented_by};
+use recorded_commands::RecordedCommands;
+use selection::RetrySelection;
 
 /// Resubmit tasks, for example failed tasks, and print their new numbers
 ///
@@ -95,29 +88,6 @@ pub struct RetryArgs {
 }
 
 const OPTIONS: &str = "Options that override the tasks' settings";
-
-type Records = BTreeMap<TaskId, TaskRecord>;
-/// Tasks with their new numbers.
-type NewNumbers = BTreeMap<TaskId, TaskId>;
-
-/// A retry at one master.
-struct Retry<'a> {
-    runtime: &'a Runtime,
-    client: &'a Client,
-    address: &'a MasterAddressArgs,
-    name: &'a str,
-    records: RefCell<RecordedTasks>,
-    /// The submits that this computer has made of the tasks.
-    submits: Vec<RememberedSubmit>,
-    changes: OptionChanges,
-    /// The tasks that get the changes.
-    changed: TaskSet,
-    /// The predecessors that do not run again, and whose results later runs have delivered anew.
-    superseded: TaskSet,
-    /// Its start, before it has read any file.
-    start: RunStart,
-    parse_run: fn(&RememberedSubmit) -> Result<SubmitArgs, CommandError>,
-}
 
 /// Runs a recorded `muster run` again.
 type RunCommand<Run> = fn(Run, Replay) -> Result<ExitCode, CommandError>;
@@ -177,34 +147,29 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     if args.run.is_none() {
         print_commands(&submits, &selected);
     }
-    let predecessors: TaskSet = selection
-        .tasks
-        .keys()
-        .flat_map(|task| predecessors_of(&submits, *task))
-        .collect();
-    let others = predecessors
-        .ranges()
-        .flat_map(|range| selected.absent_in(range));
+    let command = RecordedCommands::new::<Run>(master, &name);
     let retry = Retry {
-        superseded: runtime
-            .block_on(Superseded::find(&client, &others.collect(), &mut records))?
-            .replaced,
+        superseded: runtime.block_on(find_replaced_predecessors(
+            &client,
+            &submits,
+            &selected,
+            &mut records,
+        ))?,
         runtime: &runtime,
         client: &client,
-        address: master,
         name: &name,
         records: RefCell::new(records),
         submits,
         changes: args.changes(),
         changed: args.changed_tasks(&selection),
         start: RunStart::now(None),
-        parse_run: |run| Ok(read_again::parse_arguments::<Run>(&run.arguments)?.into()),
+        command: &command,
     };
     let retried = retry.run(&selection.tasks)?;
     selection
         .tasks
         .retain(|task, _| !selection.followers.contains(*task) || retried.contains_key(task));
-    let is_complete = retry.report(selection.tasks, &retried)? && !selection.has_gaps;
+    let is_complete = report(&retry, selection.tasks, &retried)? && !selection.has_gaps;
     runtime.block_on(client.close());
     Ok(if is_complete {
         placed
@@ -301,13 +266,6 @@ fn print_command(subject: &str, directory: &str, words: &[String]) {
 /// A glob can expand to thousands of arguments, so only the beginning is printed.
 const ARGUMENT_CHARS_MAX: usize = 300;
 
-fn predecessors_of(submits: &[RememberedSubmit], task: TaskId) -> impl Iterator<Item = TaskRange> {
-    let submit = submits.iter().rfind(|it| it.row(task).is_some());
-    submit
-        .into_iter()
-        .flat_map(move |it| it.predecessors_of(task))
-}
-
 impl RetryArgs {
     fn changes(&self) -> OptionChanges {
         OptionChanges {
@@ -347,264 +305,70 @@ impl RetryArgs {
     }
 }
 
-impl Retry<'_> {
-    /// Retries the tasks, and the successors that failed because of them.
-    fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
-        let is_kept = |it: &&TaskRecord| {
-            self.client.keeps_submits()
-                && (it.state == TaskState::Failed || it.has_checkpoints)
-                && it.retried_as.is_none()
-                && !self.has_superseded_predecessor(it)
-        };
-        let all = tasks.keys().map(|task| (*task, *task)).collect();
-        let storing = self
-            .runtime
-            .block_on(store_kept_outputs(self.client, &all))?;
-        let (stored, rest): (Vec<_>, Vec<_>) = tasks
-            .values()
-            .partition(|record| storing.contains_key(&record.task));
-        let (kept, mut others): (Vec<&TaskRecord>, Vec<_>) = rest.into_iter().partition(is_kept);
-        let amended = self.read_again(&kept, None);
-        let mut retried = self.repeat(&stored, &storing, &amended)?;
-        // Predecessors have the smaller numbers, and come first.
-        if others.first().map(|it| it.task) == tasks.keys().next().copied() {
-            retried.extend(self.submit_again(&std::mem::take(&mut others), &amended)?);
+/// Prints the new numbers, and what to send for tasks that the master has not kept. Returns
+/// whether all run again.
+fn report(
+    retry: &Retry<'_>,
+    mut tasks: Records,
+    retried: &NewNumbers,
+) -> Result<bool, CommandError> {
+    let (mut before, mut new) = (BTreeSet::new(), BTreeSet::new());
+    let mut already = Vec::new();
+    for (task, again) in retried {
+        let record = tasks.remove(task);
+        if record.and_then(|record| record.retried_as) == Some(*again) {
+            already.push((*task, *again));
+            continue;
         }
-        retried.extend(self.repeat(&kept, &NewNumbers::new(), &amended)?);
-        others.extend(
-            kept.into_iter()
-                .filter(|it| !retried.contains_key(&it.task)),
+        // A task may have failed at once, before its predecessor was submitted again.
+        if !new.remove(task) {
+            before.insert(*task);
+        }
+        new.insert(*again);
+    }
+    if !already.is_empty() {
+        let (earlier, again): (Vec<_>, BTreeSet<_>) = already.into_iter().unzip();
+        eprintln!(
+            " {}: already retried as {}",
+            describe_tasks(&to_ranges(earlier)),
+            describe_tasks(&to_ranges(again))
         );
-        others.index_sort_by_key(|it| it.task);
-        retried.extend(self.submit_again(&others, &amended)?);
-        Ok(retried)
     }
-
-    /// Whether the master would give a task an outdated file, or fail it for a failure that a later run has
-    /// mended. A task that continues keeps the inputs of its checkpoint.
-    fn has_superseded_predecessor(&self, task: &TaskRecord) -> bool {
-        !(self.changes.continues && task.has_checkpoints)
-            && predecessors_of(&self.submits, task.task)
-                .any(|range| self.superseded.present_in(range).next().is_some())
-    }
-
-    /// Resubmits tasks from this host where possible, and leaves the remaining tasks to the master.
-    fn submit_again(
-        &self,
-        tasks: &[&TaskRecord],
-        amended: &NewNumbers,
-    ) -> Result<NewNumbers, CommandError> {
-        let submitted = self.read_again(
-            tasks,
-            Some(&tasks.iter().map(|it| (it.task, it.task)).collect()),
-        );
-        self.repeat(tasks, &submitted, amended)
-    }
-
-    /// Rereads the submits of the tasks that were submitted from this host, and uploads their
-    /// files.
-    ///
-    /// With `as_new`, resubmits the tasks in that set instead. Returns the tasks for which this
-    /// succeeded, with their new numbers if they have any.
-    fn read_again(&self, tasks: &[&TaskRecord], as_new: Option<&TaskSet>) -> NewNumbers {
-        // A number is used anew by a new master, so the last submit counts.
-        let group_of = |it: &TaskRecord| {
-            let submit = self
-                .submits
-                .iter()
-                .rposition(|submit| submit.row(it.task).is_some())?;
-            Some((submit, as_new.is_some() && self.changed.contains(it.task)))
-        };
-        let known = Vec::from_iter(tasks.iter().filter_map(|it| Some((group_of(it)?, *it))));
-        let mut read = NewNumbers::new();
-        // Go in task number order, so that each task follows its predecessors.
-        for group in known.chunk_by(|a, b| a.0 == b.0) {
-            let ((submit, is_changed), _) = group[0];
-            // The master runs a task again together with the one that has prevented it.
-            let follows = |it: &&TaskRecord| {
-                let first = prevented_by(it).filter(|first| !read.contains_key(first));
-                first
-                    .zip(as_new)
-                    .is_some_and(|(first, all)| all.contains(first))
-            };
-            let group = Vec::from_iter(group.iter().map(|it| it.1).filter(|it| !follows(it)));
-            let reading = as_new.map_or(Reading::Files, |_| Reading::Tasks {
-                replaced: &read,
-                changes: if is_changed {
-                    self.changes
-                } else {
-                    OptionChanges::default()
-                },
-            });
-            match (!group.is_empty())
-                .then(|| self.read_submit(&self.submits[submit], &group, reading))
-            {
-                Some(Ok(sent)) => read.extend(sent),
-                Some(Err(error)) => {
-                    let tasks = describe_tasks(&to_ranges(group.iter().map(|it| it.task)));
-                    eprintln!(
-                        " {tasks}: cannot read the input files again: {}",
-                        escape_control(&error.to_string())
-                    );
-                }
-                None => {}
-            }
-        }
-        read
-    }
-
-    /// Asks the master to retry the `tasks` that were not already `submitted` under a new number,
-    /// and the successors that failed because of any of the tasks. Returns all new numbers.
-    fn repeat(
-        &self,
-        tasks: &[&TaskRecord],
-        submitted: &NewNumbers,
-        amended: &NewNumbers,
-    ) -> Result<NewNumbers, CommandError> {
-        if tasks.is_empty() {
-            return Ok(NewNumbers::new());
-        }
-        let mut recorder = SubmitRecorder::begin(self.client, self.name, self.client.master_id())?;
-        recorder.hold_results();
-        // The master must know the replaced tasks before it runs their successors.
-        let mut selected = Vec::from_iter(submitted.iter().map(|(task, new)| (*task, Some(*new))));
-        let others = tasks.iter().filter(|it| !submitted.contains_key(&it.task));
-        selected.extend(others.map(|it| (it.task, None)));
-        let retried = self
-            .client
-            .retry_changed(&selected, &self.changed, self.changes);
-        let Some(retried) = self.runtime.block_on(retried)? else {
-            // A master of wire version 1 retries only the tasks that this host has resubmitted.
-            return Ok(submitted.clone());
-        };
-        // It may be asked for one task twice: by its number, and as one that waited for another.
-        let retried = NewNumbers::from_iter(retried);
-        let known = BTreeSet::from_iter(tasks.iter().filter_map(|it| it.retried_as));
-        let new = retried
-            .iter()
-            .filter(|(task, new)| !known.contains(new) && !submitted.contains_key(task));
-        let new = NewNumbers::from_iter(new.map(|(task, new)| (*new, *task)));
-        self.record_new(&mut recorder, &new, amended)?;
-        let kept = to_ranges(
-            new.iter()
-                .filter(|(_, task)| !amended.contains_key(task))
-                .map(|it| *it.0),
-        );
-        if !kept.is_empty() {
-            eprintln!(
-                " {}: using the input files that the master has kept",
-                describe_tasks(&kept)
-            );
-        }
-        Ok(retried)
-    }
-
-    /// Returns the part of a run whose inputs this retry has read.
-    fn read_now(&self, run: RunPart) -> RunPart {
-        RunPart {
-            read_at: Some(self.start.file_time),
-            ..run
-        }
-    }
-
-    /// Records each new task with the description and the run of the task that it retries.
-    fn record_new(
-        &self,
-        recorder: &mut SubmitRecorder,
-        new: &NewNumbers,
-        amended: &NewNumbers,
-    ) -> Result<(), CommandError> {
-        let (client, earlier) = (self.client, &mut self.records.borrow_mut().submitted);
-        let (mut parts, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
-        for (new, task) in new {
-            let submit = earlier.description(client, *task).map(|(first, _)| first);
-            parts.push((*new, *task, (submit, earlier.output_dir(client, *task))));
-            if let Some((run, number)) = earlier.place_in_run(client, *task) {
-                let run = if amended.contains_key(task) {
-                    self.read_now(run)
-                } else {
-                    run
-                };
-                runs.entry(run).or_default().push((*new, number));
-            }
-        }
-        for (run, tasks) in runs {
-            add_to_run(client, run, tasks)?;
-        }
-        for part in parts.chunk_by(|a, b| a.0.0 + 1 == b.0.0 && a.2 == b.2) {
-            let (first, task, (_, dir)) = &part[0];
-            let described = earlier.description(client, *task);
-            let foreign = || SubmitDescription {
-                is_foreign_retry: true,
-                ..SubmitDescription::default()
-            };
-            recorder.describe(described.map_or_else(foreign, |(_, it)| it.clone()));
-            recorder.add(client, (*first, part[part.len() - 1].0), |_| dir.clone())?;
-        }
-        Ok(())
-    }
-
-    /// Prints the new numbers, and what to send for tasks that the master has not kept. Returns
-    /// whether all run again.
-    fn report(&self, mut tasks: Records, retried: &NewNumbers) -> Result<bool, CommandError> {
-        let (mut before, mut new) = (BTreeSet::new(), BTreeSet::new());
-        let mut already = Vec::new();
-        for (task, again) in retried {
-            let record = tasks.remove(task);
-            if record.and_then(|record| record.retried_as) == Some(*again) {
-                already.push((*task, *again));
-                continue;
-            }
-            // A task may have failed at once, before its predecessor was submitted again.
-            if !new.remove(task) {
-                before.insert(*task);
-            }
-            new.insert(*again);
-        }
-        if !already.is_empty() {
-            let (earlier, again): (Vec<_>, BTreeSet<_>) = already.into_iter().unzip();
-            eprintln!(
-                " {}: already retried as {}",
-                describe_tasks(&to_ranges(earlier)),
-                describe_tasks(&to_ranges(again))
-            );
-        }
-        let partial = tasks.values().filter(|record| record.is_partial);
-        let partial = to_ranges(partial.map(|record| record.task));
-        if !partial.is_empty() {
-            eprintln!(
-                " {}: not retried, because the master has kept neither command nor files; use \
+    let partial = tasks.values().filter(|record| record.is_partial);
+    let partial = to_ranges(partial.map(|record| record.task));
+    if !partial.is_empty() {
+        eprintln!(
+            " {}: not retried, because the master has kept neither command nor files; use \
                  `muster submit`",
-                describe_tasks(&partial)
-            );
-        }
-        for (task, record) in tasks.iter().filter(|(_, record)| !record.is_partial) {
-            let command = escape_control(&shell_quote(&record.shown_command()));
-            let inputs = match &record.inputs[..] {
-                [] => String::new(),
-                inputs => format!(
-                    "; its input files were {}",
-                    escape_control(&inputs.join(", "))
-                ),
-            };
-            eprintln!(" the master no longer keeps {task}: submit it again, as {command}{inputs}");
-        }
-        if !new.is_empty() {
-            let (before, new) = (to_ranges(before), to_ranges(new));
-            LastSubmit {
-                ranges: new.clone(),
-                ..LastSubmit::of(&self.start, self.name)
-            }
-            .write(self.client)?;
-            eprintln!(
-                " retrying {} as {}",
-                describe_tasks(&before),
-                describe_tasks(&new)
-            );
-            print(&format!("{}\n", format_ranges(&new)))?;
-        }
-        Ok(tasks.is_empty())
+            describe_tasks(&partial)
+        );
     }
+    for (task, record) in tasks.iter().filter(|(_, record)| !record.is_partial) {
+        let command = escape_control(&shell_quote(&record.shown_command()));
+        let inputs = match &record.inputs[..] {
+            [] => String::new(),
+            inputs => format!(
+                "; its input files were {}",
+                escape_control(&inputs.join(", "))
+            ),
+        };
+        eprintln!(" the master no longer keeps {task}: submit it again, as {command}{inputs}");
+    }
+    if !new.is_empty() {
+        let (before, new) = (to_ranges(before), to_ranges(new));
+        LastSubmit {
+            ranges: new.clone(),
+            ..LastSubmit::of(&retry.start, retry.name)
+        }
+        .write(retry.client)?;
+        eprintln!(
+            " retrying {} as {}",
+            describe_tasks(&before),
+            describe_tasks(&new)
+        );
+        print(&format!("{}\n", format_ranges(&new)))?;
+    }
+    Ok(tasks.is_empty())
 }
 
 /// The master is of an earlier release, which repeats tasks only as they were.

@@ -290,11 +290,17 @@ impl RunPrinter {
     /// Warns of what will spoil all further tasks too, while the user can still stop them.
     fn warn_at_once(&mut self, task: &DeliveredTask<'_>, ran: &RunResult) {
         let submit = task.submit.map(|(_, submit)| submit).or(self.own.as_ref());
+        let row = task
+            .row
+            .as_ref()
+            .filter(|row| row.ensemble.task_count() > 1);
         let warnings = [
             warn_of_discarded(
                 ran,
                 Syntax::CommandLine,
                 submit.is_some_and(|submit| submit.returns_whole_directory),
+                &row.map(|row| row.ensemble.arguments_of(row.at))
+                    .unwrap_or_default(),
             ),
             submit.and_then(|submit| submit.environment.compare(ran, Syntax::CommandLine)),
         ];

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_frontend::records::submitted_tasks::SubmitHistory;
-use muster_frontend::run::store_again;
-use muster_frontend::{Client, TaskRange, to_ranges};
+use muster_frontend::run::{describe_stored_again, store_again};
+use muster_frontend::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
@@ -169,16 +169,13 @@ impl WaitSelection {
 ///
 /// # Errors
 /// Fails if the master cannot be reached.
-pub async fn store_kept_outputs(
+async fn store_kept_outputs(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
     let repeats = store_again(client, tasks).await?;
-    if !repeats.is_empty() {
-        let failed = describe_tasks(&to_ranges(repeats.keys().copied()));
-        eprintln!(
-            " {failed}: writing the kept outputs to the site's storage, without computing them again"
-        );
+    if let Some(note) = describe_stored_again(&repeats) {
+        eprintln!(" {note}");
     }
     Ok(repeats)
 }

@@ -747,16 +747,9 @@ where
         let drain = async { while self.inputs.events.recv().await.is_some() {} };
         let close = async {
             // Peers that are still receiving their last frames get the rest of the drain time.
-            let rest = self
-                .shutdown
-                .deadline
-                .map_or(0, |end| end.since(self.clock.now()).0);
-            timeout(
-                Duration::from_micros(rest),
-                self.shutdown.open_links.closed(),
-            )
-            .await
-            .ok();
+            let (deadline, now) = (self.shutdown.deadline, self.clock.now());
+            let rest = Duration::from_micros(deadline.map_or(0, |end| end.since(now).0));
+            timeout(rest, self.shutdown.open_links.closed()).await.ok();
             timeout(CLOSE_TIMEOUT, self.link_tasks.join()).await.ok();
         };
         tokio::select! {

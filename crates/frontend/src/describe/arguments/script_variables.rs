@@ -219,7 +219,9 @@ mod tests {
             .flat_map(|outer| CONTEXTS.map(|inner| (outer, inner)))
         {
             // Bash itself cannot parse these combinations.
-            if outer.contains('`') && inner.contains('`') || outer.contains("((") && inner.starts_with("case") {
+            if outer.contains('`') && inner.contains('`')
+                || outer.contains("((") && inner.starts_with("case")
+            {
                 continue;
             }
             let nested = outer.replace("END", "OUTER").replace("INNER", inner);

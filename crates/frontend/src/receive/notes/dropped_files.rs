@@ -20,8 +20,14 @@ pub(super) struct DroppedFiles {
 }
 
 /// Returns the warning for the first task whose files were discarded. `is_whole` says that it had
-/// the output `.`, so that these files are excluded ones.
-pub fn warn_of_discarded(ran: &RunResult, syntax: Syntax, is_whole: bool) -> Option<String> {
+/// the output `.`, so that these files are excluded ones. The task's `arguments` show which parts
+/// of the paths will differ for the other tasks.
+pub fn warn_of_discarded(
+    ran: &RunResult,
+    syntax: Syntax,
+    is_whole: bool,
+    arguments: &[String],
+) -> Option<String> {
     let names = Vec::from_iter(
         ran.dropped_names(DropReason::Unnamed)
             .map(|name| name.as_str().to_owned()),
@@ -35,6 +41,7 @@ pub fn warn_of_discarded(ran: &RunResult, syntax: Syntax, is_whole: bool) -> Opt
         Syntax::CommandLine | Syntax::Python => {
             let mut dropped = DroppedFiles::default();
             dropped.add(ran);
+            dropped.generalize(arguments);
             format!("To keep them, {}", dropped.remedy(syntax))
         }
     };
@@ -51,11 +58,37 @@ impl DroppedFiles {
         if names.is_empty() {
             return;
         }
-        let earlier = self.patterns.clone();
+        let kinds = self.patterns.len();
         names.iter().for_each(|name| self.widen_patterns(name));
-        self.has_other_kinds |= self.files.tasks > 0 && self.patterns != earlier;
+        self.has_other_kinds |= self.files.tasks > 0 && self.patterns.len() > kinds;
         self.has_same_name |= names.iter().any(|name| self.files.names.contains(name));
         self.files.add(names);
+    }
+
+    /// Makes the patterns of one task fit the tasks with other arguments.
+    fn generalize(&mut self, arguments: &[String]) {
+        let is_separator = |letter: char| !letter.is_alphanumeric();
+        let given = Vec::from_iter(
+            arguments
+                .iter()
+                .flat_map(|argument| argument.split(is_separator)),
+        );
+        let varies = |name: &str| {
+            name.contains(char::is_numeric)
+                || name
+                    .split(is_separator)
+                    .any(|word| !word.is_empty() && given.contains(&word))
+        };
+        self.has_same_name =
+            !arguments.is_empty() && !self.files.names.iter().any(|name| varies(name));
+        for directory in self
+            .patterns
+            .values_mut()
+            .flatten()
+            .filter(|directory| varies(directory))
+        {
+            "*".clone_into(directory);
+        }
     }
 
     fn widen_patterns(&mut self, name: &str) {

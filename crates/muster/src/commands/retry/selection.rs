@@ -6,15 +6,14 @@ use muster_proto::task_set::tasks_of;
 use std::collections::BTreeSet;
 
 use muster_frontend::records::recorded_tasks::RecordedTasks;
+use muster_frontend::run::retry::{NewNumbers, Records, prevented_by};
 use muster_frontend::{Client, to_ranges};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
-use muster_proto::outcome::Failure;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
 
-use super::{NewNumbers, Records};
 use crate::args::{TaskSelector, describe_tasks, existing_tasks, format_ranges};
 use crate::task_list::TaskFilter;
 
@@ -146,14 +145,6 @@ impl RetrySelection {
             .for_each(client, add)
             .await
     }
-}
-
-/// Returns the task because of which another has not run.
-pub fn prevented_by(record: &TaskRecord) -> Option<TaskId> {
-    let Some(Failure::Dependency(task)) = record.failure else {
-        return None;
-    };
-    Some(task)
 }
 
 fn note(tasks: impl IntoIterator<Item = TaskId>, what: &str) {

@@ -13,14 +13,14 @@ use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use muster_frontend::records::superseded::Superseded;
 use muster_frontend::run::UnfinishedRun;
+use muster_frontend::run::retry::{NewNumbers, redirect};
 use muster_frontend::{Client, FileError};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, format_ranges};
 use muster_proto::wire::KnownState;
 
-use super::predecessors::redirect;
-use super::read_again::parse_arguments;
-use super::{NewNumbers, RetryArgs, RunCommand, SubmitCommand, print_command, retry_tasks};
+use super::recorded_commands::parse_arguments;
+use super::{RetryArgs, RunCommand, SubmitCommand, print_command, retry_tasks};
 use crate::args::{MasterAddressArgs, Replay, RunName, SubmitArgs};
 use crate::receive::{People, WaitSelection, Waiter};
 

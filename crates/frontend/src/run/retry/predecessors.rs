@@ -1,15 +1,14 @@
 //! The predecessors of tasks that are submitted again.
 
-use muster_frontend::describe::ensemble::TaskDependency;
-use muster_frontend::{Client, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::task_set::{TaskSet, tasks_of};
 
 use super::NewNumbers;
-use crate::task_list::TaskFilter;
+use crate::describe::ensemble::TaskDependency;
+use crate::run::delivery::list_tasks;
+use crate::{Client, to_ranges};
 
 /// Makes dependencies name the latest runs of their tasks. The master does not know the pairs in
 /// `later` yet. The `skipped` tasks keep their numbers.
@@ -30,15 +29,15 @@ pub async fn redirect(
         }
     }
     while !open.is_empty() {
-        let listed = TaskFilter::of(std::mem::take(&mut open).ranges().collect());
-        let add = |record: &TaskRecord| {
+        for record in list_tasks(client, &std::mem::take(&mut open))
+            .await?
+            .values()
+        {
             if let Some(new) = record.retried_as.filter(|new| *new > record.task) {
                 later.entry(record.task).or_insert(new);
                 open.insert(new);
             }
-            Ok(())
-        };
-        listed.for_each(client, add).await?;
+        }
     }
     let latest = |mut task: TaskId| {
         while let Some(new) = later

@@ -1,29 +1,25 @@
 //! Reads the files of a submit again, in its directory, for some of its tasks.
 
 use std::env;
-use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use muster_frontend::FileError;
-use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, InputFiles, TaskDependency};
-use muster_frontend::describe::in_place::MarkerLifetime;
-use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::records::recorded_tasks::RecordedRun;
-use muster_frontend::records::remembered_submits::{RememberedSubmit, SubmitContext};
-use muster_frontend::records::submitted_tasks::{RunPart, SubmittedTasks};
-use muster_frontend::run::{Repeat, RunEvent, RunObserver, RunPlan};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::tasks_of;
+use muster_proto::text::escape::escape_control;
 use muster_proto::wire::OptionChanges;
-use muster_report::escape::escape_control;
 
 use super::predecessors::redirect;
-use super::{NewNumbers, Retry};
-use crate::args::{SubmitArgs, TaskHosts};
-use crate::output::print_warnings;
-use crate::receive::Waiter;
+use super::{NewNumbers, Retry, RetryCommand};
+use crate::FileError;
+use crate::describe::ensemble::{Ensemble, InputFiles};
+use crate::describe::sandbox_path::local_path;
+use crate::receive::result_places::ResultPlaces;
+use crate::records::recorded_tasks::RecordedRun;
+use crate::records::remembered_submits::RememberedSubmit;
+use crate::records::submitted_tasks::{RunPart, SubmittedTasks};
+use crate::run::{Repeat, Run, RunEvent, RunObserver, RunPlan, RunPolicy};
 
 /// What is sent again of a submit's tasks.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +30,7 @@ pub enum Reading<'a> {
     Tasks {
         /// The new numbers of other tasks, which the master does not know yet.
         replaced: &'a NewNumbers,
+        /// The options that the new tasks get.
         changes: OptionChanges,
     },
 }
@@ -65,51 +62,26 @@ impl Retry<'_> {
         tasks: &[&TaskRecord],
         reading: Reading<'_>,
     ) -> Result<NewNumbers, CommandError> {
-        let args: SubmitArgs = match (submit.is_run, reading) {
-            (false, _) => parse_arguments(&submit.arguments)?,
-            (true, Reading::Files) => (self.parse_run)(submit)?,
-            // A resume submits these again.
-            (true, Reading::Tasks { .. }) => return Ok(NewNumbers::new()),
-        };
-        let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
-        let mut spec = match &submit.map {
-            Some(map) if !map.is_repeatable => return Ok(NewNumbers::new()),
-            Some(map) => map.to_ensemble(TaskHosts::Others, in_place),
-            None => args.spec(in_place),
-        };
-        let Some(context) = self.context_of(submit, tasks[0].task, &args, &spec, reading)? else {
+        let Some(mut plan) = self.command.plan(submit, tasks[0].task, reading)? else {
             return Ok(NewNumbers::new());
         };
-        spec.settings.environment.clone_from(&context.environment);
-        let mut dependencies = context.predecessors.clone();
-        dependencies.extend(args.after.outputs());
-        if let Reading::Tasks { replaced, changes } = reading {
-            changes.apply(&mut spec.settings);
-            (spec.row_options).retain(|(option, _)| !option.is_replaced_by(&changes));
-            if !dependencies.is_empty() {
-                dependencies = self.runtime.block_on(redirect(
-                    self.client,
-                    dependencies,
-                    replaced.clone(),
-                    &self.superseded,
-                ))?;
-            }
-        }
-        let mut plan = args.plan(&spec, self.name)?;
-        plan.start.words = [vec!["submit".to_owned()], submit.arguments.clone()].concat();
-        plan.start.context = Some(context);
-        plan.has_output_dir &= !submit.is_run || spec.filled_texts[0] != ".";
         let (table, ensemble) = (plan.start.table, plan.ensemble_mut());
-        ensemble.wait_for(dependencies)?;
         let mut records = self.records.borrow_mut();
-        if matches!(reading, Reading::Tasks { .. }) {
+        if let Reading::Tasks { replaced, .. } = reading {
+            let latest = redirect(
+                self.client,
+                ensemble.dependencies().to_vec(),
+                replaced.clone(),
+                &self.superseded,
+            );
+            ensemble.wait_for(self.runtime.block_on(latest)?)?;
             // This retry may have submitted predecessors.
             records.submitted = SubmittedTasks::read(self.client.master_id())?;
             ensemble.skip_predecessors(self.superseded.clone());
             ensemble.find_passed_files(self.client, &mut records)?;
             ensemble.find_saved_files()?;
         }
-        let again = select_rows(ensemble, submit, tasks, table);
+        let again = select_rows(ensemble, submit, tasks, table, self.command);
         if again.is_empty() {
             return Ok(NewNumbers::new());
         }
@@ -125,9 +97,11 @@ impl Retry<'_> {
         });
         let sent = self
             .runtime
-            .block_on(self.send(&args, plan, &again, is_amendment))?;
-        if let Some(part) = run {
-            print_warnings(warn_of_mixed_inputs(records.state(), part, again.len()));
+            .block_on(self.send(plan, &again, is_amendment))?;
+        if let Some(warning) =
+            run.and_then(|part| warn_of_mixed_inputs(records.state(), part, again.len()))
+        {
+            self.command.warn(warning);
         }
         if !self.client.keeps_submits() {
             records.submitted.note_retried(self.client, &again)?;
@@ -135,38 +109,23 @@ impl Retry<'_> {
         Ok(sent)
     }
 
-    /// Returns what the arguments of the submit of `task` meant, unless that is unknown.
-    fn context_of(
-        &self,
-        submit: &RememberedSubmit,
-        task: TaskId,
-        args: &SubmitArgs,
-        spec: &EnsembleSpec,
-        reading: Reading<'_>,
-    ) -> Result<Option<SubmitContext>, CommandError> {
-        Ok(match (&submit.context, reading) {
-            (Some(context), _) => Some(context.clone()),
-            (None, Reading::Files) => Some(SubmitContext {
-                environment: spec.settings.environment.clone(),
-                predecessors: Vec::new(),
-            }),
-            // A release before wire version 9 has not recorded it.
-            (None, Reading::Tasks { .. }) => Some(args.context(spec, self.address, self.name)?)
-                .filter(|it| !spec.options.reads_environment() && !is_later(it, task)),
-        })
-    }
-
     /// Sends the rows that repeat `tasks`, or only their files. Returns the tasks whose files could be
     /// read, each with its new number or else its own.
     async fn send(
         &self,
-        args: &SubmitArgs,
         plan: RunPlan,
         tasks: &[TaskId],
         is_amendment: bool,
     ) -> Result<NewNumbers, CommandError> {
-        let Waiter { mut run, .. } = Waiter::begin(self.client, &args.receive, None).await?;
+        let mut run = Run::begin(
+            self.client,
+            RunPolicy::default(),
+            ResultPlaces::default(),
+            PathBuf::new(),
+        )
+        .await?;
         let mut readable = ReadableTasks {
+            command: self.command,
             tasks,
             read: tasks.iter().map(|task| (*task, *task)).collect(),
         };
@@ -219,6 +178,7 @@ fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried: usize) -> Option<S
 
 /// Finds the repeated tasks whose inputs can be read, and names the others by their old numbers.
 struct ReadableTasks<'a> {
+    command: &'a dyn RetryCommand,
     tasks: &'a [TaskId],
     read: NewNumbers,
 }
@@ -228,32 +188,15 @@ impl RunObserver for ReadableTasks<'_> {
         if let RunEvent::Unreadable(_, rows) = event {
             for (row, error) in rows {
                 let task = self.tasks[*row as usize];
-                eprintln!(" {task}: {}", escape_control(error));
+                self.command
+                    .note(&format!("{task}: {}", escape_control(error)));
                 self.read.remove(&task);
             }
         } else if let RunEvent::Warning(warning) = event {
-            crate::output::print_warnings([warning]);
+            self.command.warn(warning);
         }
         Ok(())
     }
-}
-
-pub(super) fn parse_arguments<T: clap::Args>(arguments: &[String]) -> Result<T, FileError> {
-    let command = T::augment_args(clap::Command::new("submit").no_binary_name(true));
-    let matches = command.try_get_matches_from(arguments.iter().map(|word| local_path(word)));
-    let args = matches.and_then(|matches| T::from_arg_matches(&matches));
-    args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
-}
-
-/// Whether a predecessor is not older than `task`. `last` and `all` mean other tasks now than they did.
-fn is_later(context: &SubmitContext, task: TaskId) -> bool {
-    context
-        .predecessors
-        .iter()
-        .any(|dependency| match dependency {
-            TaskDependency::Common(it) => it.last >= task,
-            TaskDependency::Each(ranges) => ranges.iter().any(|it| it.1 >= task),
-        })
 }
 
 /// Restricts the ensemble to the rows from which the tasks were submitted, and returns these tasks.
@@ -265,6 +208,7 @@ fn select_rows(
     submit: &RememberedSubmit,
     tasks: &[&TaskRecord],
     table: Option<u64>,
+    command: &dyn RetryCommand,
 ) -> Vec<TaskId> {
     // The new tasks join their submit, and share its limits.
     if let Some(key) = submit.key {
@@ -297,12 +241,12 @@ fn select_rows(
         };
         match find_lacking_input(ensemble, row, record, &mut files) {
             Some(name) if !std::mem::replace(&mut has_named_file, true) => {
-                eprintln!(
-                    " {}: its input {} no longer exists here, so none of its input files is read \
+                command.note(&format!(
+                    "{}: its input {} no longer exists here, so none of its input files is read \
                      again",
                     record.task,
                     escape_control(name)
-                );
+                ));
             }
             Some(_) => {}
             None => {

@@ -1,0 +1,123 @@
+//! Parses the recorded arguments of `muster submit` and `muster run` for a retry.
+
+use std::io;
+
+use muster_frontend::FileError;
+use muster_frontend::describe::ensemble::{EnsembleSpec, TaskDependency};
+use muster_frontend::describe::in_place::MarkerLifetime;
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::records::remembered_submits::{RememberedSubmit, SubmitContext};
+use muster_frontend::run::RunPlan;
+use muster_frontend::run::retry::{Reading, RetryCommand};
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+
+use crate::args::{MasterAddressArgs, SubmitArgs, TaskHosts};
+use crate::output::print_warnings;
+
+/// Plans recorded commands for one master.
+pub(super) struct RecordedCommands<'a> {
+    address: &'a MasterAddressArgs,
+    name: &'a str,
+    parse_run: fn(&[String]) -> Result<SubmitArgs, FileError>,
+}
+
+impl<'a> RecordedCommands<'a> {
+    /// `Run` parses the arguments of `muster run`.
+    pub fn new<Run: clap::Args + Into<SubmitArgs>>(
+        address: &'a MasterAddressArgs,
+        name: &'a str,
+    ) -> Self {
+        RecordedCommands {
+            address,
+            name,
+            parse_run: |arguments| parse_arguments::<Run>(arguments).map(Into::into),
+        }
+    }
+
+    /// Returns what the arguments of the submit of `task` meant, unless that is unknown.
+    fn context_of(
+        &self,
+        submit: &RememberedSubmit,
+        task: TaskId,
+        args: &SubmitArgs,
+        spec: &EnsembleSpec,
+        reading: Reading<'_>,
+    ) -> Result<Option<SubmitContext>, CommandError> {
+        Ok(match (&submit.context, reading) {
+            (Some(context), _) => Some(context.clone()),
+            (None, Reading::Files) => Some(SubmitContext {
+                environment: spec.settings.environment.clone(),
+                predecessors: Vec::new(),
+            }),
+            // A release before wire version 9 has not recorded it.
+            (None, Reading::Tasks { .. }) => Some(args.context(spec, self.address, self.name)?)
+                .filter(|it| !spec.options.reads_environment() && !is_later(it, task)),
+        })
+    }
+}
+
+impl RetryCommand for RecordedCommands<'_> {
+    fn plan(
+        &self,
+        submit: &RememberedSubmit,
+        task: TaskId,
+        reading: Reading<'_>,
+    ) -> Result<Option<RunPlan>, CommandError> {
+        let args: SubmitArgs = match (submit.is_run, reading) {
+            (false, _) => parse_arguments(&submit.arguments)?,
+            (true, Reading::Files) => (self.parse_run)(&submit.arguments)?,
+            // `retry --run` or a resume submits these again.
+            (true, Reading::Tasks { .. }) => return Ok(None),
+        };
+        let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
+        let mut spec = match &submit.map {
+            Some(map) if !map.is_repeatable => return Ok(None),
+            Some(map) => map.to_ensemble(TaskHosts::Others, in_place),
+            None => args.spec(in_place),
+        };
+        let Some(context) = self.context_of(submit, task, &args, &spec, reading)? else {
+            return Ok(None);
+        };
+        spec.settings.environment.clone_from(&context.environment);
+        if let Reading::Tasks { changes, .. } = reading {
+            changes.apply(&mut spec.settings);
+            spec.row_options
+                .retain(|(option, _)| !option.is_replaced_by(&changes));
+        }
+        let mut plan = args.plan(&spec, self.name)?;
+        let predecessors = context.predecessors.iter().cloned();
+        plan.ensemble_mut()
+            .wait_for(predecessors.chain(args.after.outputs()).collect())?;
+        plan.start.words = [vec!["submit".to_owned()], submit.arguments.clone()].concat();
+        plan.start.context = Some(context);
+        plan.has_output_dir &= !submit.is_run || spec.filled_texts[0] != ".";
+        Ok(Some(plan))
+    }
+
+    fn note(&self, text: &str) {
+        eprintln!(" {text}");
+    }
+
+    fn warn(&self, text: String) {
+        print_warnings([text]);
+    }
+}
+
+pub(super) fn parse_arguments<T: clap::Args>(arguments: &[String]) -> Result<T, FileError> {
+    let command = T::augment_args(clap::Command::new("submit").no_binary_name(true));
+    let matches = command.try_get_matches_from(arguments.iter().map(|word| local_path(word)));
+    let args = matches.and_then(|matches| T::from_arg_matches(&matches));
+    args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
+}
+
+/// Whether a predecessor is not older than `task`. `last` and `all` mean other tasks now than they did.
+fn is_later(context: &SubmitContext, task: TaskId) -> bool {
+    context
+        .predecessors
+        .iter()
+        .any(|dependency| match dependency {
+            TaskDependency::Common(it) => it.last >= task,
+            TaskDependency::Each(ranges) => ranges.iter().any(|it| it.1 >= task),
+        })
+}
