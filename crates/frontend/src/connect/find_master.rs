@@ -299,6 +299,7 @@ async fn find_after_election(
 ) -> Result<Option<SocketAddr>, CatalogError> {
     match find_in_catalog_within(catalog.clone(), project, credentials, timeout).await {
         Err(CatalogError::NoQuorum) if timeout < ELECTION_TIMEOUT => {
+            tracing::warn!("the catalog has no leader; waiting for an election");
             find_in_catalog_within(catalog, project, credentials, ELECTION_TIMEOUT - timeout).await
         }
         found => found,
