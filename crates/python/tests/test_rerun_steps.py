@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from conftest import shell
+from conftest import shell, until
 
 WHOLE = "muster submit --input . --output ."
 
@@ -70,3 +70,34 @@ def test_all_pairs_notices_a_file_that_an_older_one_has_replaced():
     assert not Path("table.outdated").exists()
     shell("mv corrected a; muster allpairs -o table set set ./compare")
     assert Path("table").read_text().split()[-1] == "42"
+
+
+def test_a_merge_script_is_not_called_done_after_a_sample_was_added():
+    shell("echo 'echo $1 > $1.o' > step; echo 'cat *.o > all' > merge")
+    steps = "muster run --resume-changed --in-place sh step ::: {}; muster run --resume-changed --in-place sh merge"
+    assert "warning" not in shell(f"{steps.format('a')}; {steps.format('a')}").stderr
+    said = shell(steps.format("a b")).stderr
+    assert "warning: b.o" in said and "all tasks are done" not in said
+
+
+def test_a_corrected_command_for_the_whole_directory_is_quiet_and_its_typo_is_not_retried(lab):
+    shell(f"{WHOLE} --wait 'ehco {{}} > {{}}.o' ::: a", status=1)
+    assert "warning" not in shell(f"{WHOLE} --wait 'echo {{}} > {{}}.o' ::: a").stderr
+    assert shell("muster retry").stdout == ""
+
+
+@pytest.mark.parametrize("files", ["--in-place", "--input . --output ."])
+def test_a_merge_warns_of_the_output_of_a_cancelled_rerun(lab, tmp_path, files):
+    Path("job").write_text("echo old")
+    shell(f"muster submit --wait {files} 'sh job > {{}}.o' ::: a")
+    Path("job").write_text(f"echo partial; touch {tmp_path}/began; sleep 600")
+    shell(f"muster submit {files} 'sh job > {{}}.o' ::: a")
+    until("the task runs", (tmp_path / "began").exists)
+    assert '"a.o"' in shell(f"muster cancel all; muster wait all; muster run {files} 'cat *.o > all'").stderr
+
+
+@pytest.mark.parametrize("files", ["--in-place", "--output {}.o"])
+def test_a_resume_does_not_adopt_a_result_whose_file_a_later_typo_has_emptied(lab, files):
+    line = f"{files} 'echo {{}} > {{}}.o' ::: a"
+    shell(f"muster submit {line}; muster logs --follow 1; muster submit --wait {line.replace('echo', 'ehco')}", status=1)
+    assert shell(f"muster run --on lab --resume-changed {line}; cat a.o").stdout == "a\n"

@@ -33,6 +33,8 @@ pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<S
     if doubtful.is_empty() {
         return None;
     }
+    let overwritten = ensemble.redirected_paths();
+    doubtful.retain(|_, file| !overwritten.contains(&file.name));
     let mut used = BTreeMap::new();
     for input in TaskVersions::new(start).input_paths(ensemble) {
         let input = start.locate(&input);
@@ -66,10 +68,11 @@ fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile
         let mut record = record?;
         // An input directory may contain the outputs of later steps, but this step does not read them.
         let is_own = record.start.command == start.command
-            && start
-                .description
-                .as_ref()
-                .is_some_and(|submit| submit.returns_whole_directory);
+            && (start.is_in_place
+                || start
+                    .description
+                    .as_ref()
+                    .is_some_and(|submit| submit.returns_whole_directory));
         if !is_own && !record.start.depends_on(start) && !record.has_ended_well() {
             let (mut files, unfinished) = read_run(&mut record)?;
             // A later resume has either repeated the unfinished tasks, or found them up to date.
@@ -96,7 +99,7 @@ fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile
 
 /// Returns the outputs of a run's failed tasks, and the outputs of its tasks that have no result.
 fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFile>), FileError> {
-    let run = record.number;
+    let (run, is_in_place) = (record.number, record.start.is_in_place);
     let at = |until_ms| {
         move |name| DoubtfulFile {
             name,
@@ -117,13 +120,21 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFi
             let outputs = declared.remove(&task.number).unwrap_or_default();
             if task.failure.is_some() {
                 let returned = task.delivered.into_iter().take(task.delivered_bytes.len());
-                // A file such as `result.t7` was saved beside a complete result, which later steps read.
+                // A file such as `result.t7` was saved beside an older result, which later steps read.
                 let suffix = format!(".{}", task.task);
                 let names = returned
-                    .map(|(name, _)| name)
-                    .filter(|name| !name.ends_with(&suffix))
-                    .chain(outputs);
-                failed.extend(names.map(at(task.delivered_ms)));
+                    .map(|(name, _)| name.strip_suffix(&suffix).unwrap_or(&name).to_owned());
+                let partial = task
+                    .touched
+                    .into_iter()
+                    .filter(|_| task.is_cancelled && is_in_place)
+                    .map(|file| file.path);
+                failed.extend(
+                    names
+                        .chain(partial)
+                        .chain(outputs)
+                        .map(at(task.delivered_ms)),
+                );
             }
         }
     })?;

@@ -21,7 +21,7 @@ pub struct Superseded {
     /// A later task has succeeded with the same identity or output, or the user has edited the
     /// result. Dependents can use the files on the disk instead.
     pub replaced: TaskSet,
-    /// In-place tasks without declared outputs, after which an independent run has succeeded in the
+    /// Tasks without named outputs, after which an independent run has succeeded in the
     /// same directory. That run may be the corrected command.
     pub maybe_replaced: TaskSet,
     /// `muster retry --run` has already repeated these tasks, without success.
@@ -194,6 +194,16 @@ impl LaterResults {
 
     fn may_replace(&self, task: TaskInRun<'_>) -> bool {
         let start = &task.run.start;
+        // With `--output .` or a pattern, only the files that came back show what the outputs are.
+        let returned = task
+            .end
+            .filter(|_| !start.is_in_place)
+            .into_iter()
+            .flat_map(|end| written_files(start, end));
+        let mut writers = returned.filter_map(|path| self.files.get(&path));
+        if writers.any(|run| *run > task.run.number && self.runs[run].command != start.command) {
+            return true;
+        }
         start.is_in_place
             && task
                 .planned

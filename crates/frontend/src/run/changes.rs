@@ -171,6 +171,33 @@ impl<'a> Comparison<'a> {
         })
     }
 
+    /// Returns whether an unrelated later run has written a file of a task without a result. That
+    /// file would keep its place when the result arrives.
+    pub fn is_overtaken(&self, submitted: &Submitted) -> bool {
+        let planned = &submitted.planned;
+        let outputs = planned.outputs.iter().map(|name| {
+            self.start
+                .recorded_text(&fingerprint::join(&planned.place, name))
+        });
+        let files = planned.files.iter().filter(|_| self.start.is_in_place);
+        let named = files.flat_map(|files| {
+            files
+                .inputs
+                .values()
+                .map(|input| &input.path)
+                .chain(&files.named)
+        });
+        let is_unrelated = |write: &Write| {
+            write.run > submitted.run
+                && write.fingerprint != UNCOMPARED
+                && !self.runs.contains(&write.run)
+                && !self.earlier.runs[write.run].start.depends_on(self.start)
+        };
+        outputs
+            .chain(named.cloned())
+            .any(|path| self.earlier.writes_to(&path).iter().any(is_unrelated))
+    }
+
     /// Returns the state of one output; none if it was edited outside Muster.
     fn judge_output(
         &self,

@@ -602,8 +602,9 @@ impl Decision<'_> {
     }
 
     fn is_outdated(&mut self, at: u64, submitted: &Submitted) -> bool {
-        self.comparison
-            .is_outdated(at, submitted, self.resume.resumed == Resumed::Unchanged)
+        let compares_all = self.resume.resumed == Resumed::Unchanged;
+        self.comparison.is_outdated(at, submitted, compares_all)
+            || compares_all && self.comparison.is_overtaken(submitted)
     }
 
     /// Returns whether a predecessor was submitted again after the earlier task of the row `number`.

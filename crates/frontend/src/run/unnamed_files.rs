@@ -194,7 +194,7 @@ impl<'a> Search<'a> {
             .files
             .iter()
             .filter(|(path, _)| !written.contains_key(*path));
-        let mut since = Vec::new();
+        let mut since = self.find_merged_files(run);
         for (path, stamp) in untouched
             .chain(&written)
             .filter(|(_, stamp)| **stamp != UNCOMPARED)
@@ -217,6 +217,30 @@ impl<'a> Search<'a> {
                 && !snapshot.reported.contains(*path)
         });
         Ok([since, during.cloned().collect()])
+    }
+
+    /// Returns the unnamed files that earlier steps have written since a command without arguments
+    /// ran. Such a command is often a merge script that finds these files by itself.
+    fn find_merged_files(&self, merge: &EarlierRun) -> Vec<String> {
+        let (runs, start) = (&self.earlier.runs, &self.plan.start);
+        if !start.is_single {
+            return Vec::new();
+        }
+        let steps: HashSet<u64> = runs
+            .iter()
+            .map(|run| run.start.command)
+            .take_while(|command| *command != start.command)
+            .collect();
+        let repeats = runs
+            .iter()
+            .filter(|run| run.number > merge.number && steps.contains(&run.start.command));
+        let written = repeats
+            .flat_map(|run| run.changes.values())
+            .flat_map(|changes| changes.added.keys().chain(changes.changed.keys()));
+        written
+            .filter(|path| !self.is_known(path))
+            .cloned()
+            .collect()
     }
 
     /// Uses modification times for a run of an earlier release, which has no snapshot.

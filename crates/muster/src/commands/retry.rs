@@ -59,7 +59,8 @@ pub struct RetryArgs {
     #[arg(default_value = "failed", value_name = "TASKS")]
     tasks: Vec<String>,
     /// Finish a recorded run, also a local one: run its tasks that have not succeeded in it, and
-    /// wait if its command did. Give a number from `muster runs`, or `last`
+    /// wait if its command did. Give a number from `muster runs`, or `last`. A `muster run` is
+    /// repeated with your current environment variables
     #[arg(long, value_name = "RUN", value_parser = RunName::parse, conflicts_with_all = ["tasks", "continues"])]
     run: Option<RunName>,
     #[command(flatten)]

@@ -307,7 +307,9 @@ impl RunPrinter {
         for (warning, has_warned) in warnings.into_iter().zip(&mut self.has_warned) {
             if warning.is_some() && !std::mem::replace(has_warned, true) {
                 self.progress.clear();
-                print_warnings(warning);
+                let mut lines = warning.iter().flat_map(|text| text.lines());
+                print_warnings(lines.next().map(str::to_owned));
+                lines.for_each(|line| eprintln!("{line}"));
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Determines how a command uses the files and variables that it names, for `task_versions`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;
 use std::os::unix::fs::MetadataExt;
@@ -9,6 +9,24 @@ use super::Ensemble;
 use crate::describe::sandbox_path::local_path;
 
 impl Ensemble {
+    /// Returns the word after each `>` in the commands of the tasks.
+    pub(crate) fn redirected_paths(&self) -> BTreeSet<String> {
+        let mut paths = BTreeSet::new();
+        for row in self.surveyed_rows() {
+            let line = self
+                .command_pattern
+                .fill(&row)
+                .join(" ")
+                .replace(['\'', '"'], "");
+            let targets = line
+                .split('>')
+                .skip(1)
+                .filter_map(|rest| rest.trim_start().split([' ', ';', '&', '|', ')']).next());
+            paths.extend(targets.map(str::to_owned));
+        }
+        paths
+    }
+
     /// Returns whether it declares any output.
     pub(crate) fn has_outputs(&self) -> bool {
         !self.outputs.is_empty()

@@ -38,11 +38,15 @@ pub fn warn_of_discarded(
             "Their paths are excluded; to keep them, name them, as in {}",
             syntax.option("output", &[top])
         ),
-        Syntax::CommandLine | Syntax::Python => {
+        Syntax::Python => r#"To keep all files, use in_place=True or output=".""#.to_owned(),
+        Syntax::CommandLine => {
             let mut dropped = DroppedFiles::default();
             dropped.add(ran);
             dropped.generalize(arguments);
-            format!("To keep them, {}", dropped.remedy(syntax))
+            format!(
+                "To keep all files, use --in-place or --output .\n   To keep only these, {}",
+                dropped.remedy(syntax)
+            )
         }
     };
     Some(format!(
@@ -147,11 +151,7 @@ impl DroppedFiles {
         } else {
             ""
         };
-        format!(
-            "add {}{directories} or {}",
-            syntax.option("output", &patterns),
-            syntax.in_place()
-        )
+        format!("add {}{directories}", syntax.option("output", &patterns))
     }
 }
 

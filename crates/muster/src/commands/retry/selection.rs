@@ -192,7 +192,7 @@ async fn leave_out_superseded(
         ),
         (
             &superseded.maybe_replaced,
-            "a later run has succeeded in the same directory, and a retry in place could overwrite its results",
+            "a later run has succeeded in the same directory, and a retry could overwrite its results",
         ),
         (
             &superseded.repeated,

@@ -73,7 +73,13 @@ pub(super) fn print_continuation(
         let at = words.iter().position(|word| word == "run").unwrap_or(0);
         words.insert(at + 1, "--resume".to_owned());
     }
-    let reads_stdin = start.words.iter().any(|word| word == "-");
+    let has_list = start.is_single
+        || args.tasks.has_table()
+        || start
+            .words
+            .iter()
+            .any(|word| word.starts_with(":::") || word.starts_with("--array"));
+    let reads_stdin = !has_list || start.words.iter().any(|word| word == "-");
     let condition = if reads_stdin {
         ", with the same standard input"
     } else {
