@@ -220,7 +220,7 @@ mod tests {
         {
             // Bash itself cannot parse these combinations.
             if outer.contains('`') && inner.contains('`')
-                || outer.contains("((") && inner.starts_with("case")
+                || outer.contains("((") && (inner.starts_with("case") || inner.contains("<<"))
             {
                 continue;
             }
