@@ -268,11 +268,12 @@ impl<'a> SlotSupervisor<'a> {
         self.guard.arm()?;
         let started = software.and_then(|software| {
             let before = self.begin_stretch(run, self.sandbox.dir())?;
-            Ok((self.start_program(run, software.as_ref())?, before))
+            let began = self.clock.now();
+            Ok((self.start_program(run, software.as_ref())?, began, before))
         });
         let mut finished = match started {
-            Ok((pid, before)) => {
-                let mut program = self.running(run, pid, is_enforced);
+            Ok((pid, began, before)) => {
+                let mut program = self.running(run, pid, began, is_enforced);
                 match self.wait_for_end(run, &mut program, &mut upkeep)? {
                     LinkState::Open => {
                         self.sandbox.restore_slot_mode()?;
@@ -386,11 +387,12 @@ impl<'a> SlotSupervisor<'a> {
         };
         self.guard.arm()?;
         let named = self.begin_stretch(run, place.dir);
+        let began = self.clock.now();
         let (pid, named) = match named.and_then(|it| Ok((self.starter.start(run, &place)?, it))) {
             Ok(started) => started,
             Err(reason) => return self.streams.clear().and(not_started(reason)),
         };
-        let mut program = self.running(run, pid, is_enforced);
+        let mut program = self.running(run, pid, began, is_enforced);
         let mut upkeep = Upkeep::Claim(claim);
         if let LinkState::Closed = self.wait_for_end(run, &mut program, &mut upkeep)? {
             return Ok(None);
@@ -427,7 +429,9 @@ impl<'a> SlotSupervisor<'a> {
         Ok(())
     }
 
-    fn running(&self, run: &RunSpec, pid: Pid, is_enforced: bool) -> RunningProgram {
+    /// Tracks a started program. `began` is read before the start, because on a busy host the
+    /// program may run for a while before this process gets the CPU again.
+    fn running(&self, run: &RunSpec, pid: Pid, began: Time, is_enforced: bool) -> RunningProgram {
         self.guard.register_program(pid);
         // A function server does not know of calls that are given up.
         let grace = match run.call {
@@ -435,6 +439,7 @@ impl<'a> SlotSupervisor<'a> {
             None => run.grace,
         };
         let mut program = RunningProgram::new(pid.as_raw_pid(), self.clock, grace);
+        program.started = began;
         program.watch = UsageWatch::new(run.memory_bytes_max, is_enforced, program.started);
         program
     }

@@ -82,7 +82,7 @@ impl SlotSupervisor<'_> {
             };
         // The time limit of a task does not include its staging.
         let limits = RunSpec::new(run.run_id, Argv::default());
-        let mut program = self.running(&limits, pid, false);
+        let mut program = self.running(&limits, pid, self.clock.now(), false);
         require_open(self.wait_for_end(&limits, &mut program, &mut Upkeep::None)?)?;
         // What it has read and written is no part of the task.
         self.io.take();
