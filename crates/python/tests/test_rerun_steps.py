@@ -101,3 +101,14 @@ def test_a_resume_does_not_adopt_a_result_whose_file_a_later_typo_has_emptied(la
     line = f"{files} 'echo {{}} > {{}}.o' ::: a"
     shell(f"muster submit {line}; muster logs --follow 1; muster submit --wait {line.replace('echo', 'ehco')}", status=1)
     assert shell(f"muster run --on lab --resume-changed {line}; cat a.o").stdout == "a\n"
+
+
+def test_a_merge_warns_of_the_undeclared_output_of_a_failed_task_in_place():
+    assert '"a.o"' in shell("muster run --in-place 'false > {}.o' ::: a; muster run --in-place 'cat *.o'").stderr
+
+
+def test_a_retry_runs_a_merge_in_place_whose_predecessor_a_resume_has_repaired(lab):
+    step = "--in-place 'cat {} > {}.o' ::: a"
+    shell(f"muster submit {step}; muster submit --after here --in-place 'cat *.o > all'; muster wait all", status=1)
+    shell(f"echo 1 > a; muster run --resume-changed {step}; muster retry; muster wait all")
+    assert Path("all").read_text() == "1\n"

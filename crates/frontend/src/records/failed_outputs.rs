@@ -127,7 +127,7 @@ fn read_run(record: &mut RunRecord) -> Result<(Vec<DoubtfulFile>, Vec<DoubtfulFi
                 let partial = task
                     .touched
                     .into_iter()
-                    .filter(|_| task.is_cancelled && is_in_place)
+                    .filter(|_| is_in_place)
                     .map(|file| file.path);
                 failed.extend(
                     names

@@ -209,8 +209,9 @@ impl LaterResults {
                 .planned
                 .is_none_or(|planned| planned.outputs.is_empty())
             && self.runs.range(task.run.number + 1..).any(|(_, later)| {
-                let is_same_study =
-                    later.depends_on(start) || later.is_resume && later.command == start.command;
+                let is_same_study = later.depends_on(start)
+                    || start.depends_on(later)
+                    || later.is_resume && later.command == start.command;
                 later.directory == start.directory && !is_same_study
             })
     }

@@ -157,7 +157,7 @@ impl Retry<'_> {
 fn warn_of_mixed_inputs(state: &Path, part: RunPart, retried: usize) -> Option<String> {
     let run = RecordedRun::read(state, part.run).ok()??;
     // A resume has skipped tasks that its record does not list.
-    if run.planned.len() <= retried && !run.start.is_resume {
+    if run.start.is_single || run.planned.len() <= retried && !run.start.is_resume {
         return None;
     }
     let ((before, _), (now, _)) = (run.shared.get(&None)?, run.shared.get(&part.read_at)?);

@@ -3,7 +3,8 @@
 
 use muster_frontend::records::superseded::{Superseded, find_resumed};
 use muster_proto::task_set::tasks_of;
-use std::collections::BTreeSet;
+use muster_proto::text::escape::escape_control;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::run::retry::{NewNumbers, Records, prevented_by};
@@ -199,11 +200,7 @@ async fn leave_out_superseded(
             "`muster retry --run` has already repeated the work",
         ),
     ] {
-        let numbers = format_ranges(&Vec::from_iter(skipped.ranges()));
-        note(
-            skipped.ranges().flat_map(tasks_of),
-            &format!("skipped, because {reason}; to retry anyway: muster retry {numbers}"),
-        );
+        note_skipped(client, skipped, reason, records)?;
     }
     note(
         tasks
@@ -212,6 +209,36 @@ async fn leave_out_superseded(
             .filter(|it| records.submitted.place_in_run(client, *it).is_none()),
         "submitted through a library or from another computer, so Muster cannot tell whether a later run has succeeded; `wait` downloads the new outputs to its current directory, and does not overwrite files",
     );
+    Ok(())
+}
+
+/// Names skipped tasks run by run, so that forcing one run does not repeat the typos of others.
+fn note_skipped(
+    client: &Client,
+    tasks: &TaskSet,
+    reason: &str,
+    records: &mut RecordedTasks,
+) -> Result<(), CommandError> {
+    let mut by_run = BTreeMap::<u64, (String, Vec<TaskId>)>::new();
+    for task in tasks.ranges().flat_map(tasks_of) {
+        if let Some(found) = records.find(client, task)? {
+            let new = || (escape_control(&found.run.start.directory), Vec::new());
+            by_run
+                .entry(found.run.number)
+                .or_insert_with(new)
+                .1
+                .push(task);
+        }
+    }
+    for (run, (directory, tasks)) in by_run {
+        let numbers = format_ranges(&to_ranges(tasks.iter().copied()));
+        note(
+            tasks,
+            &format!(
+                "skipped, because {reason} (run {run}, in {directory}); to retry anyway: muster retry {numbers}"
+            ),
+        );
+    }
     Ok(())
 }
 

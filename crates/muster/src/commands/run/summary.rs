@@ -58,7 +58,7 @@ pub(super) fn print_continuation(
     };
     if older > 0 {
         eprintln!(
-            " --resume would keep the older results of {} that this run has not finished",
+            " --resume would keep the older results of {} that this run has not finished, unless their inputs have changed",
             counted(older, "task")
         );
     }
