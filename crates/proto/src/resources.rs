@@ -67,6 +67,17 @@ impl Resources {
         }
     }
 
+    /// The smallest shape that both `self` and `other` fit into.
+    #[must_use]
+    pub fn max_each(&self, other: &Resources) -> Resources {
+        Resources {
+            cores_milli: self.cores_milli.max(other.cores_milli),
+            gpus: self.gpus.max(other.gpus),
+            memory_bytes: self.memory_bytes.max(other.memory_bytes),
+            disk_bytes: self.disk_bytes.max(other.disk_bytes),
+        }
+    }
+
     /// The difference, not below zero.
     #[must_use]
     pub fn minus(&self, other: &Resources) -> Resources {

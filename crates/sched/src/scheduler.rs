@@ -587,6 +587,12 @@ impl Scheduler {
             .map_or(0, |number| self.children.get(number).core_slots)
     }
 
+    /// Returns the shapes that a child offers, each with its number of workers.
+    pub fn shapes_of(&self, child: ChildId) -> &[(Resources, u32)] {
+        let number = self.children.find(child);
+        number.map_or(&[], |number| &self.children.get(number).shapes)
+    }
+
     /// The tasks that a child holds, in order, without speculative copies. Sorts them at each call.
     pub fn leases_of(&self, child: ChildId) -> impl Iterator<Item = TaskKey> + use<> {
         let leases = self

@@ -7,6 +7,7 @@ mod logged_run;
 mod platform;
 mod recorded_run;
 mod steps;
+mod worker_history;
 
 pub use logged_run::{LoggedRun, RunScenario};
 pub use platform::WorkerChoice;

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::TaskId;
+use muster_proto::logs::event::LoggedWorkers;
+use muster_proto::{Resources, TaskId};
 use muster_sched::{ChildId, ChildRegistry, PoolTracker, Scheduler};
 
 use crate::journal::MasterJournal;
 use crate::{Effect, LogEvent};
 
-/// The numbers of slots that the event log has been told.
+/// The workers of each child, as they were last logged.
 #[derive(Debug, Default)]
 pub(crate) struct LoggedSlots {
     /// Children whose number of slots may differ from that in the log.
     changed: BTreeSet<ChildId>,
-    logged: BTreeMap<ChildId, u32>,
+    logged: BTreeMap<ChildId, Vec<LoggedWorkers>>,
 }
 
 impl LoggedSlots {
@@ -22,7 +23,7 @@ impl LoggedSlots {
         self.changed.extend(child);
     }
 
-    /// Tells the log which children have more or fewer slots than before.
+    /// Tells the log which children have other workers than before.
     pub fn log_changes(
         &mut self,
         journal: &MasterJournal,
@@ -34,20 +35,49 @@ impl LoggedSlots {
             let Some(peer) = children.peer_of(child) else {
                 continue;
             };
-            let slots = match children.link_of(child) {
-                Some(_) => sched.slot_count(child),
-                None => 0,
+            let (slots, workers) = match children.link_of(child) {
+                Some(_) => (
+                    sched.slot_count(child),
+                    group_by_size(sched.shapes_of(child)),
+                ),
+                None => (0, Vec::new()),
             };
-            let before = match slots {
-                0 => self.logged.remove(&child),
-                some => self.logged.insert(child, some),
+            let before = if workers.is_empty() {
+                self.logged.remove(&child)
+            } else {
+                self.logged.insert(child, workers.clone())
             };
-            if before.unwrap_or(0) != slots {
+            if before.unwrap_or_default() != workers {
                 let peer = peer.clone();
-                journal.log(LogEvent::Slots { peer, slots }, out);
+                journal.log(
+                    LogEvent::Slots {
+                        peer,
+                        slots,
+                        workers,
+                    },
+                    out,
+                );
             }
         }
     }
+}
+
+/// Groups workers without regard to their disks, whose free space differs between equal workers.
+fn group_by_size(shapes: &[(Resources, u32)]) -> Vec<LoggedWorkers> {
+    let mut counts = BTreeMap::new();
+    for (shape, count) in shapes {
+        let sum: &mut u32 = counts
+            .entry((shape.cores_milli, shape.memory_bytes, shape.gpus))
+            .or_default();
+        *sum = sum.saturating_add(*count);
+    }
+    let to_logged = |((cores_milli, memory_bytes, gpus), count)| LoggedWorkers {
+        count,
+        cores_milli,
+        memory_bytes,
+        gpus,
+    };
+    counts.into_iter().map(to_logged).collect()
 }
 
 /// Tells the log that tasks are handed to a child.

@@ -95,6 +95,8 @@ pub enum LogEvent {
         peer: Peer,
         /// The number.
         slots: u32,
+        /// The sizes of the workers.
+        workers: Vec<muster_proto::logs::event::LoggedWorkers>,
     },
     /// An attempt has ended and is followed by another, for this reason in a word.
     Repeated {

@@ -239,12 +239,17 @@ impl EventLog {
                 self.index.add_retried(tasks, now_ms);
                 self.summary.failures.add_retries(tasks);
             }
-            LogEvent::Slots { peer, slots } => {
+            LogEvent::Slots {
+                peer,
+                slots,
+                workers,
+            } => {
                 let event = Event::SlotsChanged {
                     site: peer.site.clone(),
                     name: peer.name.clone(),
                     role: peer.role.as_str().to_owned(),
                     slots: *slots,
+                    workers: workers.clone(),
                     at_ms: now_ms,
                 };
                 self.append(lsn, &event);

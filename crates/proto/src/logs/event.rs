@@ -40,6 +40,8 @@ pub enum Event {
         name: String,
         role: String,
         slots: u32,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        workers: Vec<LoggedWorkers>,
         at_ms: Option<u64>,
     },
     PoolChanged {
@@ -57,6 +59,19 @@ pub enum Event {
     /// Of a later release.
     #[serde(other)]
     Other,
+}
+
+/// Workers of one size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedWorkers {
+    /// The number of workers.
+    pub count: u32,
+    /// The cores of each worker, in thousandths.
+    pub cores_milli: u32,
+    /// The memory of each worker.
+    pub memory_bytes: u64,
+    /// The GPUs of each worker.
+    pub gpus: u32,
 }
 
 impl Event {

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 /// Returns `rows` as the text of a file.
 pub fn file<S: AsRef<str>>(rows: impl IntoIterator<Item = Vec<S>>) -> String {
-    write(|writer| {
+    write(&mut csv::WriterBuilder::new(), |writer| {
         let mut rows = rows.into_iter();
         rows.try_for_each(|row| writer.write_record(row.iter().map(AsRef::as_ref)))
     })
@@ -12,10 +12,17 @@ pub fn file<S: AsRef<str>>(rows: impl IntoIterator<Item = Vec<S>>) -> String {
 
 /// Returns a file with a row for each record, below the names of its fields.
 pub fn records(records: &[impl Serialize]) -> String {
-    write(|writer| {
+    write(&mut csv::WriterBuilder::new(), |writer| {
         records
             .iter()
             .try_for_each(|record| writer.serialize(record))
+    })
+}
+
+/// Returns a row for each record, without a header. Nested records and lists are flattened.
+pub fn rows(mut records: impl Iterator<Item = impl Serialize>) -> String {
+    write(csv::WriterBuilder::new().has_headers(false), |writer| {
+        records.try_for_each(|record| writer.serialize(record))
     })
 }
 
@@ -28,8 +35,11 @@ pub fn text_cell(text: String) -> String {
     }
 }
 
-fn write(fill: impl FnOnce(&mut csv::Writer<Vec<u8>>) -> csv::Result<()>) -> String {
-    let mut writer = csv::WriterBuilder::new()
+fn write(
+    builder: &mut csv::WriterBuilder,
+    fill: impl FnOnce(&mut csv::Writer<Vec<u8>>) -> csv::Result<()>,
+) -> String {
+    let mut writer = builder
         .terminator(csv::Terminator::CRLF)
         .flexible(true)
         .from_writer(Vec::new());

@@ -1,16 +1,17 @@
 //! The sites and workers of a real run, as tables of a scenario.
 //!
-//! A master logs the number of slots of each child. For a foreman, this is the total over its
-//! workers. The size of each worker is inferred from the changes in that total and from the worker
-//! names in outcomes.
+//! A master logs the cores, memory and GPUs of each child's workers. The equal workers of a site
+//! become one pool. Releases up to 0.5 logged only the number of slots, so the workers of their logs
+//! are estimated from the tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use muster_proto::logs::event::Event;
-use muster_proto::{Role, Span, TaskId};
+use muster_proto::{Resources, Role, Span, TaskId};
 
 use super::logged_run::LoggedTask;
+use super::worker_history::{WorkerCounts, WorkerHistory};
 use crate::scenario::category_name;
 
 /// The workers to simulate instead of the real run's workers.
@@ -22,21 +23,26 @@ pub struct WorkerChoice {
     pub cores: Option<u32>,
 }
 
-/// The slots of a master's children over time.
+/// The workers of a master's children over time.
 #[derive(Debug, Default)]
 pub(super) struct Platform {
-    /// The present slots of each child, by site and name.
-    slots: BTreeMap<(String, String), u32>,
-    /// The sum over each group after each change, with its time.
-    totals: BTreeMap<Group, Vec<(u64, u32)>>,
+    changes: BTreeMap<Site, Vec<Change>>,
 }
 
-/// The children that become one pool.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Group {
-    site: String,
-    /// The cores of workers that have no foreman.
-    direct_cores: Option<u32>,
+struct Site {
+    name: String,
+    has_foreman: bool,
+}
+
+/// What one child has offered from some time on.
+#[derive(Debug)]
+struct Change {
+    at_ms: u64,
+    child: String,
+    slots: u32,
+    /// Empty if the log has only the slots.
+    workers: WorkerCounts,
 }
 
 impl Platform {
@@ -46,27 +52,36 @@ impl Platform {
             name,
             role,
             slots,
+            workers,
             at_ms,
         } = event
         else {
             return;
         };
-        let before = self.slots.insert((site.clone(), name), slots).unwrap_or(0);
-        let group = |slots| Group {
-            site: site.clone(),
-            direct_cores: (role != Role::Foreman.as_str()).then_some(slots),
-        };
-        for (cores, change) in [(before, -i64::from(before)), (slots, slots.into())]
-            .into_iter()
-            .filter(|it| it.0 > 0)
-        {
-            let totals = self.totals.entry(group(cores)).or_default();
-            let (last_ms, total) = totals.last().copied().unwrap_or_default();
-            totals.push((
-                at_ms.unwrap_or(last_ms),
-                u32::try_from(i64::from(total) + change).unwrap_or(0),
-            ));
+        let mut counts = WorkerCounts::new();
+        for logged in workers {
+            let shape = Resources {
+                cores_milli: (logged.cores_milli / 1_000).max(1) * 1_000,
+                gpus: logged.gpus,
+                memory_bytes: logged.memory_bytes,
+                disk_bytes: 0,
+            };
+            let count = counts.entry(shape).or_default();
+            *count = count.saturating_add(logged.count).min(WORKERS_MAX);
         }
+        let site = Site {
+            name: site,
+            has_foreman: role == Role::Foreman.as_str(),
+        };
+        let changes = self.changes.entry(site).or_default();
+        changes.push(Change {
+            at_ms: at_ms
+                .max(changes.last().map(|last| last.at_ms))
+                .unwrap_or(0),
+            child: name,
+            slots,
+            workers: counts,
+        });
     }
 
     /// Returns the master, sites, pools and events of the run within `span_ms`.
@@ -77,157 +92,226 @@ impl Platform {
         choice: WorkerChoice,
         assumptions: &mut Vec<String>,
     ) -> String {
-        let mut hosts: BTreeMap<&String, BTreeSet<&String>> = BTreeMap::new();
-        for record in tasks
-            .values()
-            .map(|it| &it.record)
-            .filter(|it| !it.host.is_empty())
-        {
-            hosts.entry(&record.site).or_default().insert(&record.host);
-        }
-        let task_cores = tasks.values().map(LoggedTask::cores).max().unwrap_or(1);
-        let task_bytes = tasks
-            .values()
-            .map(|it| it.settings().memory_bytes)
-            .max()
-            .unwrap_or(0)
-            .max(1);
-        let growth = self
-            .totals
-            .iter()
-            .map(|(group, totals)| (group.clone(), growth_of(totals, &span_ms)));
-        let mut groups = Vec::from_iter(growth.filter(|it| !it.1.is_empty()));
-        if groups.is_empty() {
-            assumptions.push("The log has no slots. Each worker that ran a task gets the cores of the largest task.".to_owned());
-            groups.extend(hosts.iter().map(|(site, names)| {
-                (
-                    Group {
-                        site: (*site).clone(),
-                        direct_cores: None,
-                    },
-                    vec![(Span::ZERO, (names.len() as u32).saturating_mul(task_cores))],
-                )
-            }));
-        }
+        let mut estimate = Estimate::new(tasks, choice);
         let mut text = format!("\n[[master]]\nname = \"{MASTER}\"\n{LINK}\n");
         let mut names = BTreeSet::from([MASTER, "none", ""].map(str::to_owned));
-        for (number, (group, growth)) in (1..).zip(groups) {
-            let name = Some(category_name(&group.site))
-                .filter(|it| names.insert(it.clone()))
-                .unwrap_or_else(|| format!("logged-pool-{number}"));
-            let slots = growth.last().map_or(1, |it| it.1);
-            let seen = hosts.get(&group.site).map_or(1, |it| it.len() as u32);
-            let logged_cores = group
-                .direct_cores
-                .unwrap_or_else(|| cores_of(&growth, seen).max(task_cores).min(slots));
-            let cores = choice.cores.unwrap_or(logged_cores);
-            let counts = growth.iter().map(|(at, slots)| (*at, slots / logged_cores));
-            let counts = choice
-                .workers_per_site
-                .map_or_else(|| counts.collect(), |it| vec![(growth[0].0, it)]);
-            let workers = counts.last().map_or(1, |it| it.1);
-            assumptions.push(format!(
-                "Workers of {name}: {workers}; cores of each: {cores}."
-            ));
-            let mut site = String::new();
-            if group.direct_cores.is_none() {
-                text += &format!("\n[[site]]\nname = \"{name}\"\n{LINK}\n");
-                site = format!("site = \"{name}\"\n");
+        for (site, history) in self.histories(&span_ms, &mut estimate) {
+            let mut site_key = String::new();
+            for (shape, arrivals) in choice.apply(history.arrivals()) {
+                let name = unique_name(&site.name, &mut names);
+                if site.has_foreman && site_key.is_empty() {
+                    text += &format!("\n[[site]]\nname = \"{name}\"\n{LINK}\n");
+                    site_key = format!("site = \"{name}\"\n");
+                }
+                let Resources {
+                    gpus, memory_bytes, ..
+                } = shape;
+                let (workers, cores) = (arrivals.len(), shape.cores_milli / 1_000);
+                assumptions.push(format!(
+                    "Workers of {name}: {workers}; cores of each: {cores}; memory: {} MiB; GPUs: {gpus}.",
+                    memory_bytes >> 20
+                ));
+                text += &format!(
+                    "\n[[pool]]\nname = \"{name}\"\n{site_key}machines = {workers}\ncores = {cores}\n\
+                     memory = {memory_bytes}\ngpus = {gpus}\ndisk = \"1TB\"\n{}",
+                    arrivals_toml(&name, &arrivals)
+                );
             }
-            let memory = task_bytes.saturating_mul(cores.into());
-            text += &format!(
-                "\n[[pool]]\nname = \"{name}\"\n{site}machines = {workers}\ncores = {cores}\nmemory = {memory}\ndisk = \"1TB\"\n"
-            );
-            text += &gpus_toml(tasks, &group.site);
-            text += &arrivals_toml(&name, &counts);
+            if history.has_merged_shapes {
+                assumptions.push(format!(
+                    "At {}, workers were replaced by workers of another size. Each has the larger size from the start.",
+                    category_name(&site.name)
+                ));
+            }
         }
-        assumptions.extend((task_bytes > 1).then(|| "Tasks requested memory, but this scenario does not limit memory. Set the pool's real `memory`.".to_owned()));
+        if estimate.is_used {
+            assumptions.push("The log lacks the sizes of some workers, so they are estimated from the tasks. Set the pools' real `cores`, `memory` and `gpus`.".to_owned());
+        }
         assumptions.extend(ASSUMPTIONS.map(str::to_owned));
         text
     }
+
+    /// Returns the workers of each site that has had any within `span_ms`.
+    fn histories(
+        &self,
+        span_ms: &Range<u64>,
+        estimate: &mut Estimate<'_>,
+    ) -> Vec<(Site, WorkerHistory)> {
+        let mut histories = Vec::new();
+        for (site, changes) in &self.changes {
+            let (earlier, later) =
+                changes.split_at(changes.partition_point(|change| change.at_ms <= span_ms.start));
+            let at_start =
+                BTreeMap::from_iter(earlier.iter().map(|change| (&change.child, change)));
+            let later = later.iter().take_while(|change| change.at_ms < span_ms.end);
+            let changes = Vec::from_iter(at_start.into_values().chain(later));
+            let site_cores = estimate.cores_at(&site.name, &changes);
+            let (mut history, mut by_child) = (WorkerHistory::default(), BTreeMap::new());
+            for change in changes {
+                let mut workers = change.workers.clone();
+                if workers.is_empty() && change.slots > 0 {
+                    let cores = if site.has_foreman {
+                        site_cores
+                    } else {
+                        change.slots
+                    };
+                    workers = estimate.workers(cores, change.slots / cores);
+                }
+                let before = by_child.entry(&change.child).or_default();
+                history.change(
+                    Span::millis(change.at_ms.saturating_sub(span_ms.start)),
+                    before,
+                    &workers,
+                );
+                *before = workers;
+            }
+            if !history.arrivals().is_empty() {
+                histories.push((site.clone(), history));
+            }
+        }
+        if histories.is_empty() {
+            for (name, hosts) in estimate.hosts.clone() {
+                let mut history = WorkerHistory::default();
+                let workers = estimate.workers(estimate.task_cores, hosts.len() as u32);
+                history.change(Span::ZERO, &WorkerCounts::new(), &workers);
+                histories.push((
+                    Site {
+                        name: name.clone(),
+                        has_foreman: true,
+                    },
+                    history,
+                ));
+            }
+        }
+        histories
+    }
 }
 
-/// Returns the key for the GPUs of a site's workers: the most that tasks have used at once on one of
-/// them. A task that has not run may need any site.
-fn gpus_toml(tasks: &BTreeMap<TaskId, LoggedTask>, site: &str) -> String {
-    let (mut changes, mut most) = (Vec::new(), 0);
-    for LoggedTask { record, work } in tasks.values() {
-        let gpus = work
-            .settings
-            .as_ref()
-            .map_or(0, |settings| i64::from(settings.gpus));
-        if gpus == 0 || record.site != site && !record.host.is_empty() {
-            continue;
+impl WorkerChoice {
+    /// Changes the workers of one site. The shapes keep their proportions, and at least one worker.
+    fn apply(self, arrivals: BTreeMap<Resources, Vec<Span>>) -> Vec<(Resources, Vec<Span>)> {
+        let mut logged: usize = arrivals.values().map(Vec::len).sum();
+        let mut wanted = self.workers_per_site.map(|count| count as usize);
+        let mut pools = Vec::from_iter(arrivals);
+        pools.sort_unstable_by_key(|(shape, times)| (times.len(), *shape));
+        for (shape, times) in &mut pools {
+            shape.cores_milli = self
+                .cores
+                .map_or(shape.cores_milli, |cores| cores.saturating_mul(1_000));
+            if let Some(wanted) = &mut wanted {
+                let count = (*wanted * times.len() / logged).clamp(1, WORKERS_MAX as usize);
+                (*wanted, logged) = (wanted.saturating_sub(count), logged - times.len());
+                *times = vec![times[0]; count];
+            }
         }
-        most = most.max(gpus);
-        if let Some(ended_ms) = record.ended_ms {
-            // Results arrive with varying delays, so only the middle of each run counts.
-            let quarter_ms = record.wall.0 / 4_000;
-            changes.push((&record.host, ended_ms.saturating_sub(3 * quarter_ms), gpus));
-            changes.push((&record.host, ended_ms.saturating_sub(quarter_ms), -gpus));
-        }
-    }
-    changes.sort_unstable();
-    let mut used = 0;
-    for (_, _, change) in changes {
-        used += change;
-        most = most.max(used);
-    }
-    if most == 0 {
-        String::new()
-    } else {
-        format!("gpus = {}\n", most.min(1_000))
+        // The largest pool gets the name of the site.
+        pools.reverse();
+        pools
     }
 }
 
-/// Returns the times since the first submit at which a group had more slots than ever since then.
-fn growth_of(totals: &[(u64, u32)], span_ms: &Range<u64>) -> Vec<(Span, u32)> {
-    let first = totals
-        .partition_point(|it| it.0 <= span_ms.start)
-        .saturating_sub(1);
-    let mut growth: Vec<(Span, u32)> = Vec::new();
-    for (ms, slots) in totals[first..].iter().take_while(|it| it.0 < span_ms.end) {
-        if *slots > growth.last().map_or(0, |it| it.1) {
-            growth.push((Span::millis(ms.saturating_sub(span_ms.start)), *slots));
-        }
-    }
-    growth
+/// Estimates the workers whose sizes are not in the log.
+struct Estimate<'a> {
+    /// The workers that have run tasks, by site.
+    hosts: BTreeMap<&'a String, BTreeSet<&'a String>>,
+    /// The largest requests of any task.
+    task_cores: u32,
+    task_bytes: u64,
+    task_gpus: u32,
+    choice: WorkerChoice,
+    is_used: bool,
 }
 
-/// Returns the largest size of a worker that divides each number of slots, and gives `seen` workers if any size does.
-fn cores_of(growth: &[(Span, u32)], seen: u32) -> u32 {
-    let most = (growth.last().map_or(1, |it| it.1) / seen).min(10_000);
-    (1..=most)
-        .rev()
-        .find(|cores| growth.iter().all(|it| it.1.is_multiple_of(*cores)))
-        .unwrap_or(1)
+impl<'a> Estimate<'a> {
+    fn new(tasks: &'a BTreeMap<TaskId, LoggedTask>, choice: WorkerChoice) -> Self {
+        let mut estimate = Estimate {
+            hosts: BTreeMap::new(),
+            task_cores: 1,
+            task_bytes: 1,
+            task_gpus: 0,
+            choice,
+            is_used: false,
+        };
+        for task in tasks.values() {
+            let (record, settings) = (&task.record, task.settings());
+            estimate.task_cores = estimate.task_cores.max(task.cores());
+            estimate.task_bytes = estimate.task_bytes.max(settings.memory_bytes);
+            estimate.task_gpus = estimate.task_gpus.max(settings.gpus);
+            if !record.host.is_empty() {
+                estimate
+                    .hosts
+                    .entry(&record.site)
+                    .or_default()
+                    .insert(&record.host);
+            }
+        }
+        estimate
+    }
+
+    /// Returns the largest size that divides each of a site's numbers of slots, and that gives at
+    /// least as many workers as have run tasks there.
+    fn cores_at(&self, site: &String, changes: &[&Change]) -> u32 {
+        let slots = changes.iter().map(|change| change.slots).fold(1, u32::max);
+        let seen = self.hosts.get(site).map_or(1, |hosts| hosts.len() as u32);
+        let divides = |cores: &u32| {
+            changes
+                .iter()
+                .all(|change| change.slots.is_multiple_of(*cores))
+        };
+        let cores = (1..=(slots / seen).min(10_000)).rfind(divides);
+        cores.unwrap_or(1).max(self.task_cores).min(slots)
+    }
+
+    /// Returns workers whose memory limits no task.
+    fn workers(&mut self, cores: u32, count: u32) -> WorkerCounts {
+        self.is_used = true;
+        let cores = self.choice.cores.unwrap_or(cores);
+        let shape = Resources {
+            cores_milli: cores.saturating_mul(1_000),
+            gpus: self.task_gpus,
+            memory_bytes: self.task_bytes.saturating_mul(cores.into()),
+            disk_bytes: 0,
+        };
+        [(shape, count.min(WORKERS_MAX))].into()
+    }
+}
+
+/// Returns a valid name for a pool of a site, such as `campus` and then `campus-2`.
+fn unique_name(site: &str, taken: &mut BTreeSet<String>) -> String {
+    let plain = category_name(site);
+    let (mut name, mut number) = (plain.clone(), 1);
+    while !taken.insert(name.clone()) {
+        number += 1;
+        name = format!("{plain:.16}-{number}");
+    }
+    name
 }
 
 /// Returns the last keys of a pool, and the events that add its later workers.
-fn arrivals_toml(pool: &str, counts: &[(Span, u32)]) -> String {
-    let first = counts.first().map_or(Span::ZERO, |it| it.0);
-    let together = counts.iter().take_while(|it| it.0 <= first + TOGETHER);
-    let mut present = together.last().map_or(0, |it| it.1);
-    let mut text = format!("total_workers = {}\n", counts.last().map_or(1, |it| it.1));
+fn arrivals_toml(pool: &str, arrivals: &[Span]) -> String {
+    let first = arrivals.first().copied().unwrap_or_default();
+    let mut text = format!("total_workers = {}\n", arrivals.len());
     if first > TOGETHER {
         text += &format!("from = \"{}us\"\n", (SUBMIT_AT + first).0);
     }
-    for &(at, count) in counts {
-        if count > present {
-            text += &format!(
-                "\n[[event]]\nat = \"{}us\"\ndo = \"add\"\npool = \"{pool}\"\nworkers = {}\n",
-                (SUBMIT_AT + at).0,
-                count - present
-            );
-            present = count;
-        }
+    for together in arrivals
+        .chunk_by(Span::eq)
+        .filter(|times| times[0] > first + TOGETHER)
+    {
+        text += &format!(
+            "\n[[event]]\nat = \"{}us\"\ndo = \"add\"\npool = \"{pool}\"\nworkers = {}\n",
+            (SUBMIT_AT + together[0]).0,
+            together.len()
+        );
     }
     text
 }
 
+/// The most workers that a pool of a scenario may have.
+const WORKERS_MAX: u32 = 10_000_000;
 const ASSUMPTIONS: [&str; 3] = [
     "Workers connect at their recorded times, and never leave.",
-    "A worker has as many GPUs as tasks used at once on one worker of its site. Licence limits are not simulated.",
+    "Features and counted resources, such as licences, are not simulated.",
     "The log does not describe links. They have 1 ms and 10 Gbit/s; set link.latency and link.bandwidth.",
 ];
 const MASTER: &str = "replayed-master";

@@ -1,0 +1,106 @@
+//! Follows the workers that join and leave one site in a real run.
+//!
+//! Simulated workers never leave, so that a scenario can still finish after the user has changed it.
+//! A real worker that joins after another has left therefore continues the same simulated worker.
+
+use std::collections::BTreeMap;
+
+use muster_proto::{Resources, Span};
+
+/// The number of workers of each shape.
+pub(super) type WorkerCounts = BTreeMap<Resources, u32>;
+
+/// The simulated workers of one site.
+#[derive(Debug, Default)]
+pub(super) struct WorkerHistory {
+    /// The arrival time and the shape of each simulated worker.
+    workers: Vec<(Span, Resources)>,
+    /// Positions in `workers`, by the shape of the real worker that is connected or has left.
+    connected: BTreeMap<Resources, Vec<usize>>,
+    vacant: BTreeMap<Resources, Vec<usize>>,
+    /// Whether a simulated worker stands for real workers of different shapes.
+    pub has_merged_shapes: bool,
+}
+
+impl WorkerHistory {
+    /// Applies the change of one child's workers.
+    pub fn change(&mut self, at: Span, before: &WorkerCounts, after: &WorkerCounts) {
+        for (shape, count) in before {
+            for _ in after.get(shape).copied().unwrap_or(0)..*count {
+                if let Some(worker) = take(&mut self.connected, shape) {
+                    self.vacant.entry(*shape).or_default().push(worker);
+                }
+            }
+        }
+        for (shape, count) in after {
+            for _ in before.get(shape).copied().unwrap_or(0)..*count {
+                self.connect(at, *shape);
+            }
+        }
+    }
+
+    /// Returns the arrival times of the workers of each shape, earliest first.
+    pub fn arrivals(&self) -> BTreeMap<Resources, Vec<Span>> {
+        let mut arrivals: BTreeMap<Resources, Vec<Span>> = BTreeMap::new();
+        for (at, shape) in &self.workers {
+            arrivals.entry(*shape).or_default().push(*at);
+        }
+        arrivals
+    }
+
+    fn connect(&mut self, at: Span, shape: Resources) {
+        let nearest = self
+            .vacant
+            .range(shape..)
+            .next()
+            .or(self.vacant.last_key_value());
+        let nearest = nearest.map(|(shape, _)| *shape);
+        let worker = nearest
+            .and_then(|shape| take(&mut self.vacant, &shape))
+            .unwrap_or_else(|| {
+                self.workers.push((at, shape));
+                self.workers.len() - 1
+            });
+        let (_, known) = &mut self.workers[worker];
+        self.has_merged_shapes |= *known != shape;
+        *known = known.max_each(&shape);
+        self.connected.entry(shape).or_default().push(worker);
+    }
+}
+
+fn take(workers: &mut BTreeMap<Resources, Vec<usize>>, shape: &Resources) -> Option<usize> {
+    let alike = workers.get_mut(shape)?;
+    let worker = alike.pop();
+    if alike.is_empty() {
+        workers.remove(shape);
+    }
+    worker
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replacement_adds_no_worker() {
+        let [small, large] = [1, 4].map(Resources::cores);
+        let states = [
+            vec![],
+            vec![(small, 2)],
+            vec![(small, 1)],
+            vec![(small, 1), (large, 2)],
+        ]
+        .map(WorkerCounts::from_iter);
+        let mut history = WorkerHistory::default();
+
+        for (at, pair) in (0..).zip(states.windows(2)) {
+            history.change(Span(at), &pair[0], &pair[1]);
+        }
+
+        assert_eq!(
+            history.arrivals(),
+            [(small, vec![Span(0)]), (large, vec![Span(0), Span(2)])].into()
+        );
+        assert!(history.has_merged_shapes);
+    }
+}
