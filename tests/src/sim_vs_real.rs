@@ -12,9 +12,16 @@ fn a_workload_runs_for_real_and_simulated() {
         "sim validate --workload churn --tasks 200 --keep kept --json",
         SOON,
     );
-    // The makespans may differ, because other tests run on this machine.
-    assert!(matches!(ran.code, Some(0 | 1)), "{ran:#?}");
     let line = ran.json();
+    // Other tests slow the real run down, so the simulator's own tests check the accuracy, against
+    // recorded runs. Here, the exit status must follow from the two makespans.
+    let [real_s, simulated_s] =
+        ["real", "simulated"].map(|side| line[side]["makespan_s"].as_f64().unwrap());
+    assert_eq!(
+        ran.code,
+        Some(((simulated_s / real_s - 1.0).abs() > 0.1).into()),
+        "{ran:#?}"
+    );
     assert_eq!(line["schema"], "muster.sim.validate/1");
     for side in ["real", "simulated"] {
         let side = &line[side];
@@ -34,6 +41,73 @@ fn a_workload_runs_for_real_and_simulated() {
     assert_eq!(
         (&again["received"], &again["is_complete"]),
         (&200.into(), &true.into())
+    );
+}
+
+#[test]
+fn the_recorded_runs_with_people_and_pools_can_be_measured_again() {
+    let fixture = Fixture::new();
+
+    let ran = fixture.run(
+        "sim validate --workload people --workload sized-pool --tasks 5 --keep kept --json",
+        LONG,
+    );
+
+    let lines = ran.json_lines();
+    assert_eq!(lines.len(), 2, "{ran:#?}");
+    for line in lines {
+        let kept = fixture.read(&format!("kept/{}.json", line["workload"].as_str().unwrap()));
+        let kept: serde_json::Value = serde_json::from_str(&kept).unwrap();
+        assert_eq!([&kept["results"], &line["simulated"]["results"]], [5, 5]);
+    }
+}
+
+#[test]
+fn a_sweep_over_a_job_log_lists_the_tasks_of_each_simulation() {
+    let fixture = Fixture::new();
+    fixture
+        .run("run --joblog log --array 1-3 -- true", LONG)
+        .ended_with(0);
+    fixture.write("s.toml", "master = [{name = 'm'}]\npool = [{name = 'p', total_workers = 1}]\nwork = [{from = 'log'}]");
+
+    let ran = fixture
+        .run("sim run s.toml --set cores=1,2 --seeds 2 --csv out", SOON)
+        .ended_with(0);
+
+    assert_eq!(ran.stderr.matches("Starttime").count(), 1, "{ran:#?}");
+    let table = fixture.read("out/tasks.csv");
+    let lines = Vec::from_iter(table.lines());
+    assert_eq!(lines.len(), 1 + 3 * 4, "{table}");
+    assert!(
+        lines[0].ends_with(
+            "attempts,id,submitter,worker,memory_bytes,gpus,time_limit_s,seed,set.cores"
+        ),
+        "{table}"
+    );
+    assert!(lines[12].ends_with(",3,owner,p-p-1,0,0,,1,2"), "{table}");
+}
+
+#[test]
+fn the_scenario_of_a_project_has_the_sizes_of_the_workers_behind_a_foreman() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "s", &[master.address()]);
+    let line = format!(
+        "worker {} --site s --cores 3 --memory 700M --gpus 0",
+        foreman.address()
+    );
+    let _worker = Daemon::mute(&fixture, "worker", line);
+    fixture
+        .run("run --on p --memory 400M -- true", LONG)
+        .ended_with(0);
+    // Listing the tasks waits until the event log is written.
+    fixture.run("status --tasks all", SOON).ended_with(0);
+
+    let scenario = fixture.run("sim from p", SOON).ended_with(0).stdout;
+
+    assert!(
+        scenario.contains("cores = 3\nmemory = 734003200\ngpus = 0\n"),
+        "{scenario}"
     );
 }
 

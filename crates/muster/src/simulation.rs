@@ -10,6 +10,7 @@ pub mod real_run;
 pub mod role_costs;
 mod scenario_source;
 mod simulate;
+pub mod site_run;
 pub mod workload_files;
 
 use muster_proto::diagnostic::CommandError;
@@ -17,7 +18,7 @@ use muster_report::history::prediction::{PredictedProgress, Prediction};
 
 pub use error::SimError;
 pub use scenario_source::{ScenarioSource, shipped_scenario};
-pub use simulate::{Simulation, simulate_all, simulate_scenario};
+pub use simulate::{Repeats, Simulation, simulate_all, simulate_scenario};
 
 /// Simulates a scenario, given by its name or path, with the seed 0.
 ///

@@ -17,6 +17,7 @@ mod tables;
 mod text;
 
 pub use comparison::{Comparison, Side};
+pub use csv::SweepTasks;
 pub use csv::files as csv_files;
 pub use figures::files as figure_files;
 pub use page::page;

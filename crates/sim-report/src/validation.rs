@@ -1,7 +1,9 @@
 //! Compares the real and the simulated run of a validation workload.
 
+use std::collections::BTreeMap;
+
 use muster_sim::run::RunReport;
-use muster_sim::validation::{HostParameters, MASTER};
+use muster_sim::validation::{HostParameters, MASTER, mean_ends_s};
 use serde::Serialize;
 
 use muster_report::amounts;
@@ -24,6 +26,8 @@ pub struct RunSummary {
     pub losses: u64,
     /// Traffic between the master and each foreman, by site.
     pub links: Vec<LinkTraffic>,
+    /// The mean seconds from the first submit to an outcome, by category, if they were measured.
+    pub mean_ends_s: BTreeMap<String, f64>,
 }
 
 /// Traffic between the master and a foreman. For a real run it is the payload of all datagrams, QUIC's overhead
@@ -45,6 +49,12 @@ impl RunSummary {
         let links = links.filter(|link| link.upper == MASTER);
         RunSummary {
             makespan_s: report.makespan_s,
+            mean_ends_s: mean_ends_s(
+                report
+                    .tasks
+                    .iter()
+                    .map(|task| (&*task.category, task.submitted_s..task.ended_s)),
+            ),
             tasks: report.submitted,
             attempts: report.assigned,
             results: report.received,
@@ -123,6 +133,11 @@ impl ValidationResult {
         };
         let time = |seconds: f64| format!("{seconds:.2} s");
         row("makespan", &time, real.makespan_s, simulated.makespan_s);
+        for ((category, real), simulated) in
+            real.mean_ends_s.iter().zip(simulated.mean_ends_s.values())
+        {
+            row(&format!("mean end of {category}"), &time, *real, *simulated);
+        }
         let count = |count: f64| format!("{count:.0}");
         for (name, of) in COUNTS {
             row(name, &count, of(real) as f64, of(simulated) as f64);
@@ -170,6 +185,7 @@ mod tests {
 
     fn result(simulated_s: f64) -> ValidationResult {
         let side = |makespan_s| RunSummary {
+            mean_ends_s: BTreeMap::new(),
             makespan_s,
             tasks: 10,
             attempts: 12,

@@ -16,6 +16,8 @@ pub struct DemandReader {
     /// The workers that should get no more tasks, and whether the last report had any.
     pub retiring: Vec<String>,
     had_retiring: bool,
+    /// The time between two polls.
+    pub interval: Span,
     next_at: Time,
     waiting: BTreeMap<LinkId, Vec<WaitingTasks>>,
 }
@@ -27,6 +29,7 @@ impl DemandReader {
             room,
             retiring: Vec::new(),
             had_retiring: false,
+            interval: INTERVAL_MAX,
             next_at: now,
             waiting: BTreeMap::new(),
         }
@@ -53,7 +56,7 @@ impl Machine for DemandReader {
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         match input {
             Input::Tick => {
-                self.next_at = now + INTERVAL;
+                self.next_at = now + self.interval;
                 self.send(&PoolCapacity { workers: self.room }.into(), out);
                 if self.had_retiring || !self.retiring.is_empty() {
                     let retiring = self.retiring.clone();
@@ -100,5 +103,5 @@ impl Machine for DemandReader {
     fn check(&self) {}
 }
 
-/// The time between two questions. Real keepers ask each second; a month would take long.
-pub const INTERVAL: Span = Span::secs(5);
+/// The longest time between two polls.
+pub const INTERVAL_MAX: Span = Span::secs(5);

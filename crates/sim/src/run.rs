@@ -21,7 +21,7 @@ pub use recorded_work::RecordedWork;
 pub use report::{
     Bar, CacheReport, CoreDays, DoneTimes, FileReport, GroupReport, Latency, LinkReport, Mark,
     MastersLoad, MeanAndDeviation, PoolHours, PublishedFigure, ResourceLoad, RunReport, Scaling,
-    TimelinePoint,
+    TaskRow, TimelinePoint,
 };
 
 use crate::role_machine::RoleMachine;
@@ -155,6 +155,12 @@ fn perform_event(
                 "{name} dies, and is back after {} h",
                 span_in_hours(duration.0)
             )
+        }
+        EventAction::Suspend { name, duration } => {
+            if let Some(actor) = names.get(name) {
+                world.pause_process(*actor, duration.0);
+            }
+            format!("{name} is suspended for {} h", span_in_hours(duration.0))
         }
     };
     let at = world.now();

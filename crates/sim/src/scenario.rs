@@ -24,11 +24,12 @@ mod totals;
 mod validate;
 mod work_keys;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_proto::Span;
 use muster_proto::task::Algorithm;
+use muster_proto::{Resources, Span};
 
 pub use costs::Costs;
 pub use daily_hours::DailyHours;
@@ -107,11 +108,19 @@ impl Scenario {
 
     /// Returns the time of the last thing that the scenario itself does: a submit, the opening of a pool, or an event.
     pub fn last_event(&self) -> Duration {
-        let submits = self.work.iter().map(|work| work.at);
+        let submits = self.work.iter().map(WorkSpec::last_submit);
         let pools = self.pools.iter().map(|pool| pool.opens_at);
-        let events = self.events.iter().map(|event| event.at);
+        let events = self.events.iter().map(EventSpec::end);
         let all = submits.chain(pools).chain(events);
         all.max().unwrap_or_default()
+    }
+
+    /// Returns lines for the user that say how the lists of jobs were read.
+    pub fn describe_lists(&self) -> Vec<String> {
+        let lists = self.work.iter().filter_map(|work| work.jobs.as_deref());
+        lists
+            .flat_map(|list| list.description.iter().cloned())
+            .collect()
     }
 
     /// Returns the variants defined in a scenario, in order: their names and overrides.
@@ -143,7 +152,7 @@ pub struct MasterSpec {
     pub task_cost: Duration,
 }
 
-/// Tasks that are submitted together and differ only in their run time.
+/// The tasks of one `[[work]]`: a list of jobs, or tasks that differ only in their run time.
 #[derive(Clone, Debug)]
 pub struct WorkSpec {
     /// The kind of masters it is for, each of which gets all of it; all masters if there is none.
@@ -166,8 +175,8 @@ pub struct WorkSpec {
     pub memory: Bytes,
     /// The run time on a machine of speed 1; the same for every attempt of a task.
     pub run_time: Dist,
-    /// Each task with times and files of its own, if there is a list of them.
-    pub jobs: Option<Arc<[ListedTask]>>,
+    /// The list of jobs, if there is one. The settings of a job override the other fields.
+    pub jobs: Option<Arc<JobList>>,
     /// The probability that a run fails, between 0 and 1.
     pub failure_probability: f64,
     /// The probability that an attempt never ends, between 0 and 1.
@@ -186,7 +195,7 @@ pub struct WorkSpec {
     pub own_input_bytes: Bytes,
     /// The size of each task's output; none if 0.
     pub output_bytes: Bytes,
-    /// The number of its `[[work]]`. A list gives an entry for each kind of jobs.
+    /// The position in [`Scenario::work`].
     pub table: usize,
     /// The tasks for each worker that the pools start at once; it decides `tasks`.
     pub tasks_per_worker: Option<u32>,
@@ -207,6 +216,38 @@ pub struct WorkSpec {
 }
 
 impl WorkSpec {
+    /// Returns the settings of a task that has none from a list.
+    pub fn usual_kind(&self) -> JobKind {
+        JobKind {
+            category: self.category.clone(),
+            cores: self.cores,
+            memory_bytes: self.memory.0,
+            priority: 0,
+            gpus: self.gpus,
+            time_limit: self.time_limit.map(|limit| limit.0),
+            submitter: self.submitter.clone(),
+        }
+    }
+
+    /// Returns the distinct settings of the tasks.
+    pub fn kinds(&self) -> Cow<'_, [JobKind]> {
+        match &self.jobs {
+            Some(list) => Cow::Borrowed(&list.kinds),
+            None => Cow::Owned(vec![self.usual_kind()]),
+        }
+    }
+
+    /// Returns the jobs of the list, or no jobs if the tasks are generated.
+    pub fn listed(&self) -> &[ListedTask] {
+        self.jobs.as_ref().map_or(&[], |list| &list.jobs)
+    }
+
+    /// Returns the time at which the last task is submitted.
+    pub fn last_submit(&self) -> Duration {
+        let last = self.listed().iter().map(|job| job.at).max();
+        Duration(self.at.0 + last.unwrap_or_default())
+    }
+
     /// Returns whether this work is submitted to the masters named `master`.
     pub fn is_for(&self, master: &str) -> bool {
         self.master.as_ref().is_none_or(|it| it == master)
@@ -314,6 +355,9 @@ pub struct OutageSpec {
 /// Options of `muster pool`, and faults of the batch system.
 #[derive(Clone, Copy, Debug)]
 pub struct KeptSpec {
+    /// Whether each job requests what the waiting tasks need. The pool's cores, memory and GPUs are
+    /// then the limits of a job.
+    pub sizes_jobs: bool,
     /// Workers at least.
     pub min_workers: u32,
     /// The maximum number of workers, including queued workers.
@@ -376,6 +420,18 @@ pub struct EventSpec {
     pub action: EventAction,
 }
 
+impl EventSpec {
+    /// Returns the time at which the event is over.
+    fn end(&self) -> Duration {
+        match self.action {
+            EventAction::Add { .. } | EventAction::Remove { .. } => self.at,
+            EventAction::Cut { duration, .. }
+            | EventAction::Crash { duration, .. }
+            | EventAction::Suspend { duration, .. } => Duration(self.at.0 + duration.0),
+        }
+    }
+}
+
 /// The action of an event.
 #[derive(Clone, Debug)]
 pub enum EventAction {
@@ -405,6 +461,13 @@ pub enum EventAction {
         /// The master or the site.
         name: String,
         /// The time until the restart.
+        duration: Duration,
+    },
+    /// Suspends a master or foreman, like a laptop that sleeps. The process keeps its memory.
+    Suspend {
+        /// The master or the site.
+        name: String,
+        /// The time until it wakes up.
         duration: Duration,
     },
 }
@@ -456,6 +519,16 @@ impl SiteSpec {
 }
 
 impl PoolSpec {
+    /// Returns the resources of a worker, or of the largest job if the pool sizes its jobs.
+    pub fn shape(&self) -> Resources {
+        Resources {
+            cores_milli: self.cores * 1_000,
+            gpus: self.gpus,
+            memory_bytes: self.memory.0,
+            disk_bytes: self.disk.0,
+        }
+    }
+
     /// The least memory per core of a batch node.
     const MEMORY: Bytes = Bytes(1_000_000_000);
     /// The share of a core in a batch node's scratch disk.

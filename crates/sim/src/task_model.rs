@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use muster_proto::outcome::{Failure, Interruption, ReturnedFile, RunResult};
 use muster_proto::task::{
-    Argv, Checkpoint, FileRef, InputFile, InputKind, InvalidArgv, OutputLocation,
+    Argv, Checkpoint, Command, FileRef, InputFile, InputKind, InvalidArgv, OutputLocation, Template,
 };
 use muster_proto::{AttemptId, Span, TaskId};
 
 use crate::actor::SimulatedRun;
 use crate::chaos_task::{digest_from_seed, output_name, path};
-use crate::scenario::{Dist, LinkedFile, ListedTask};
+use crate::scenario::{Dist, JobList, LinkedFile, ListedTask};
 use muster_proto::rng::{Rng, mix};
 
 /// The behaviour of one body of work.
@@ -21,7 +21,7 @@ pub enum TaskModel {
     /// Known for each task.
     Recorded(ReplayedTasks),
     /// Drawn, but with run times and files from a list.
-    Listed(RandomTasks, Arc<[ListedTask]>),
+    Listed(RandomTasks, Arc<JobList>),
 }
 
 /// Tasks that differ only by chance.
@@ -72,6 +72,19 @@ impl TaskModel {
         (words.next()? == ARGV_TAG)
             .then(|| words.next()?.parse().ok())
             .flatten()
+    }
+
+    /// Returns the task model that a template refers to, if any.
+    pub fn index_of(template: &Template) -> Option<usize> {
+        match &template.command {
+            Command::Exec(words) => TaskModel::index_from_argv(words),
+            Command::Call(_) | Command::Noop => None,
+        }
+    }
+
+    /// Returns the position of the listed job that a command line refers to, if any.
+    pub fn job_from_argv(words: &Argv) -> Option<usize> {
+        words.iter().nth(2)?.parse().ok()
     }
 
     /// Returns the command line of job `job` of task model `n`.
@@ -172,8 +185,8 @@ fn saved_work_us(run: &SimulatedRun) -> u64 {
 }
 
 /// Returns the job that a command line names.
-fn listed<'a>(jobs: &'a [ListedTask], argv: &Argv) -> Option<&'a ListedTask> {
-    jobs.get(argv.iter().nth(2)?.parse::<usize>().ok()?)
+fn listed<'a>(list: &'a JobList, argv: &Argv) -> Option<&'a ListedTask> {
+    list.jobs.get(TaskModel::job_from_argv(argv)?)
 }
 
 impl ReplayedTasks {
@@ -221,15 +234,12 @@ impl RandomTasks {
             return RunResult::without_run(String::new(), Err(Failure::Exit(1)));
         }
         let named = job.links.as_ref().map_or(&[][..], |it| &it.outputs);
-        let has_own = job.output_bytes > 0 || !named.is_empty();
-        let mut ran = self.run_result(
-            attempt,
-            if has_own {
-                job.output_bytes
-            } else {
-                self.output_bytes
-            },
-        );
+        let usual = if named.is_empty() {
+            self.output_bytes
+        } else {
+            0
+        };
+        let mut ran = self.run_result(attempt, job.output_bytes.unwrap_or(usual));
         // Each attempt writes the same bytes, also one that makes a lost output again.
         let task =
             mix(attempt.key.master.0 << 40 | job.links.as_ref().map_or(0, |it| it.number as u64));

@@ -313,7 +313,7 @@ impl User {
     }
 
     fn watch_outcomes(&self, out: &mut UserOutputs) {
-        if self.watches_all {
+        if self.watches_all || self.ranges.len() > requests::SEPARATE_RANGES_MAX {
             let ranges = vec![(TaskId(1), TaskId(u64::MAX))];
             self.send(Watch { ranges }, out);
         } else if !self.ranges.is_empty() {

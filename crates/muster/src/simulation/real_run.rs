@@ -221,6 +221,7 @@ fn side(status: &StatusReply, before: &[LinkTraffic], makespan: Span, results: u
         failed: tasks.accounted.saturating_sub(results),
         losses: status.losses.iter().map(|(_, count)| count).sum(),
         links,
+        ..RunSummary::default()
     }
 }
 

@@ -9,6 +9,7 @@ use crate::output::print_warnings;
 use muster_frontend::describe::arguments::read_measurements;
 use muster_proto::os_text;
 use muster_proto::sort::IndexSort as _;
+use muster_report::escape::escape_control;
 use muster_sim::scenario::{self, Override, Scenario};
 
 use super::error::SimError;
@@ -78,7 +79,12 @@ impl ScenarioSource {
             trace_text(trace, bytes)
         };
         Scenario::load(&self.text, set, &mut read)
-            .inspect(|it| warn_once(it.notes.clone()))
+            .inspect(|scenario| {
+                for line in scenario.describe_lists().iter().filter(|line| is_new(line)) {
+                    eprintln!("muster: {}", escape_control(line));
+                }
+                warn_once(scenario.notes.clone());
+            })
             .map_err(|bad| SimError::Scenario {
                 path: self.shown.clone(),
                 bad,
@@ -108,11 +114,16 @@ fn trace_text(name: &str, bytes: Vec<u8>) -> Result<String, String> {
     Ok(plain)
 }
 
-/// Prints the warnings that are new. A sweep reads its scenario once for each setting.
+/// Prints the warnings that are new.
 pub(super) fn warn_once(warnings: impl IntoIterator<Item = String>) {
+    print_warnings(warnings.into_iter().filter(|warning| is_new(warning)));
+}
+
+/// Whether a message occurs for the first time. A sweep reads its scenario once for each setting.
+fn is_new(message: &str) -> bool {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
-    print_warnings(warnings.into_iter().filter(|it| printed.insert(it.clone())));
+    printed.insert(message.to_owned())
 }
 
 /// Returns the text of a scenario that ships with Muster.

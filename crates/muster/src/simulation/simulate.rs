@@ -22,20 +22,39 @@ pub struct Simulation {
     pub set: Vec<Override>,
 }
 
-/// Returns the reports of each simulation under `seeds` seeds. `ended` gets each report in that order, as soon as possible.
+/// How each of several simulations is run.
+#[derive(Clone, Copy, Debug)]
+pub struct Repeats {
+    pub first_seed: u64,
+    pub seeds: u64,
+    pub lists_tasks: bool,
+}
+
+impl Repeats {
+    /// Returns the settings for reports without a row for each task.
+    pub fn new(first_seed: u64, seeds: u64) -> Repeats {
+        Repeats {
+            first_seed,
+            seeds,
+            lists_tasks: false,
+        }
+    }
+}
+
+/// Returns the reports of each simulation under each seed. `ended` gets each report in that order, as
+/// soon as possible. Only `ended` sees the rows of the tasks, because a sweep has too many to keep.
 ///
 /// # Errors
 /// Returns the errors of `ended`.
 pub fn simulate_all(
     all: &[Simulation],
-    first_seed: u64,
-    seeds: u64,
+    repeats: Repeats,
     mut ended: impl FnMut(&RunReport) -> Result<(), CommandError>,
 ) -> Result<Vec<Vec<RunReport>>, CommandError> {
-    let (seeds, next) = (seeds as usize, &AtomicUsize::new(0));
+    let (seeds, next) = (repeats.seeds as usize, &AtomicUsize::new(0));
     let bytes_max = all
         .iter()
-        .map(|it| expected_bytes(&it.scenario))
+        .map(|it| expected_bytes(&it.scenario, repeats))
         .max()
         .unwrap_or(0);
     let threads =
@@ -49,11 +68,17 @@ pub fn simulate_all(
                     let Some(it) = all.get(number / seeds) else {
                         return;
                     };
-                    let seed = first_seed.wrapping_add((number % seeds) as u64);
+                    let seed = repeats.first_seed.wrapping_add((number % seeds) as u64);
                     if sender
                         .send((
                             number,
-                            simulate_scenario(&it.name, &it.scenario, seed, &it.set, false),
+                            simulate_scenario(
+                                &it.name,
+                                &it.scenario,
+                                seed,
+                                &it.set,
+                                repeats.lists_tasks,
+                            ),
                         ))
                         .is_err()
                     {
@@ -65,8 +90,9 @@ pub fn simulate_all(
         let (mut reports, mut early, mut count) = (vec![Vec::new(); all.len()], BTreeMap::new(), 0);
         for (number, report) in receiver {
             early.insert(number, report);
-            while let Some(report) = early.remove(&count) {
+            while let Some(mut report) = early.remove(&count) {
                 ended(&report)?;
+                report.tasks = Vec::new();
                 reports[count / seeds].push(report);
                 count += 1;
             }
@@ -76,8 +102,10 @@ pub fn simulate_all(
 }
 
 /// Estimates the memory of a simulation, by that of `million`.
-fn expected_bytes(scenario: &Scenario) -> u64 {
-    8_000 * scenario.initial_workers() + 300 * scenario.work.iter().map(|it| it.tasks).sum::<u64>()
+fn expected_bytes(scenario: &Scenario, repeats: Repeats) -> u64 {
+    let task_bytes = if repeats.lists_tasks { 1_200 } else { 300 };
+    8_000 * scenario.initial_workers()
+        + task_bytes * scenario.work.iter().map(|it| it.tasks).sum::<u64>()
 }
 
 /// Simulates a scenario. The report lists each task if `lists_tasks`.

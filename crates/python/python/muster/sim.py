@@ -7,6 +7,7 @@ import json
 import numbers
 import os
 import subprocess
+import sys
 import tempfile
 import warnings
 from pathlib import Path
@@ -60,6 +61,8 @@ def run(
     if ran.returncode != 0:
         raise MusterError(ran.stderr.strip() or f"the simulator ended with status {ran.returncode}")
     reports = [it for it in map(json.loads, ran.stdout.rstrip().split("\n")) if it["schema"] == "muster.sim.run/1"]
+    for line in dict.fromkeys(line for report in reports for line in report.get("job_lists", ())):
+        print("muster:", line if line.isprintable() else ascii(line), file=sys.stderr)
     for note in dict.fromkeys(note for report in reports for note in report["notes"]):
         warnings.warn(note, stacklevel=2)
     settings = (dict(zip(changes, values)) for values in itertools.product(*changes.values()) for _ in range(seeds))

@@ -1,9 +1,9 @@
 //! The tables of a run as CSV files. Numbers are plain, without units; the header names them.
 
-use muster_sim::run::RunReport;
+use muster_sim::run::{RunReport, TaskRow};
 
 use super::tables;
-use muster_report::csv::{file, records};
+use muster_report::csv::{file, records, rows, text_cell};
 
 /// Returns the CSV files of a run: name and contents.
 pub fn files(report: &RunReport) -> [(&'static str, String); 9] {
@@ -18,6 +18,43 @@ pub fn files(report: &RunReport) -> [(&'static str, String); 9] {
         ("run_times.csv", run_times(report)),
         ("table.csv", table(report)),
     ]
+}
+
+/// Formats the `tasks.csv` of a sweep, one simulation at a time. Each row ends with the seed and the
+/// values of `--set`.
+#[derive(Debug, Default)]
+pub struct SweepTasks {
+    has_header: bool,
+}
+
+impl SweepTasks {
+    /// Returns the rows of a simulation. The first call also returns the header.
+    pub fn next_lines(&mut self, report: &RunReport) -> String {
+        let settings = report
+            .set
+            .iter()
+            .filter_map(|setting| setting.split_once('='));
+        let mut text = String::new();
+        if !std::mem::replace(&mut self.has_header, true) {
+            let example = records(&[TaskRow::default()]);
+            let own = example.lines().take(1).flat_map(|line| line.split(','));
+            let mut names = Vec::from_iter(own.chain(["seed"]).map(str::to_owned));
+            for (key, _) in settings.clone() {
+                let is_taken = names.iter().any(|name| name == key);
+                names.push(if is_taken {
+                    format!("set.{key}")
+                } else {
+                    key.to_owned()
+                });
+            }
+            text = file([names]);
+        }
+        let values = Vec::from_iter(settings.map(|(_, value)| match value.parse::<f64>() {
+            Ok(_) => value.to_owned(),
+            Err(_) => text_cell(value.to_owned()),
+        }));
+        text + &rows(report.tasks.iter().map(|task| (task, report.seed, &values)))
+    }
 }
 
 fn header(names: &[&str]) -> Vec<String> {

@@ -1,12 +1,13 @@
 //! Builds the world of a scenario: masters, foremen and users, and the pools that start workers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use muster_proto::certificates::PEOPLE;
 use muster_proto::sort::IndexSort as _;
 use muster_proto::{MasterId, Peer, Resources, Role, Span, TaskId, Time};
 
 use crate::actor::{ActorId, ActorSpec};
+use crate::demand_reader::INTERVAL_MAX;
 use crate::role_machine::{RoleConfig, RoleMachine};
 use crate::run::metrics::{ActorLevel, RunMetrics};
 use crate::run::pools::{ParentRoute, PoolSite, Pools};
@@ -54,11 +55,14 @@ pub(super) fn build_world(
         .task_models
         .extend(recorded_task_models(recorded_work));
     let mut metrics = RunMetrics::new(scenario);
-    let categories = scenario.work.iter().map(|work| &work.category);
-    let recorded = recorded_work.iter().map(|work| &work.template.category);
-    categories
-        .chain(recorded)
-        .for_each(|category| metrics.add_category(category));
+    for work in &scenario.work {
+        work.kinds()
+            .iter()
+            .for_each(|kind| metrics.add_category(&kind.category));
+    }
+    for work in recorded_work {
+        metrics.add_category(&work.template.category);
+    }
     if options.lists_tasks {
         metrics.list_tasks();
     }
@@ -77,12 +81,30 @@ pub(super) fn build_world(
     let submitted = builder.add_users();
     let mut pools = Pools::default();
     pools.waits_for_checkpoints = scenario.work.iter().any(|it| it.checkpoint_bytes.is_some());
+    pools.poll_interval = poll_interval(scenario);
     builder.open_pools(&mut pools);
     BuiltScenario {
         world: builder.world,
         pools,
         actors_by_name: builder.actors_by_name,
         submitted,
+    }
+}
+
+/// Returns how often pools look for waiting tasks. Real pools look every second, which would make
+/// the simulation of a month slow. So the interval grows with the run times, to at most a sixtieth
+/// of the mean.
+fn poll_interval(scenario: &Scenario) -> Span {
+    let mean_us = |work: &WorkSpec| {
+        let listed = work.listed().iter().map(|job| job.run_time.0 / work.tasks);
+        listed.sum::<u64>().max(work.run_time.mean().0)
+    };
+    let longest_us = scenario.work.iter().map(mean_us).max().unwrap_or(0);
+    let is_long = scenario.last_event().0 > Span::secs(86_400);
+    if is_long {
+        INTERVAL_MAX
+    } else {
+        Span(longest_us / 60).clamp(Span::secs(1), INTERVAL_MAX)
     }
 }
 
@@ -302,7 +324,6 @@ impl ScenarioBuilder<'_> {
         let mut last_session = self.actors_by_name.len() as u64;
         for spec in &self.scenario.masters {
             let own = || all_work.iter().filter(|work| work.is_for(&spec.name));
-            let people = BTreeSet::from_iter(own().filter_map(|work| work.submitter.as_deref()));
             for (master, _) in self
                 .actors_by_kind
                 .get(&spec.name)
@@ -320,12 +341,10 @@ impl ScenarioBuilder<'_> {
                     continue;
                 }
                 submitted += own().map(|work| work.tasks).sum::<u64>();
-                let actions = submits::plan(all_work, &spec.name, None, session);
-                self.add_user(master, class, None, session, actions);
-                for person in people.iter().copied().map(Some) {
-                    last_session += 1;
-                    let actions = submits::plan(all_work, &spec.name, person, last_session);
-                    self.add_user(master, class, person, last_session, actions);
+                for (person, actions) in submits::plan(all_work, &spec.name, session) {
+                    last_session += u64::from(person.is_some());
+                    let session = person.as_ref().map_or(session, |_| last_session);
+                    self.add_user(master, class, person.as_deref(), session, actions);
                 }
             }
         }

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use muster_pool::{
     BatchSystem, Definition, JobListing, JobTime, ListedJob, ListedState, Pool, PoolPlan, WorkerUse,
 };
-use muster_proto::Time;
+use muster_proto::fit::{WorkerLimits, usable_time};
 use muster_proto::rng::Rng;
 use muster_proto::wire::WaitingTasks;
+use muster_proto::{Resources, Span, Time};
 
 use crate::actor::ActorId;
 use crate::scenario::{KeptSpec, PoolSpec};
@@ -19,6 +20,8 @@ pub(super) struct KeptPool {
     /// The process that asks for waiting tasks.
     pub reader: ActorId,
     definition: Definition,
+    /// The most that the batch system grants to one job.
+    node: Resources,
     pool: Pool,
     /// The pilots of jobs that the batch system has, by the numbers of the jobs.
     pub pilots: BTreeMap<u64, usize>,
@@ -34,13 +37,14 @@ pub(super) struct PilotState {
     pub is_up: bool,
     /// Runs of its worker.
     pub tasks: u32,
+    pub shape: Resources,
 }
 
 /// What the batch system is asked to do.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// Jobs to put into the queue.
-    pub submit: Vec<u64>,
+    /// Jobs to put into the queue, each with the resources that it will get.
+    pub submit: Vec<(u64, Resources)>,
     /// Jobs to end.
     pub cancel: Vec<u64>,
 }
@@ -48,6 +52,7 @@ pub(super) struct Requests {
 impl KeptPool {
     pub fn new(spec: &PoolSpec, kept: &KeptSpec, reader: ActorId, rng: Rng) -> KeptPool {
         let to_ms = |time: crate::scenario::Duration| time.0.0 / 1_000;
+        let fixed = (!kept.sizes_jobs).then(|| spec.shape());
         let definition = Definition {
             min_workers: kept.min_workers,
             max_workers: kept.max_workers,
@@ -55,15 +60,16 @@ impl KeptPool {
             queue_time_ms: to_ms(kept.queue_time),
             time_limit_ms: spec.walltime.map(to_ms),
             idle_ms: to_ms(kept.idle),
-            cores_milli: Some(spec.cores * 1_000),
-            gpus: Some(spec.gpus),
-            memory_bytes: Some(spec.memory.0),
+            cores_milli: fixed.map(|shape| shape.cores_milli),
+            gpus: fixed.map(|shape| shape.gpus),
+            memory_bytes: fixed.map(|shape| shape.memory_bytes),
             disk_bytes: Some(spec.disk.0),
             ..Definition::new(&spec.name, "sim", BatchSystem::Slurm)
         };
         KeptPool {
             reader,
             definition,
+            node: spec.shape(),
             pool: Pool::default(),
             pilots: BTreeMap::new(),
             refusal_chance: kept.refusal_chance,
@@ -104,16 +110,16 @@ impl KeptPool {
         pilots: &BTreeMap<u64, PilotState>,
     ) -> Requests {
         let now = wall_ms(now);
-        let slots = self.definition.cores_milli.unwrap_or_default() / 1_000;
         let is_up = pilots.iter().filter(|(_, pilot)| pilot.is_up);
         let workers = is_up.map(|(job, pilot)| {
-            let tasks = pilot.tasks;
+            let (slots, tasks) = (pilot.shape.cores_milli / 1_000, pilot.tasks);
             (self.definition.job_name(*job), WorkerUse { slots, tasks })
         });
         let workers = workers.collect();
         self.pool.observe(now, &self.definition, &workers);
+        self.report_new_workers(now, pilots);
         let plan = self.pool.plan(now, &self.definition, waiting);
-        let requests = self.submit_and_cancel(&plan, pilots);
+        let requests = self.submit_and_cancel(now, &plan, pilots);
         if plan.list {
             let answer = self.list(pilots, &requests);
             self.pool.listed(now, &self.definition, answer);
@@ -129,17 +135,63 @@ impl KeptPool {
         requests
     }
 
+    /// Tells the pool what its new workers offer, as a real foreman does.
+    fn report_new_workers(&mut self, now: u64, pilots: &BTreeMap<u64, PilotState>) {
+        let time = self
+            .definition
+            .time_limit_ms
+            .map(|ms| usable_time(Span::millis(ms)));
+        let new = self
+            .pool
+            .jobs
+            .iter()
+            .filter(|(_, job)| job.connected_ms == Some(now));
+        let samples = Vec::from_iter(new.filter_map(|(number, _)| {
+            let limits = WorkerLimits {
+                shape: pilots.get(number)?.shape,
+                time,
+                ..WorkerLimits::default()
+            };
+            Some((self.definition.job_name(*number), limits))
+        }));
+        self.pool.learn(now, &self.definition, &samples);
+    }
+
+    /// Returns the resources that a job gets, or `None` if its request fits no node. A job that
+    /// requests no memory gets the share of its cores.
+    fn grant(&self, asked: Resources) -> Option<Resources> {
+        let node = self.node;
+        // Requests are rounded up to whole MiB.
+        let fits = asked.cores_milli <= node.cores_milli
+            && asked.gpus <= node.gpus
+            && asked.memory_bytes <= node.memory_bytes.next_multiple_of(1 << 20);
+        fits.then(|| Resources {
+            memory_bytes: match asked.memory_bytes {
+                0 => node.memory_bytes / u64::from(node.cores_milli) * u64::from(asked.cores_milli),
+                bytes => bytes.min(node.memory_bytes),
+            },
+            disk_bytes: node.disk_bytes,
+            ..asked
+        })
+    }
+
     fn submit_and_cancel(
         &mut self,
+        now: u64,
         plan: &PoolPlan,
         pilots: &BTreeMap<u64, PilotState>,
     ) -> Requests {
         let mut requests = Requests::default();
         for job in &plan.submit {
             assert!(!pilots.contains_key(job), "job {job} is submitted twice");
+            let Some(shape) = self.grant(self.pool.jobs[job].shape) else {
+                self.pool
+                    .refused(now, &self.definition, *job, "no node is large enough");
+                continue;
+            };
             let is_refused = self.happens(self.refusal_chance);
             if !is_refused {
-                requests.submit.push(*job);
+                requests.submit.push((*job, shape));
             }
             let answer = if is_refused || self.happens(self.silence_chance) {
                 Err("no answer".to_owned())
@@ -164,7 +216,7 @@ impl KeptPool {
         if self.happens(self.silence_chance) {
             return Err("no answer".to_owned());
         }
-        let queued = requests.submit.iter().map(|job| (*job, false));
+        let queued = requests.submit.iter().map(|(job, _)| (*job, false));
         let known = pilots.iter().map(|(job, pilot)| (*job, pilot.is_up));
         let jobs = known.chain(queued).map(|(job, is_up)| ListedJob {
             name: self.definition.job_name(job),

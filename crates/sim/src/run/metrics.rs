@@ -10,12 +10,13 @@ mod file_traffic;
 mod groups;
 mod scaling;
 mod summary;
+mod task_rows;
 mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::wire::Frame;
-use muster_proto::{AttemptId, Digest, MasterId, Span, TaskKey, Time};
+use muster_proto::{AttemptId, Digest, MasterId, Resources, Span, TaskKey, Time};
 
 pub(super) use attempts::LossCause;
 pub(super) use summary::make_report;
@@ -38,8 +39,8 @@ use traffic::Traffic;
 pub(super) struct RunMetrics {
     event_hash: EventHash,
     attempts: AttemptMetrics,
-    /// The groups of the categories, by task model.
-    categories: Vec<u16>,
+    /// The groups of the categories, by name.
+    categories: BTreeMap<String, u16>,
     /// The groups of the masters.
     masters: BTreeMap<MasterId, u16>,
     traffic: Traffic,
@@ -57,8 +58,6 @@ pub(super) struct RunMetrics {
     present_core_us: u128,
     /// The part of it before the first submit.
     early_core_us: u128,
-    /// The memory of a worker, by pool.
-    pool_memory: Vec<u64>,
     pub watched: scaling::WatchedResources,
     timeline: Timeline,
     marks: Vec<Mark>,
@@ -75,6 +74,7 @@ struct ActorMetrics {
     up_since: Option<Time>,
     /// A worker's cores, in thousandths.
     cores_milli: u32,
+    memory_bytes: u64,
     /// The reason why it was told to stop.
     leave_cause: Option<LossCause>,
     /// Whether it ever received a task.
@@ -114,7 +114,7 @@ impl RunMetrics {
         Self {
             event_hash: EventHash::without_contents(),
             attempts: AttemptMetrics::new(scenario),
-            categories: Vec::new(),
+            categories: BTreeMap::new(),
             masters: BTreeMap::new(),
             traffic: Traffic::default(),
             kill_cause: LossCause::Evicted,
@@ -125,7 +125,6 @@ impl RunMetrics {
             running: 0,
             present_core_us: 0,
             early_core_us: 0,
-            pool_memory: scenario.pools.iter().map(|it| it.memory.0).collect(),
             watched: Default::default(),
             timeline: Timeline {
                 points: Vec::new(),
@@ -145,13 +144,13 @@ impl RunMetrics {
 
     /// Lists each task from now on.
     pub fn list_tasks(&mut self) {
-        self.attempts.tasks = Some(Vec::new());
+        self.attempts.tasks = Some(task_rows::TaskRows::default());
     }
 
-    /// Sets the category of the next task model.
+    /// Adds a category to the report.
     pub fn add_category(&mut self, name: &str) {
         let group = self.attempts.groups.number(GroupKind::Category, name);
-        self.categories.push(group);
+        self.categories.insert(name.to_owned(), group);
     }
 
     /// Notes the files of a future submit.
@@ -283,6 +282,16 @@ impl RunMetrics {
                 let leaves = self.actors[from.0].leave_cause;
                 self.attempts.attempts_reported(reports, leaves);
             }
+            Frame::Submit(submit) => {
+                if let Some(rows) = &mut self.attempts.tasks {
+                    rows.add_submit(from, self.traffic.name_of(receiver), submit);
+                }
+            }
+            Frame::Submitted(answer) => {
+                if let Some(rows) = &mut self.attempts.tasks {
+                    rows.add_answer(to, self.actors[from.0].queue, answer);
+                }
+            }
             Frame::Outcomes(outcomes) => {
                 let master = self.actors[from.0].queue;
                 self.attempts.outcomes_received(now, master, outcomes);
@@ -377,9 +386,10 @@ impl RunMetrics {
         self.masters.insert(queue, group);
     }
 
-    /// Sets the cores of a worker.
-    pub fn set_cores(&mut self, actor: ActorId, cores_milli: u32) {
-        self.actors[actor.0].cores_milli = cores_milli;
+    /// Sets the resources of a worker.
+    pub fn set_shape(&mut self, actor: ActorId, shape: Resources) {
+        let worker = &mut self.actors[actor.0];
+        (worker.cores_milli, worker.memory_bytes) = (shape.cores_milli, shape.memory_bytes);
     }
 
     fn run_started(&mut self, now: Time, actor: ActorId, run: &SimulatedRun) {
@@ -389,8 +399,7 @@ impl RunMetrics {
         let ActorLevel::Worker { pool } = self.level_of(actor) else {
             return;
         };
-        let model = crate::task_model::TaskModel::index_from_argv(&run.argv);
-        let category = model.and_then(|n| self.categories.get(n)).copied();
+        let category = self.categories.get(&run.template.category).copied();
         let master = self.masters.get(&run.attempt.key.master).copied();
         let groups = self.attempts.groups.of_run(
             master.unwrap_or_default(),
@@ -399,7 +408,9 @@ impl RunMetrics {
         );
         let (cores_milli, of_worker) =
             (run.resources.cores_milli, self.actors[actor.0].cores_milli);
-        let by_memory = self.pool_memory[pool].checked_div(run.resources.memory_bytes);
+        let by_memory = self.actors[actor.0]
+            .memory_bytes
+            .checked_div(run.resources.memory_bytes);
         let slots = u64::from(of_worker / cores_milli.max(1)).min(by_memory.unwrap_or(u64::MAX));
         let slot_milli = of_worker / slots.max(1) as u32;
         self.attempts.run_started(

@@ -12,7 +12,6 @@ use muster_proto::limits::BATCH_MAX;
 use muster_proto::{Peer, Resources, Role, Span, Time};
 
 use crate::actor::{ActorId, ActorSpec};
-use crate::demand_reader::INTERVAL;
 use crate::event_queue::EventQueue;
 use crate::role_machine::{RoleConfig, RoleMachine};
 use crate::run::kept_pool::{KeptPool, PilotState};
@@ -104,6 +103,7 @@ struct Pool {
 #[derive(Debug)]
 struct Pilot {
     actor: ActorId,
+    shape: Resources,
     /// The time since which its worker has had no task, as far as its pool looks.
     idle_since: Option<Time>,
     /// The time until which it is started again after an eviction.
@@ -130,6 +130,8 @@ pub(super) struct Pools {
     machine_count: u32,
     /// Whether a worker needs all the time of its notice, to send checkpoints.
     pub waits_for_checkpoints: bool,
+    /// How often pools with `max_workers` look for waiting tasks.
+    pub poll_interval: Span,
     /// Pilots that are not gone.
     pilots_left: usize,
 }
@@ -366,7 +368,7 @@ impl Pools {
     fn keep(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
         let next = PoolEvent::Keep { pool };
-        self.event_queue.schedule(now + INTERVAL, next);
+        self.event_queue.schedule(now + self.poll_interval, next);
         self.dismiss_idle(pool, world);
         let Pool { kept, pilots, .. } = &mut self.pools[pool];
         let Some(kept) = kept else {
@@ -384,19 +386,27 @@ impl Pools {
             } else {
                 0
             };
-            let is_up = pilot.is_up;
-            (*job, PilotState { is_up, tasks })
+            let (is_up, shape) = (pilot.is_up, pilot.shape);
+            (
+                *job,
+                PilotState {
+                    is_up,
+                    tasks,
+                    shape,
+                },
+            )
         };
         let states = kept.pilots.iter().map(state).collect();
         let mut waiting = Vec::new();
         if let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(kept.reader) {
-            reader.room = kept.room(now);
+            (reader.room, reader.interval) = (kept.room(now), self.poll_interval);
             waiting = reader.waiting();
         }
         let requests = kept.decide(now, &waiting, &states);
         self.pools[pool].report_retired(world);
-        for job in requests.submit {
+        for (job, shape) in requests.submit {
             let pilot = self.enqueue_pilot(pool, now);
+            self.pools[pool].pilots[pilot].shape = shape;
             if let Some(kept) = &mut self.pools[pool].kept {
                 kept.pilots.insert(job, pilot);
             }
@@ -467,6 +477,7 @@ impl Pools {
         let pilot = pool_state.pilots.len();
         pool_state.pilots.push(Pilot {
             actor: NOT_STARTED,
+            shape: pool_state.spec.shape(),
             idle_since: None,
             returns_until: stays.map_or(at, |stays| at + stays),
             sessions: 0,
@@ -691,7 +702,7 @@ impl Pool {
             let actor = world.add_host(self.actor_spec(pilot, machine));
             self.pilots[pilot].actor = actor;
             world.observer.set_kind(actor, self.kind);
-            world.observer.set_cores(actor, self.spec.cores * 1_000);
+            world.observer.set_shape(actor, self.pilots[pilot].shape);
         }
     }
 
@@ -703,20 +714,11 @@ impl Pool {
         RoleConfig::Worker {
             name: self.worker_name(pilot),
             host: format!("{}-m{}", self.spec.name, machine + 1),
-            shape: self.worker_shape(),
+            shape: self.pilots[pilot].shape,
             features: std::collections::BTreeSet::new(),
             counted: muster_proto::counted::Counted::NONE,
             cache_bytes_max: self.cache_bytes_max,
             time_limit: self.spec.walltime.map(|walltime| usable_time(walltime.0)),
-        }
-    }
-
-    fn worker_shape(&self) -> Resources {
-        Resources {
-            cores_milli: self.spec.cores * 1_000,
-            gpus: self.spec.gpus,
-            memory_bytes: self.spec.memory.0,
-            disk_bytes: self.spec.disk.0,
         }
     }
 
@@ -736,7 +738,7 @@ impl Pool {
             own_link: self.site.link,
             task_cost: Span::ZERO,
             peer_bytes_per_s: self.site.peer_bytes_per_s,
-            shape: self.worker_shape(),
+            shape: self.pilots[pilot].shape,
         }
     }
 }

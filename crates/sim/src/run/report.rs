@@ -119,6 +119,9 @@ pub struct Scaling {
     pub bottleneck: String,
     /// Keys that have had no or another effect, and what is assumed.
     pub notes: Vec<String>,
+    /// How the lists of jobs were read: used columns, ignored columns and skipped rows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub job_lists: Vec<String>,
 }
 
 /// The share of a run's time that one thing alone would need.
@@ -181,6 +184,18 @@ pub struct TaskRow {
     pub cores: f64,
     /// Attempts that were leased.
     pub attempts: u32,
+    /// The job's identifier in its list, or else its number there. Generated tasks have none.
+    pub id: String,
+    /// The person who submitted the task.
+    pub submitter: String,
+    /// The worker whose result was accepted.
+    pub worker: String,
+    /// The requested memory.
+    pub memory_bytes: u64,
+    /// The requested GPUs.
+    pub gpus: u32,
+    /// The time limit, if the task has one.
+    pub time_limit_s: Option<f64>,
 }
 
 /// The times at which parts of the tasks had their outcomes, in seconds since the first submit.

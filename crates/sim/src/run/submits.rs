@@ -13,84 +13,101 @@ use muster_proto::task::{
 use muster_proto::{RelPath, Resources, Span, TaskId, Time};
 
 use crate::chaos_task::{digest_from_seed, output_name, path};
-use crate::scenario::{LinkedFile, ListedTask, TaskLinks, WorkSpec};
+use crate::scenario::{JobKind, LinkedFile, ListedTask, TaskLinks, WorkSpec};
 use crate::task_model::{TaskModel, location_of};
 use crate::user::{GeneratedTasks, UserAction};
 
-/// The submits of one user. Dependencies count the user's tasks from 1.
+/// What one person submits, in the order of the times.
+pub(super) type Submits = Vec<(Time, UserAction)>;
+
+/// The submits of one person. Dependencies count the person's tasks from 1.
 #[derive(Default)]
 struct SubmitPlan<'a> {
-    session: u64,
-    actions: Vec<(Time, UserAction)>,
+    /// Distinguishes the files of different masters.
+    salt: u64,
+    actions: Submits,
     task_count: u64,
+    /// The number of the first task of the last submit, and the bytes that its frame has left.
+    last_first: u64,
+    free_bytes: usize,
     /// The numbers and submit times of the tasks of graphs, by table and position.
     listed: BTreeMap<(usize, usize), (TaskId, Span)>,
     /// The tasks that are in no list, by category.
     generated: BTreeMap<&'a str, Vec<Dependency>>,
 }
 
-/// Tasks of one template that wait for none of each other. Predecessors are in a lesser batch.
+/// A listed job, or all generated tasks of a work. Entries are submitted in the order of this type.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Batch {
+struct Entry {
     at: Time,
-    depth: usize,
     work: usize,
+    /// See [`TaskLinks::order`].
+    graph_order: usize,
+    row: Option<usize>,
 }
 
-/// Returns the submits of one person to `master`, in the order of their times.
-pub(super) fn plan(
-    all: &[WorkSpec],
-    master: &str,
-    submitter: Option<&str>,
-    session: u64,
-) -> Vec<(Time, UserAction)> {
-    let mut batches: BTreeMap<Batch, Vec<usize>> = BTreeMap::new();
-    let mut last_at: BTreeMap<&String, Time> = BTreeMap::new();
-    let is_own = |spec: &WorkSpec| spec.is_for(master) && spec.submitter.as_deref() == submitter;
-    for (work, spec) in all.iter().enumerate().filter(|(_, spec)| is_own(spec)) {
-        let before = spec.after.as_ref().and_then(|it| last_at.get(it).copied());
-        let at = (Time(0) + spec.at.0).max(before.unwrap_or_default());
-        let last = last_at.entry(&spec.category).or_default();
-        *last = at.max(*last);
-        let Some(jobs) = &spec.jobs else {
-            batches.insert(Batch { at, depth: 0, work }, Vec::new());
-            continue;
-        };
-        for (number, job) in jobs.iter().enumerate() {
-            let (at, depth) = (at + job.at, job.links.as_ref().map_or(0, |it| it.depth));
-            batches
-                .entry(Batch { at, depth, work })
-                .or_default()
-                .push(number);
-        }
-    }
-    let templates = Vec::from_iter(
-        all.iter()
-            .enumerate()
-            .map(|(n, it)| Arc::new(work_template(n, it))),
-    );
-    let mut plan = SubmitPlan {
-        session,
+/// Returns the submits to `master` by person. The owner, who has no name, is always included.
+pub(super) fn plan(all: &[WorkSpec], master: &str, salt: u64) -> BTreeMap<Option<String>, Submits> {
+    let kinds = Vec::from_iter(all.iter().map(WorkSpec::kinds));
+    let templates = Vec::from_iter(all.iter().map(templates_of));
+    let new_plan = || SubmitPlan {
+        salt,
         ..SubmitPlan::default()
     };
-    for (batch, numbers) in batches {
-        let (work, template) = (&all[batch.work], &templates[batch.work]);
-        match &work.jobs {
-            None => plan.add_generated(batch, work, template),
-            Some(jobs) => {
-                let bodies = numbers
-                    .iter()
-                    .map(|it| plan.listed_body(batch.work, work, *it, &jobs[*it]))
-                    .collect();
-                plan.add_bodies(batch.at, template, bodies);
+    let mut plans = BTreeMap::from([(&None, new_plan())]);
+    for entry in sorted_entries(all, master) {
+        let work = &all[entry.work];
+        let kind = entry.row.map_or(0, |row| work.listed()[row].kind);
+        let template = &templates[entry.work][kind];
+        let plan = plans
+            .entry(&kinds[entry.work][kind].submitter)
+            .or_insert_with(new_plan);
+        match entry.row {
+            None => plan.add_generated(entry.at, work, template),
+            Some(row) => {
+                let body = plan.listed_body(work, row, &work.listed()[row]);
+                plan.add_body(entry.at, template, body);
             }
         }
     }
-    plan.actions
+    plans
+        .into_iter()
+        .map(|(person, plan)| (person.clone(), plan.actions))
+        .collect()
+}
+
+fn sorted_entries(all: &[WorkSpec], master: &str) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let mut last_at: BTreeMap<&String, Time> = BTreeMap::new();
+    for spec in all.iter().filter(|spec| spec.is_for(master)) {
+        let before = spec
+            .after
+            .as_ref()
+            .and_then(|name| last_at.get(name).copied());
+        let at = (Time(0) + spec.at.0).max(before.unwrap_or_default());
+        let last = last_at.entry(&spec.category).or_default();
+        *last = at.max(*last);
+        let whole = Entry {
+            at,
+            work: spec.table,
+            graph_order: 0,
+            row: None,
+        };
+        entries.extend(spec.jobs.is_none().then_some(whole));
+        entries.extend(spec.listed().iter().enumerate().map(|(row, job)| Entry {
+            at: at + job.at,
+            graph_order: job.links.as_ref().map_or(0, |links| links.order),
+            row: Some(row),
+            ..whole
+        }));
+    }
+    entries.sort_unstable();
+    entries
 }
 
 impl<'a> SubmitPlan<'a> {
-    fn add_generated(&mut self, batch: Batch, work: &'a WorkSpec, template: &Arc<Template>) {
+    fn add_generated(&mut self, at: Time, work: &'a WorkSpec, template: &Arc<Template>) {
+        let first = TaskId(self.task_count + 1);
         let awaited = work
             .after
             .as_deref()
@@ -101,68 +118,63 @@ impl<'a> SubmitPlan<'a> {
             let many = GeneratedTasks {
                 count: each.min(work.tasks - part * each) as u32,
                 input_bytes,
-                salt: mix(self.session << 40 | (batch.work as u64) << 32 | part),
+                salt: self.file_seed(work, part),
             };
             if let Some(awaited) = &awaited {
-                let bodies = many.task_bodies().into_iter().map(|it| TaskBody {
-                    dependencies: awaited.clone().into(),
-                    ..it
-                });
-                self.add_bodies(batch.at, template, bodies.collect());
+                for mut body in many.task_bodies() {
+                    body.dependencies = awaited.clone().into();
+                    self.add_body(at, template, body);
+                }
             } else {
-                self.actions.push((
-                    batch.at,
-                    UserAction::SubmitGenerated(Arc::clone(template), many),
-                ));
+                self.task_count += u64::from(many.count);
+                self.actions
+                    .push((at, UserAction::SubmitGenerated(Arc::clone(template), many)));
             }
         }
-        let (first, last) = (
-            TaskId(self.task_count + 1),
-            TaskId(self.task_count + work.tasks),
-        );
         self.generated
             .entry(&work.category)
             .or_default()
             .push(Dependency {
                 first,
-                last,
+                last: TaskId(self.task_count),
                 kind: DependencyKind::Succeeded,
             });
-        self.task_count = last.0;
     }
 
-    /// Adds tasks in submits that fit a frame.
-    fn add_bodies(&mut self, at: Time, template: &Arc<Template>, bodies: Vec<TaskBody>) {
-        let mut room = 0;
-        for body in bodies {
-            let weight = body.weight();
-            match self.actions.last_mut() {
-                Some((_, UserAction::Submit(_, last)))
-                    if weight <= room && last.len() < BATCH_MAX / 2 =>
-                {
-                    last.push(body)
-                }
-                Some(_) | None => {
-                    room = BODY_BYTES_MAX.saturating_sub(template.weight());
-                    self.actions
-                        .push((at, UserAction::Submit(Arc::clone(template), vec![body])));
-                }
-            }
-            room = room.saturating_sub(weight);
-        }
-    }
-
-    /// Returns the next task, which is job `number` of task model `n`.
-    fn listed_body(
-        &mut self,
-        n: usize,
-        work: &WorkSpec,
-        number: usize,
-        job: &ListedTask,
-    ) -> TaskBody {
+    /// Adds a task to the last submit, or begins a new submit. A submit has one time and one
+    /// template, fits a frame, and depends only on earlier submits.
+    fn add_body(&mut self, at: Time, template: &Arc<Template>, body: TaskBody) {
         self.task_count += 1;
+        let weight = body.weight();
+        if let Some((last_at, UserAction::Submit(last_template, bodies))) = self.actions.last_mut()
+            && *last_at == at
+            && Arc::ptr_eq(last_template, template)
+            && weight <= self.free_bytes
+            && bodies.len() < BATCH_MAX / 2
+            && body
+                .dependencies
+                .iter()
+                .all(|before| before.last.0 < self.last_first)
+        {
+            bodies.push(body);
+        } else {
+            self.last_first = self.task_count;
+            self.free_bytes = BODY_BYTES_MAX.saturating_sub(template.weight());
+            self.actions
+                .push((at, UserAction::Submit(Arc::clone(template), vec![body])));
+        }
+        self.free_bytes = self.free_bytes.saturating_sub(weight);
+    }
+
+    /// Returns a seed that differs for each master, work and row.
+    fn file_seed(&self, work: &WorkSpec, row: u64) -> u64 {
+        mix(mix(mix(self.salt) ^ work.table as u64) ^ row)
+    }
+
+    /// Returns the next task, which is the job in this row of the work's list.
+    fn listed_body(&mut self, work: &WorkSpec, row: usize, job: &ListedTask) -> TaskBody {
         let mut body = TaskBody {
-            argv: TaskModel::job_argv(n, number).unwrap_or_default(),
+            argv: TaskModel::job_argv(work.table, row).unwrap_or_default(),
             ..TaskBody::default()
         };
         let has_named_inputs = job.links.as_ref().is_some_and(|it| !it.inputs.is_empty());
@@ -171,9 +183,8 @@ impl<'a> SubmitPlan<'a> {
         } else {
             work.own_input_bytes.0
         };
-        if let bytes @ 1.. = job.input_bytes.max(usual) {
-            let digest =
-                digest_from_seed(mix(self.session << 40 | (n as u64) << 32) ^ number as u64);
+        if let bytes @ 1.. = job.input_bytes.unwrap_or(usual) {
+            let digest = digest_from_seed(self.file_seed(work, row as u64));
             body.inputs.push(InputFile {
                 name: path("input"),
                 file: FileRef { digest, bytes },
@@ -183,7 +194,7 @@ impl<'a> SubmitPlan<'a> {
         if let Some(links) = &job.links {
             self.listed.insert(
                 (work.table, links.number),
-                (TaskId(self.task_count), job.at),
+                (TaskId(self.task_count + 1), job.at),
             );
             self.add_links(&mut body, work, links);
         }
@@ -243,7 +254,29 @@ pub(super) fn named_input(work: &WorkSpec, file: &LinkedFile) -> InputFile {
     }
 }
 
-fn work_template(n: usize, work: &WorkSpec) -> Template {
+/// Returns a template for each of [`WorkSpec::kinds`].
+fn templates_of(work: &WorkSpec) -> Vec<Arc<Template>> {
+    let common = common_template(work);
+    let of_kind = |kind: &JobKind| Template {
+        resources: Resources {
+            cores_milli: kind.cores * 1_000,
+            gpus: kind.gpus,
+            memory_bytes: kind.memory_bytes,
+            disk_bytes: 0,
+        },
+        policy: Policy {
+            priority: work.priority.saturating_add(kind.priority),
+            wall_max: kind.time_limit,
+            ..common.policy.clone()
+        },
+        category: kind.category.clone(),
+        ..common.clone()
+    };
+    work.kinds().iter().map(of_kind).map(Arc::new).collect()
+}
+
+/// Returns the settings that all tasks of a work share.
+fn common_template(work: &WorkSpec) -> Template {
     let shared = work.shared_inputs.iter().zip(0_u64..);
     let inputs = shared.map(|(bytes, at)| InputFile {
         name: RelPath::new(&format!("shared{at}")).expect("a word and a number are a path"),
@@ -253,10 +286,8 @@ fn work_template(n: usize, work: &WorkSpec) -> Template {
         },
         kind: InputKind::Data,
     });
-    let writes_output = match &work.jobs {
-        Some(jobs) => work.output_bytes.0 > 0 || jobs.iter().any(|job| job.output_bytes > 0),
-        None => work.output_bytes.0 > 0,
-    };
+    let writes_output =
+        work.output_bytes.0 > 0 || work.listed().iter().any(|job| job.output_bytes > Some(0));
     let need = match work.jobs {
         Some(_) => OutputNeed::Optional,
         None => OutputNeed::Required,
@@ -268,25 +299,17 @@ fn work_template(n: usize, work: &WorkSpec) -> Template {
         location: OutputLocation::Master,
     });
     Template {
-        command: Command::Exec(TaskModel::argv(n).unwrap_or_default()),
+        command: Command::Exec(TaskModel::argv(work.table).unwrap_or_default()),
         environment: Vec::new(),
         inputs: inputs.collect(),
         outputs: output.into_iter().collect(),
-        resources: Resources {
-            cores_milli: work.cores * 1_000,
-            gpus: work.gpus,
-            memory_bytes: work.memory.0,
-            disk_bytes: 0,
-        },
         policy: Policy {
-            priority: work.priority,
-            wall_max: work.time_limit.map(|limit| limit.0),
             retries: work.retries,
             fast_abort_percent: work.fast_abort.map(|times| (times * 100.0) as u32),
             algorithm: work.algorithm.unwrap_or(Algorithm::FirstCome),
             preferred: work.preferred.clone(),
+            ..Policy::default()
         },
-        category: work.category.clone(),
         speculation: work.speculation,
         checkpoint: work.checkpoint_bytes.is_some(),
         checkpoint_interval: work.checkpoint_interval.map(|it| it.0),

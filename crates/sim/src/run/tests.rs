@@ -9,6 +9,7 @@ mod sharing;
 mod shipped;
 mod traces;
 mod work;
+mod workloads;
 
 fn play(text: &str, seed: u64) -> RunReport {
     let scenario = match Scenario::parse(text) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use muster_proto::Span;
 
 use super::csv_reader;
-use super::job_list::{InvalidJobs, offset_of, parse_span};
+use super::job_list::{InvalidJobs, offset_of, parse_instant};
 
 /// The hosts of a pool, each with the times at which it is free, in order.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,7 +34,7 @@ impl HostTimes {
         for (row, cells) in rows {
             let time = |column: usize| {
                 let found = cells.get(column).unwrap_or_default();
-                parse_span(found).ok_or_else(|| InvalidJobs::InvalidRow {
+                parse_instant(found).ok_or_else(|| InvalidJobs::InvalidRow {
                     row,
                     wanted: "a time, in seconds or with a unit,",
                     found: found.to_owned(),

@@ -1,34 +1,45 @@
-//! Lists of jobs, each with its own times and needs: tables, files of the Parallel Workloads
-//! Archive (SWF), transactions logs of Work Queue, and workflows in WfFormat.
+//! Lists of jobs, each with its own times and needs: tables, Slurm's accounting records, job logs,
+//! files of the Parallel Workloads Archive (SWF), transactions logs of Work Queue, and workflows in
+//! WfFormat.
+//!
+//! The reader of each format returns [`FoundJobs`]. [`read`] resolves their dependencies, and makes
+//! one [`JobList`] in the order of the rows. A job and its files are identified by their position in
+//! that list.
 
+mod cells;
+mod columns;
 mod graph;
+mod job_log;
+mod sacct;
 mod swf;
 mod table;
 mod transactions;
 mod wfformat;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use muster_proto::Span;
-use muster_proto::sort::IndexSort as _;
 
-use super::Duration;
-
+use cells::span_of;
+pub(super) use cells::{offset_of, parse_instant};
 pub use graph::{LinkedFile, NamedFile, TaskLinks, TaskNames};
 pub use table::write_table;
 
 /// One task of a list.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListedTask {
-    /// The time of its submit.
+    /// The identifier in the input, or else the job's number, counted from 1.
+    pub id: String,
+    /// The position of the job's settings in [`JobList::kinds`].
+    pub kind: usize,
+    /// The submission time.
     pub at: Span,
     /// Its run time on a machine of speed 1.
     pub run_time: Span,
-    /// The size of its input; none if 0.
-    pub input_bytes: u64,
-    /// The size of its output; none if 0.
-    pub output_bytes: u64,
+    /// The size of the input, if the list states it. 0 means no file.
+    pub input_bytes: Option<u64>,
+    /// The size of the output, if the list states it. 0 means no file.
+    pub output_bytes: Option<u64>,
     /// Whether the list has no run time, so that the work's is drawn.
     pub is_untimed: bool,
     /// Whether each of its attempts fails.
@@ -56,8 +67,16 @@ pub struct JobKind {
     pub submitter: Option<String>,
 }
 
-/// Jobs by kind, each kind in the order of their submits; at least one.
-pub type JobList = BTreeMap<JobKind, Arc<[ListedTask]>>;
+/// The jobs of one input. There is at least one job.
+#[derive(Clone, Debug, Default)]
+pub struct JobList {
+    /// The jobs in the order of their rows.
+    pub jobs: Vec<ListedTask>,
+    /// The distinct settings of the jobs, in the order of their first use.
+    pub kinds: Vec<JobKind>,
+    /// Lines for the user about the columns that were used and the rows that were skipped.
+    pub description: Vec<String>,
+}
 
 /// The reason why a text is no list of jobs; completes a sentence that begins with the file's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -73,6 +92,12 @@ pub enum InvalidJobs {
         /// One of its names.
         example: &'static str,
     },
+    /// The output of `sacct` lacks the run times, as it does by default.
+    #[error("has no column with run times; export the jobs with `{SACCT_COMMAND}`")]
+    NoElapsed,
+    /// The output of `sacct` has job steps, but no column that tells them from jobs.
+    #[error("has job steps but no column JobID; export the jobs with `{SACCT_COMMAND}`")]
+    UnknownSteps,
     /// A row has an invalid value.
     #[error("has {found:?} in row {row} where {wanted} should be")]
     InvalidRow {
@@ -103,7 +128,7 @@ pub enum InvalidJobs {
     Workflow(String),
 }
 
-/// A job as it was found, before jobs are sorted by kind.
+/// A job as the reader of a format returns it.
 #[derive(Clone, Debug, Default)]
 pub struct FoundJob {
     /// What it shares with others.
@@ -114,35 +139,86 @@ pub struct FoundJob {
     pub names: Option<Box<TaskNames>>,
 }
 
-/// Reads a list of jobs in any of the formats. `usual` has what the list does not say.
+/// The jobs of an input, and what its reader has to say about them.
+#[derive(Default)]
+struct FoundJobs {
+    jobs: Vec<FoundJob>,
+    /// The lines that list the used and the ignored columns.
+    columns: Vec<String>,
+    /// The number of rows that were skipped or changed, by reason.
+    counts: BTreeMap<&'static str, u64>,
+}
+
+impl FoundJobs {
+    const NEVER_RAN: &str = "jobs skipped because they never ran";
+
+    fn count(&mut self, reason: &'static str) {
+        *self.counts.entry(reason).or_default() += 1;
+    }
+
+    /// Adds a job that a batch system has run with this time limit. Batch systems let jobs overrun
+    /// their limits, so the limit is raised if it would cut the recorded run time short.
+    fn push_recorded(&mut self, mut found: FoundJob, time_limit: Option<Span>) {
+        if let Some(limit) = time_limit.filter(|limit| limit.0 > 0) {
+            if limit < found.job.run_time {
+                self.count("time limits raised to the recorded run time");
+            }
+            found.kind.time_limit = Some(limit.max(found.job.run_time));
+        }
+        self.jobs.push(found);
+    }
+}
+
+/// Reads a list of jobs in any of the formats. `name` is for messages, and `usual` has the settings
+/// that the list does not state.
 ///
 /// # Errors
 /// Fails if there are no jobs, or invalid ones.
-pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
-    let mut found = if wfformat::is_json(text) {
-        wfformat::read(text, usual)?
+pub fn read(name: &str, text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
+    let text = text.trim_start_matches(BYTE_ORDER_MARK);
+    let mut found = FoundJobs::default();
+    if wfformat::is_json(text) {
+        found.jobs = wfformat::read(text, usual)?;
     } else if transactions::is_log(text) {
-        transactions::read(text, usual)
+        found.jobs = transactions::read(text, usual);
     } else if swf::is_swf(text) {
-        swf::read(text, usual)?
+        found = swf::read(text, usual)?;
     } else {
-        table::read(text, usual)?
-    };
-    if found.len() > JOBS_MAX {
+        found = table::read(text, usual)?;
+    }
+    if found.jobs.len() > JOBS_MAX {
         return Err(InvalidJobs::TooMany);
     }
-    let first = found.iter().map(|found| found.job.at).min();
+    let first = found.jobs.iter().map(|found| found.job.at).min();
     let offset = offset_of(first.ok_or(InvalidJobs::Empty)?);
-    graph::link(&mut found)?;
-    check_submitters(&found)?;
-    found.index_sort_by_key(|found| found.job.at);
-    let mut kinds: BTreeMap<JobKind, Vec<ListedTask>> = BTreeMap::new();
-    for FoundJob { kind, mut job, .. } in found {
+    graph::link(&mut found.jobs)?;
+    check_submitters(&found.jobs)?;
+    let counts = found
+        .counts
+        .iter()
+        .map(|(reason, count)| format!("{reason}: {count}"));
+    let mut list = JobList {
+        description: found
+            .columns
+            .into_iter()
+            .chain(counts)
+            .map(|line| format!("{name}: {line}"))
+            .collect(),
+        ..JobList::default()
+    };
+    let mut kind_numbers = BTreeMap::new();
+    for FoundJob { kind, mut job, .. } in found.jobs {
         job.at = job.at - offset;
-        kinds.entry(kind).or_default().push(job);
+        job.kind = *kind_numbers.entry(kind).or_insert_with_key(|kind| {
+            list.kinds.push(kind.clone());
+            list.kinds.len() - 1
+        });
+        if job.id.is_empty() {
+            job.id = (list.jobs.len() + 1).to_string();
+        }
+        list.jobs.push(job);
     }
-    let kinds = kinds.into_iter();
-    Ok(kinds.map(|(kind, jobs)| (kind, jobs.into())).collect())
+    Ok(list)
 }
 
 /// Checks that no dependency connects two people. A simulated person knows only their own tasks.
@@ -160,27 +236,14 @@ fn check_submitters(jobs: &[FoundJob]) -> Result<(), InvalidJobs> {
     Ok(())
 }
 
-/// Returns what is subtracted from all times of a list that begins at `first`: all of it if they are dates, nothing if they count
-/// from the start.
-pub(super) fn offset_of(first: Span) -> Span {
-    if first > Span::secs(365 * 86_400) {
-        first
-    } else {
-        Span::ZERO
-    }
-}
-
-/// Parses a time in seconds, or with a unit.
-pub(super) fn parse_span(text: &str) -> Option<Span> {
-    match text.parse() {
-        Ok(seconds) => span_of(seconds),
-        Err(_) => text.parse().ok().map(|Duration(span)| span),
-    }
-}
-
-/// Whether a text is a list that is no table, so that semicolons and tabs separate nothing.
+/// Whether a text has a fixed format, and must therefore not be converted like a spreadsheet's table.
 pub fn is_no_table(text: &str) -> bool {
-    wfformat::is_json(text) || transactions::is_log(text) || swf::is_swf(text)
+    let text = text.trim_start_matches(BYTE_ORDER_MARK);
+    wfformat::is_json(text)
+        || transactions::is_log(text)
+        || swf::is_swf(text)
+        || sacct::is_unquoted(text)
+        || job_log::is_unquoted(text)
 }
 
 /// Returns a name for a category that may have any characters.
@@ -190,12 +253,9 @@ pub fn category_name(text: &str) -> String {
     plain.take(CATEGORY_CHARS_MAX).collect()
 }
 
-/// Returns seconds as a span, if they are within a century.
-fn span_of(seconds: f64) -> Option<Span> {
-    let is_valid = (0.0..=36_500.0 * 86_400.0).contains(&seconds);
-    is_valid.then(|| Span((seconds * 1e6).round() as u64))
-}
-
+const BYTE_ORDER_MARK: char = '\u{feff}';
+const SACCT_COMMAND: &str =
+    "sacct -P -o JobID,JobName,User,Submit,State,Elapsed,AllocTRES,Timelimit";
 /// The maximum number of jobs: ten times as many as in the archive's longest logs.
 const JOBS_MAX: usize = 50_000_000;
 /// The longest name in a scenario.

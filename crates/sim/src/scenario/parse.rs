@@ -1,6 +1,6 @@
 //! Parses a TOML document into a [`Scenario`], with one function for each table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 
@@ -135,7 +135,6 @@ pub(super) fn load(
     totals::deal_out(&mut scenario)?;
     validate(&scenario, &reader.entry_locations, &reader.references)?;
     scenario.sites.retain(|site| site.count > 0);
-    scenario.notes.extend(work_keys::notes(&scenario.work));
     Ok(scenario)
 }
 
@@ -154,14 +153,16 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
     let masters = keys.each("master", "name", master)?;
     let sites = keys.each("site", "name", site)?;
     let pools = keys.each("pool", "name", pool)?;
-    let work = keys.each("work", "category", work_keys::read)?;
-    let kinds: Vec<usize> = work.iter().map(Vec::len).collect();
-    let work: Vec<WorkSpec> = work
+    let mut notes = BTreeSet::new();
+    let mut work = Vec::new();
+    for (table, (spec, own_notes)) in keys
+        .each("work", "category", work_keys::read)?
         .into_iter()
         .enumerate()
-        .flat_map(|(table, all)| all.into_iter().map(move |it| WorkSpec { table, ..it }))
-        .collect();
-    keys.repeat_locations("work", &kinds);
+    {
+        work.push(WorkSpec { table, ..spec });
+        notes.extend(own_notes);
+    }
     let events = keys.each("event", "label", event)?;
     keys.refuse_unknown()?;
     for (list, is_empty) in [
@@ -186,7 +187,7 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
         disk: DiskSpec { fsync },
         costs,
         has_peer_transfers,
-        notes: Vec::new(),
+        notes: notes.into_iter().map(str::to_owned).collect(),
     })
 }
 
@@ -302,6 +303,7 @@ fn kept_pool(keys: &mut TableReader<'_, '_>) -> Result<Option<KeptSpec>, Invalid
     let hours = |hours: u64| Duration(muster_proto::Span::secs(hours * 3_600));
     Ok(Some(KeptSpec {
         max_workers,
+        sizes_jobs: keys.boolean("size_jobs")?.unwrap_or(false),
         min_workers: keys.count("min_workers", 0..=max_workers)?.unwrap_or(0),
         backlog: keys.count("backlog", 1..=WORKERS_MAX)?.unwrap_or(2),
         queue_time: keys
@@ -334,7 +336,7 @@ fn event(mut keys: TableReader<'_, '_>) -> Result<EventSpec, InvalidScenario> {
             let workers = keys.require("workers", |keys, key| keys.count(key, 1..=WORKERS_MAX))?;
             match doing {
                 ActionKind::Remove => EventAction::Remove { pool, workers },
-                ActionKind::Add | ActionKind::Cut | ActionKind::Crash => {
+                ActionKind::Add | ActionKind::Cut | ActionKind::Crash | ActionKind::Suspend => {
                     EventAction::Add { pool, workers }
                 }
             }
@@ -345,12 +347,17 @@ fn event(mut keys: TableReader<'_, '_>) -> Result<EventSpec, InvalidScenario> {
             })?,
             duration: keys.require("lasts", TableReader::nonzero_duration)?,
         },
-        ActionKind::Crash => EventAction::Crash {
-            name: keys.require("name", |keys, key| {
+        ActionKind::Crash | ActionKind::Suspend => {
+            let name = keys.require("name", |keys, key| {
                 keys.reference(key, ReferenceKind::OneProcess)
-            })?,
-            duration: keys.require("lasts", TableReader::nonzero_duration)?,
-        },
+            })?;
+            let duration = keys.require("lasts", TableReader::nonzero_duration)?;
+            if matches!(doing, ActionKind::Crash) {
+                EventAction::Crash { name, duration }
+            } else {
+                EventAction::Suspend { name, duration }
+            }
+        }
     };
     keys.finish().map(|()| EventSpec { at, label, action })
 }
@@ -362,13 +369,15 @@ enum ActionKind {
     Remove,
     Cut,
     Crash,
+    Suspend,
 }
 
-const ACTION_KINDS: [(ActionKind, &str); 4] = [
+const ACTION_KINDS: [(ActionKind, &str); 5] = [
     (ActionKind::Add, "add"),
     (ActionKind::Remove, "remove"),
     (ActionKind::Cut, "cut"),
     (ActionKind::Crash, "crash"),
+    (ActionKind::Suspend, "suspend"),
 ];
 /// Figures of the report that a scenario may compare.
 const CLAIM_NAMES: [&str; 8] = [

@@ -125,10 +125,7 @@ impl FromStr for Rate {
     }
 }
 
-impl Bytes {
-    /// The greatest number of bytes.
-    pub(super) const MAX: f64 = SIZE_BYTES_MAX;
-}
+impl Bytes {}
 
 impl Duration {
     /// An example for error messages.

@@ -308,7 +308,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
         usual: &JobKind,
     ) -> Result<Option<JobList>, InvalidScenario> {
         self.get(key, |value| {
-            job_list::read(value.as_str().unwrap_or_default(), usual).map_err(|why| why.to_string())
+            job_list::read(key, value.as_str().unwrap_or_default(), usual)
+                .map_err(|why| why.to_string())
         })
     }
 
@@ -322,7 +323,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             return Ok(None);
         };
         let jobs = match self.reader.read_file(&file) {
-            Ok(text) => job_list::read(&text, usual).map_err(|why| why.to_string()),
+            Ok(text) => job_list::read(&file, &text, usual).map_err(|why| why.to_string()),
             Err(why) => Err(format!("cannot be read: {why}")),
         };
         let jobs = jobs.map_err(|why| {
@@ -354,21 +355,6 @@ impl<'r, 'd> TableReader<'r, 'd> {
         key: &'static str,
     ) -> Result<Option<DailyHours>, InvalidScenario> {
         self.get(key, |value| value.as_str().unwrap_or_default().parse())
-    }
-
-    /// Repeats the location of each entry of a list for as many parts as were made of it.
-    pub fn repeat_locations(&mut self, list: &'static str, parts: &[usize]) {
-        let mut parts = parts.iter();
-        let locations = std::mem::take(&mut self.reader.entry_locations);
-        let repeated = locations.into_iter().flat_map(|entry| {
-            let count = if entry.0 == list {
-                parts.next().copied().unwrap_or(1)
-            } else {
-                1
-            };
-            std::iter::repeat_n(entry, count)
-        });
-        self.reader.entry_locations = repeated.collect();
     }
 
     /// Returns a reader for the table under `key`, which is empty if there is none.

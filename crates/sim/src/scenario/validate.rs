@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::parse::{InvalidScenario, SourceLocation};
 use super::suggestions::suggest;
-use super::{EventAction, MasterSpec, PoolSpec, Scenario, SiteSpec, WorkSpec};
+use super::{EventAction, JobKind, MasterSpec, PoolSpec, Scenario, SiteSpec, WorkSpec};
 
 /// A name that must refer to another part of the scenario.
 #[derive(Debug)]
@@ -260,8 +260,13 @@ impl Validator<'_, '_> {
             self.check_names_of_work(at)
                 .map_err(|what| self.error_at("work", at, what))?;
             for master in masters {
-                self.fits(work, master)
-                    .map_err(|what| self.error_at("work", at, what))?;
+                for (number, kind) in work.kinds().iter().enumerate() {
+                    self.fits(work, kind, master).map_err(|what| {
+                        let job = work.listed().iter().find(|job| job.kind == number);
+                        let id = job.map(|job| format!(" (job {:?} of the list)", job.id));
+                        self.error_at("work", at, what + &id.unwrap_or_default())
+                    })?;
+                }
             }
         }
         Ok(())
@@ -306,8 +311,8 @@ impl Validator<'_, '_> {
         })
     }
 
-    fn fits(&self, work: &WorkSpec, master: &MasterSpec) -> Result<(), String> {
-        let category = &work.category;
+    fn fits(&self, work: &WorkSpec, kind: &JobKind, master: &MasterSpec) -> Result<(), String> {
+        let category = &kind.category;
         let pools: Vec<&PoolSpec> = self
             .scenario
             .pools
@@ -327,12 +332,16 @@ impl Validator<'_, '_> {
         let most = |of: fn(&PoolSpec) -> u64| pools.iter().map(|pool| of(pool)).max().unwrap_or(0);
         for (asked, most, of) in [
             (
-                u64::from(work.cores),
+                u64::from(kind.cores),
                 most(|pool| u64::from(pool.cores)),
                 "cores",
             ),
-            (work.gpus.into(), most(|pool| pool.gpus.into()), "GPUs"),
-            (work.memory.0, most(|pool| pool.memory.0), "bytes of memory"),
+            (kind.gpus.into(), most(|pool| pool.gpus.into()), "GPUs"),
+            (
+                kind.memory_bytes,
+                most(|pool| pool.memory.0),
+                "bytes of memory",
+            ),
             (
                 bytes,
                 most(|pool| pool.disk.0),
@@ -348,9 +357,9 @@ impl Validator<'_, '_> {
             }
         }
         let together = pools.iter().any(|pool| {
-            pool.cores >= work.cores
-                && pool.gpus >= work.gpus
-                && pool.memory >= work.memory
+            pool.cores >= kind.cores
+                && pool.gpus >= kind.gpus
+                && pool.memory.0 >= kind.memory_bytes
                 && pool.disk.0 >= bytes
         });
         if together {

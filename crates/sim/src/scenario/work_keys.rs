@@ -1,6 +1,7 @@
 //! Reads a table `[[work]]`. Its keys have the names of the options of `submit`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use muster_proto::limits::PREFERRED_MAX;
 use muster_proto::served_people::OWNER;
@@ -9,10 +10,13 @@ use muster_proto::task::Algorithm;
 use super::parse::{CORES_MAX, GPUS_MAX, InvalidScenario, TASKS_MAX};
 use super::table_reader::TableReader;
 use super::validate::ReferenceKind;
-use super::{Bytes, Dist, Duration, JobKind, JobList, WorkSpec, category_name};
+use super::{Bytes, Dist, Duration, JobList, WorkSpec, category_name};
 
-/// Reads the work of one table: of a list of jobs, an entry for each kind.
-pub(super) fn read(mut keys: TableReader<'_, '_>) -> Result<Vec<WorkSpec>, InvalidScenario> {
+/// Remarks for the user about keys that have no effect, and about assumptions.
+type Notes = Vec<&'static str>;
+
+/// Reads the work of one table.
+pub(super) fn read(mut keys: TableReader<'_, '_>) -> Result<(WorkSpec, Notes), InvalidScenario> {
     let has_list = keys.has("from") || keys.has("list");
     let category = if has_list {
         keys.name("category")?.unwrap_or_else(|| "jobs".to_owned())
@@ -20,21 +24,19 @@ pub(super) fn read(mut keys: TableReader<'_, '_>) -> Result<Vec<WorkSpec>, Inval
         keys.require("category", TableReader::name)?
     };
     let mut spec = read_settings(&mut keys, category)?;
-    let all = if has_list {
-        let usual = JobKind {
-            category: spec.category.clone(),
-            cores: spec.cores,
-            memory_bytes: spec.memory.0,
-            priority: 0,
-            gpus: spec.gpus,
-            time_limit: spec.time_limit.map(|limit| limit.0),
-            submitter: spec.submitter.clone(),
-        };
-        let list = match keys.jobs("from", &usual)? {
+    let mut notes = Notes::new();
+    if spec.algorithm == Some(Algorithm::PreferredHosts) && spec.preferred.is_empty() {
+        notes.push("the algorithm `hosts` acts like `fcfs`, because `prefer` names no host");
+    }
+    if has_list {
+        let usual = spec.usual_kind();
+        let mut list = match keys.jobs("from", &usual)? {
             Some(list) => list,
             None => keys.require("list", |keys, key| keys.inline_jobs(key, &usual))?,
         };
-        split_by_kind(&mut keys, &spec, list)?
+        notes.extend(read_run_times(&mut keys, &mut spec, &mut list)?);
+        (spec.tasks, spec.jobs) = (list.jobs.len() as u64, Some(Arc::new(list)));
+        notes.extend(notes_on_files(&spec));
     } else {
         spec.tasks_per_worker = keys.count("tasks_per_worker", 1..=TASKS_MAX)?;
         if spec.tasks_per_worker.is_none() {
@@ -47,9 +49,8 @@ pub(super) fn read(mut keys: TableReader<'_, '_>) -> Result<Vec<WorkSpec>, Inval
             ));
         }
         spec.run_time = keys.require("run", TableReader::dist)?;
-        vec![spec]
-    };
-    keys.finish().map(|()| all)
+    }
+    keys.finish().map(|()| (spec, notes))
 }
 
 /// Reads all but the tasks and their run times.
@@ -111,79 +112,61 @@ fn read_settings(
     })
 }
 
-/// Returns an entry for each kind of a list.
-fn split_by_kind(
+/// Reads `run` and `runs`, which apply to the listed jobs without a run time.
+fn read_run_times(
     keys: &mut TableReader<'_, '_>,
-    spec: &WorkSpec,
-    list: JobList,
-) -> Result<Vec<WorkSpec>, InvalidScenario> {
-    let (usual, by_category) = (
-        keys.dist("run")?,
-        keys.durations("runs")?.unwrap_or_default(),
-    );
-    let is_listed = |name: &str| list.keys().any(|it| it.category == category_name(name));
-    if let Some((name, _)) = by_category.iter().find(|it| !is_listed(&it.0)) {
-        return Err(keys.complain(&format!(
-            "has `{name}` in `runs`, but its list has no such category"
-        )));
-    }
-    let kinds = list.into_iter().map(|(kind, jobs)| {
-        let own = by_category
-            .iter()
-            .find(|it| category_name(&it.0) == kind.category);
-        let run_time = own.map(|it| Dist::Fixed(it.1)).or_else(|| usual.clone());
-        if run_time.is_none() && jobs.iter().any(|it| it.is_untimed) {
+    spec: &mut WorkSpec,
+    list: &mut JobList,
+) -> Result<Option<&'static str>, InvalidScenario> {
+    let usual = keys.dist("run")?;
+    let mut by_category = BTreeMap::new();
+    for (name, Duration(run_time)) in keys.durations("runs")?.unwrap_or_default() {
+        let category = category_name(&name);
+        if list.kinds.iter().all(|kind| kind.category != category) {
             return Err(keys.complain(&format!(
-                "has tasks without a run time; give `run`, or `runs = {{ {} = \"5min\" }}`",
-                kind.category
+                "has `{name}` in `runs`, but its list has no such category"
             )));
         }
-        Ok(WorkSpec {
-            tasks: jobs.len() as u64,
-            category: kind.category,
-            cores: kind.cores,
-            gpus: kind.gpus,
-            time_limit: kind.time_limit.map(Duration),
-            submitter: kind.submitter,
-            memory: Bytes(kind.memory_bytes),
-            priority: spec.priority.saturating_add(kind.priority),
-            run_time: run_time.unwrap_or_else(|| spec.run_time.clone()),
-            jobs: Some(jobs),
-            ..spec.clone()
-        })
-    });
-    kinds.collect()
-}
-
-/// Says which keys have no effect, and what is assumed.
-pub(super) fn notes(all: &[WorkSpec]) -> BTreeSet<String> {
-    let mut notes = BTreeSet::new();
-    for work in all {
-        if work.algorithm == Some(Algorithm::PreferredHosts) && work.preferred.is_empty() {
-            notes.insert("the algorithm `hosts` acts like `fcfs`, because `prefer` names no host");
-        }
-        let jobs = work.jobs.as_deref().unwrap_or_default();
-        if work.run_time.mean().0 > 0 && jobs.iter().any(|it| !it.is_untimed) {
-            notes.insert("tasks whose list or log has a run time keep it; `run` and `runs` are for the others");
-        }
-        let mut files = jobs
-            .iter()
-            .flat_map(|it| &it.links)
-            .flat_map(|it| it.inputs.iter().chain(&it.outputs));
-        if work.own_input_bytes.0.max(work.output_bytes.0) > 0
-            && files.clone().any(|it| it.bytes.is_some())
-        {
-            notes.insert(
-                "listed files keep their sizes; `own_input` and `output` apply to files without a size",
-            );
-        }
-        if files.any(|it| it.bytes.is_none()) {
-            notes.insert(
-                "files of unknown size get the size of `own_input` or `output`, by default 0",
-            );
+        by_category.insert(category, run_time);
+    }
+    let mut is_overridden = false;
+    for job in &mut list.jobs {
+        let category = &list.kinds[job.kind].category;
+        let of_category = by_category.get(category);
+        if !job.is_untimed {
+            is_overridden |= of_category.is_some() || usual.is_some();
+        } else if let Some(run_time) = of_category {
+            (job.run_time, job.is_untimed) = (*run_time, false);
+        } else if usual.is_none() {
+            return Err(keys.complain(&format!(
+                "has tasks without a run time; give `run`, or `runs = {{ {category} = \"5min\" }}`"
+            )));
         }
     }
-    notes.into_iter().map(str::to_owned).collect()
+    if let Some(usual) = usual {
+        spec.run_time = usual;
+    }
+    Ok(is_overridden.then_some(
+        "tasks whose list or log has a run time keep it; `run` and `runs` are for the others",
+    ))
+}
+
+/// Says which sizes the named files of a list get.
+fn notes_on_files(work: &WorkSpec) -> Notes {
+    let mut notes = Notes::new();
+    let links = work.listed().iter().flat_map(|job| &job.links);
+    let mut files = links.flat_map(|links| links.inputs.iter().chain(&links.outputs));
+    if work.own_input_bytes.0.max(work.output_bytes.0) > 0
+        && files.clone().any(|file| file.bytes.is_some())
+    {
+        notes.push(
+            "listed files keep their sizes; `own_input` and `output` apply to files without a size",
+        );
+    }
+    if files.any(|file| file.bytes.is_none()) {
+        notes.push("files of unknown size get the size of `own_input` or `output`, by default 0");
+    }
+    notes
 }
 
 /// Far above any useful value, and fits into percent.

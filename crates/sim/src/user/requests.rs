@@ -17,8 +17,9 @@ use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 /// The pause before a refused request is repeated.
 const REPEAT_PAUSE: Span = Span::secs(1);
 
-/// Submits from which on adjacent ranges are joined. Chaos tests, whose restores lose single submits, have fewer.
-const SEPARATE_RANGES_MAX: usize = 256;
+/// The most submits that a user watches one by one. Chaos tests, whose restores lose single submits,
+/// have fewer.
+pub(super) const SEPARATE_RANGES_MAX: usize = 256;
 /// The numbers behind each submit that a cancellation covers too.
 const NEIGHBOURS: u64 = 8;
 
@@ -92,15 +93,11 @@ impl User {
             .push(self.task_counts.last().unwrap_or(&0) + u64::from(count));
         // A master keeps the outcomes of batch jobs for no user.
         if submit.template.batch_job.is_none() {
-            match self
-                .ranges
-                .get_mut(SEPARATE_RANGES_MAX..)
-                .and_then(<[_]>::last_mut)
-            {
-                Some((_, last)) if last.0 + 1 == first.0 => *last = range.1,
-                Some(_) | None => self.ranges.push(range),
+            self.ranges.push(range);
+            // Beyond the limit, one watch covers all later tasks.
+            if self.ranges.len() <= SEPARATE_RANGES_MAX + 1 {
+                self.watch_outcomes(out);
             }
-            self.watch_outcomes(out);
         }
         if self.has_retries {
             self.retriable.insert(first, submit);

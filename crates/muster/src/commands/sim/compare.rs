@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::report_files::ReportFiles;
 use crate::error::JsonError;
 use crate::output::{print, print_warnings};
-use crate::simulation::{ScenarioSource, SimError, Simulation, simulate_all};
+use crate::simulation::{Repeats, ScenarioSource, SimError, Simulation, simulate_all};
 
 /// Compare scenarios, their variants, or saved reports, with ratios to the first
 #[derive(Args, Debug)]
@@ -98,7 +98,7 @@ fn sides_of(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, Com
             }
         }
     }
-    let reports = simulate_all(&simulations, seed, seeds, |_| Ok(()))?;
+    let reports = simulate_all(&simulations, Repeats::new(seed, seeds), |_| Ok(()))?;
     for (side, runs) in sides
         .iter_mut()
         .filter(|it| it.runs.is_empty())

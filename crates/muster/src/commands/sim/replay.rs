@@ -25,7 +25,7 @@ use super::from::{read_log, scenario_of};
 use crate::args::{LAST_RUN, default_state_dir, journal_dir};
 use crate::error::RecordError;
 use crate::output::print;
-use crate::simulation::{SimError, Simulation, simulate_all};
+use crate::simulation::{Repeats, SimError, Simulation, simulate_all};
 
 /// Summarize a real run from its journal, and simulate it with other scheduling policies
 #[derive(Args, Debug)]
@@ -95,7 +95,7 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
             set,
         });
     }
-    let reports = simulate_all(&simulations, args.seed, 1, |report| {
+    let reports = simulate_all(&simulations, Repeats::new(args.seed, 1), |report| {
         super::run::print_if_json(args.json.then_some(report))
     })?;
     if !args.json {

@@ -1,6 +1,6 @@
 //! Selects and writes the files of a report.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -49,6 +49,18 @@ impl ReportFiles {
             opened.map_err(|error| FileError::new(page, error))?;
         }
         Ok(())
+    }
+
+    /// Creates an empty table that the caller writes piece by piece, if tables are written.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be created.
+    pub fn create_table(&self, name: &str) -> Result<Option<(PathBuf, File)>, FileError> {
+        let Some(path) = self.csv.as_ref().map(|dir| dir.join(name)) else {
+            return Ok(None);
+        };
+        let file = File::create(&path).map_err(|error| FileError::new(&path, error))?;
+        Ok(Some((path, file)))
     }
 
     /// Creates and writes the files that the options name.

@@ -1,15 +1,20 @@
 //! `muster sim run`: simulates a scenario, once or for each of several settings.
 
+use std::io::Write as _;
+
 use clap::Args;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::run::RunReport;
 use muster_sim::scenario::sweep;
-use muster_sim_report::simulation::{self, Comparison, Side, Sweep};
+use muster_sim_report::simulation::{self, Comparison, Side, Sweep, SweepTasks};
 
 use super::report_files::ReportFiles;
 use crate::error::JsonError;
 use crate::output::print;
-use crate::simulation::{ScenarioSource, SimError, Simulation, simulate_all, simulate_scenario};
+use crate::simulation::{
+    Repeats, ScenarioSource, SimError, Simulation, simulate_all, simulate_scenario,
+};
 
 /// Simulate a scenario using Muster's real schedulers
 #[derive(Args, Debug)]
@@ -60,9 +65,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
             ),
         ),
         several => {
-            let reports = simulate_all(several, args.seed, args.seeds, |report| {
-                print_if_json(args.json.then_some(report))
-            })?;
+            let reports = simulate_sweep(args, several)?;
             if args.seeds > 1 {
                 let means = means(&source.name, several, &reports)?;
                 if args.json {
@@ -81,6 +84,23 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
             report_sweep(args, &Sweep::new(settings, reports).map_err(JsonError)?)
         }
     }
+}
+
+/// Runs all simulations, and appends the tasks of each to `tasks.csv` if tables are written.
+fn simulate_sweep(args: &RunArgs, all: &[Simulation]) -> Result<Vec<Vec<RunReport>>, CommandError> {
+    let repeats = Repeats {
+        lists_tasks: args.files.has_tables(),
+        ..Repeats::new(args.seed, args.seeds)
+    };
+    let mut table = args.files.create_table("tasks.csv")?;
+    let mut rows = SweepTasks::default();
+    simulate_all(all, repeats, |report| {
+        if let Some((path, file)) = &mut table {
+            file.write_all(rows.next_lines(report).as_bytes())
+                .map_err(|error| FileError::new(path, error))?;
+        }
+        print_if_json(args.json.then_some(report))
+    })
 }
 
 /// Returns the means over all seeds, of each setting.

@@ -15,8 +15,9 @@ use muster_frontend::local::scratch::Scratch;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::replay::WorkerChoice;
-use muster_sim::scenario::FoundJob;
+use muster_sim::scenario::{FoundJob, Scenario};
 use muster_sim::validation::limit_cases::{LimitCase, MANY_WORKERS, real_tasks};
+use muster_sim::validation::site_cases::SiteCase;
 use muster_sim::validation::{HostParameters, Model, Workload, WorkloadKind};
 use muster_sim_report::validation::{RunSummary, ValidationResult, host_table};
 use muster_transport::clock::Clock;
@@ -29,7 +30,7 @@ use crate::runtime::runtime;
 use crate::simulation::many_workers::ManyWorkers;
 use crate::simulation::role_costs::measure_slow_master;
 use crate::simulation::{
-    ScenarioSource, SimError, calibrate, real_run, simulate_scenario, workload_files,
+    SimError, calibrate, real_run, simulate_scenario, site_run, workload_files,
 };
 
 /// Measure the simulator's error by running and simulating the same workloads; exit with status 1
@@ -39,13 +40,13 @@ pub struct ValidateArgs {
     /// Workload to run; may be repeated [default: all]
     #[arg(long, value_parser = workload_names())]
     workload: Vec<String>,
-    /// Number of tasks per workload [default: enough to run for 5 to 20 seconds]
+    /// Number of tasks per workload [default: enough to run for 5 to 50 seconds]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=TASKS_MAX))]
     tasks: Option<u32>,
     /// Random seed for generating the run times and for the simulation
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Write the scenarios and run times to this directory
+    /// Write the scenarios, run times and real results to this directory
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
     /// Print each workload as a line of JSON
@@ -65,6 +66,7 @@ fn workload_names() -> PossibleValuesParser {
         .into_iter()
         .zip(helps);
     let all = usual.chain(LimitCase::ALL.map(|(_, name, help)| (name, help)));
+    let all = all.chain(SiteCase::ALL.map(|case| (case.name, case.description)));
     PossibleValuesParser::new(all.map(|(name, help)| PossibleValue::new(name).help(help)))
 }
 
@@ -115,24 +117,63 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
         } else {
             case.to_toml(&layers, &host, case.foremen().and(slow_master))
         };
-        if let Some(path) = args.keep.as_ref().map(|it| it.join(format!("{name}.toml"))) {
-            fs::write(&path, &text).map_err(|error| FileError::new(&path, error))?;
-        }
-        let scenario = ScenarioSource::of_text(name, text).scenario(&[])?;
-        let simulated = simulate_scenario(name, &scenario, args.seed, &[], false);
         report(ValidationResult {
-            workload: name.to_owned(),
-            description: description.to_owned(),
-            real,
-            simulated: RunSummary::of_simulation(&simulated),
-            simulating_s: simulated.wall_s,
             is_saturated: case.foremen().is_some(),
+            ..compare(args, name, description, &text, real)?
         })?;
+    }
+    for case in SiteCase::ALL.iter().filter(|case| is_chosen(case.name)) {
+        eprintln!("muster: {}: {}", case.name, case.description);
+        let (text, dir) = (
+            case.to_toml(args.tasks, args.seed),
+            scratch.path().join(case.name),
+        );
+        let real = runtime.block_on(site_run::run(&parse(case.name, &text)?, &dir));
+        report(compare(
+            args,
+            case.name,
+            case.description,
+            &text,
+            real.map_err(SystemError)?,
+        )?)?;
     }
     Ok(if is_near {
         ExitCode::Success
     } else {
         ExitCode::Failed
+    })
+}
+
+/// Simulates the scenario of a real run, and saves the scenario and the real results for `--keep`.
+fn compare(
+    args: &ValidateArgs,
+    name: &str,
+    description: &str,
+    scenario: &str,
+    real: RunSummary,
+) -> Result<ValidationResult, CommandError> {
+    if let Some(dir) = &args.keep {
+        let results = serde_json::to_string_pretty(&real).map_err(JsonError)? + "\n";
+        for (extension, text) in [("toml", scenario), ("json", &results)] {
+            let path = dir.join(name).with_extension(extension);
+            fs::write(&path, text).map_err(|error| FileError::new(&path, error))?;
+        }
+    }
+    let simulated = simulate_scenario(name, &parse(name, scenario)?, args.seed, &[], true);
+    Ok(ValidationResult {
+        workload: name.to_owned(),
+        description: description.to_owned(),
+        real,
+        simulated: RunSummary::of_simulation(&simulated),
+        simulating_s: simulated.wall_s,
+        is_saturated: false,
+    })
+}
+
+fn parse(name: &str, scenario: &str) -> Result<Scenario, SimError> {
+    Scenario::parse(scenario).map_err(|bad| SimError::Scenario {
+        path: name.to_owned(),
+        bad,
     })
 }
 

@@ -9,6 +9,7 @@ use muster_sched::SeqMap;
 
 use crate::actor::ActorId;
 use crate::run::metrics::groups::{Groups, RunGroups, SubmitTimes};
+use crate::run::metrics::task_rows::TaskRows;
 use crate::run::metrics::{HopLatencies, core_microseconds};
 use crate::run::quantiles::Quantiles;
 use crate::run::report::TaskRow;
@@ -110,7 +111,7 @@ pub(super) struct AttemptMetrics {
     /// When outcomes reached their users, since the first submit.
     pub done: Quantiles,
     /// Each task with an outcome, if they are listed.
-    pub tasks: Option<Vec<TaskRow>>,
+    pub tasks: Option<TaskRows>,
     /// The number of times that each worker has died, and the latest cause.
     worker_deaths: Vec<(u32, LossCause)>,
     pub assigned: u64,
@@ -354,36 +355,45 @@ impl AttemptMetrics {
                 self.latest_outcome = now;
                 let began = self.first_submit.unwrap_or_default();
                 self.done.add(now.since(began));
-                self.list_task(now, master, &open, outcome);
+                self.list_task(now, master, Some(&open), outcome);
                 self.count_outcome(now, &open, outcome);
             } else if is_prevented {
+                self.list_task(now, master, None, outcome);
                 self.failed += 1;
             }
         }
     }
 
     /// Lists a task with its outcome, if that was asked for.
-    fn list_task(&mut self, now: Time, master: MasterId, open: &OpenAttempt, outcome: &Outcome) {
+    fn list_task(
+        &mut self,
+        now: Time,
+        master: MasterId,
+        open: Option<&OpenAttempt>,
+        outcome: &Outcome,
+    ) {
         let Some(tasks) = &mut self.tasks else { return };
         let task = outcome.task;
         let submitted = self.submit_times.of(TaskKey { master, task });
         let seconds = |time: Time| time.0 as f64 / 1e6;
-        let name = |at: usize| {
-            let group = open.groups.map(|groups| self.groups.name(groups[at]));
-            group.unwrap_or_default().to_owned()
-        };
-        tasks.push(TaskRow {
-            master: name(0),
+        let pool = open
+            .and_then(|open| open.groups)
+            .map(|[_, _, pool, _]| self.groups.name(pool));
+        let row = TaskRow {
             task: task.0,
-            category: name(1),
             outcome: if outcome.is_done() { "done" } else { "failed" },
             submitted_s: submitted.map_or(0.0, seconds),
-            started_s: open.started_at.map(seconds),
+            started_s: open.and_then(|open| open.started_at).map(seconds),
             ended_s: seconds(now),
-            pool: name(2),
-            cores: f64::from(open.cores_milli) / 1e3,
+            pool: pool.unwrap_or_default().to_owned(),
             attempts: outcome.attempts,
-        });
+            worker: match &outcome.kind {
+                OutcomeKind::Ran { ran, .. } => ran.worker.to_string(),
+                OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => String::new(),
+            },
+            ..TaskRow::default()
+        };
+        tasks.push(TaskKey { master, task }, row);
     }
 
     fn count_outcome(&mut self, now: Time, open: &OpenAttempt, outcome: &Outcome) {

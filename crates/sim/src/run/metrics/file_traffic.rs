@@ -24,11 +24,7 @@ impl FileTraffic {
     pub fn new(scenario: &Scenario) -> FileTraffic {
         let mut shared = BTreeMap::new();
         for work in &scenario.work {
-            let links = work
-                .jobs
-                .iter()
-                .flat_map(|it| it.iter())
-                .flat_map(|it| &it.links);
+            let links = work.listed().iter().flat_map(|job| &job.links);
             for file in links
                 .flat_map(|it| &it.inputs)
                 .filter(|it| it.readers > 1 && it.writer.is_none())

@@ -86,6 +86,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .to_owned(),
         loads,
         notes: scenario.notes.clone(),
+        job_lists: scenario.describe_lists(),
     }
 }
 
@@ -96,30 +97,36 @@ fn is_limiting(resource: &ResourceLoad) -> bool {
 /// Returns the seconds that the work needs with any number of workers, for each reason.
 fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
     let attempts = &metrics.attempts;
-    let (mut last_submit, mut limited_s) = (Span::ZERO, BTreeMap::<usize, f64>::new());
+    let (mut last_submit, mut limited_s) = (Span::ZERO, 0.0_f64);
     let (mut linked, mut stages) = (Vec::new(), BTreeMap::<&String, f64>::new());
     for work in &scenario.work {
-        let jobs = work.jobs.as_deref().unwrap_or_default();
-        let mean_s = attempts
-            .groups
-            .mean_run_time_s(&work.category)
-            .unwrap_or(0.0);
-        last_submit = last_submit.max(work.at.0 + jobs.last().map_or(Span::ZERO, |it| it.at));
-        *limited_s.entry(work.table).or_default() += work
-            .running_max
-            .map_or(0.0, |it| work.tasks as f64 * mean_s / f64::from(it));
-        let before_s = work.after.as_ref().and_then(|it| stages.get(it).copied());
-        stages.insert(&work.category, before_s.unwrap_or(0.0) + mean_s);
-        for job in jobs {
+        let mean_s = |category: &str| attempts.groups.mean_run_time_s(category).unwrap_or(0.0);
+        last_submit = last_submit.max(work.last_submit().0);
+        let before_s = work
+            .after
+            .as_ref()
+            .and_then(|name| stages.get(name).copied());
+        stages.insert(
+            &work.category,
+            before_s.unwrap_or(0.0) + mean_s(&work.category),
+        );
+        let generated = work.tasks - work.listed().len() as u64;
+        let (mut total_s, kinds) = (generated as f64 * mean_s(&work.category), work.kinds());
+        for job in work.listed() {
             let run_s = if job.is_untimed {
-                mean_s
+                mean_s(&kinds[job.kind].category)
             } else {
                 job.run_time.as_secs_f64()
             };
-            linked.extend(job.links.as_ref().map(|it| (work.table, it, run_s)));
+            total_s += run_s;
+            linked.extend(job.links.as_ref().map(|links| (work.table, links, run_s)));
         }
+        limited_s = limited_s.max(
+            work.running_max
+                .map_or(0.0, |most| total_s / f64::from(most)),
+        );
     }
-    linked.index_sort_by_key(|(_, links, _)| links.depth);
+    linked.index_sort_by_key(|(_, links, _)| links.order);
     let mut ends = BTreeMap::new();
     for (table, links, run_s) in linked {
         let start_s = links
@@ -142,10 +149,7 @@ fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, 
                 .since(attempts.first_submit.unwrap_or_default())
                 .as_secs_f64(),
         ),
-        (
-            "limit of `jobs`",
-            limited_s.into_values().fold(0.0, f64::max),
-        ),
+        ("limit of `jobs`", limited_s),
     ]
 }
 

@@ -83,7 +83,11 @@ pub(in crate::run) fn make_report(
             .map(|(pool, time)| PoolHours::new(pool, time))
             .collect(),
         marks: metrics.marks.clone(),
-        tasks: attempts.tasks.clone().unwrap_or_default(),
+        tasks: attempts
+            .tasks
+            .as_ref()
+            .map(|rows| rows.complete(scenario))
+            .unwrap_or_default(),
         run_times: run_times(&metrics),
         abort_lines: abort_lines(scenario, &attempts.groups),
         claims: Vec::new(),
@@ -211,13 +215,14 @@ fn run_times(metrics: &RunMetrics) -> Vec<Bar> {
 
 /// Returns the run time from which a task is a straggler, by category.
 fn abort_lines(scenario: &Scenario, groups: &Groups) -> AbortThresholds {
-    let watched = scenario.work.iter();
-    watched
-        .filter_map(|work| {
-            let line = work.fast_abort? * groups.mean_run_time_s(&work.category)?;
-            Some((work.category.clone(), line))
-        })
-        .collect()
+    let mut lines = AbortThresholds::new();
+    for work in &scenario.work {
+        lines.extend(work.kinds().iter().filter_map(|kind| {
+            let line = work.fast_abort? * groups.mean_run_time_s(&kind.category)?;
+            Some((kind.category.clone(), line))
+        }));
+    }
+    lines
 }
 
 fn claims(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {

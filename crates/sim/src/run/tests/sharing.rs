@@ -110,7 +110,8 @@ fn a_table_sets_gpus_and_time_limits_only_in_columns_with_the_prefix() {
     let read = |table: &str| {
         let scenario =
             Scenario::parse(&format!("{ONE_WORKER}[[work]]\nlist = '''\n{table}'''")).unwrap();
-        (scenario.work[1].gpus, scenario.work[1].time_limit.is_some())
+        let kind = &scenario.work[1].kinds()[0];
+        (kind.gpus, kind.time_limit.is_some())
     };
     assert_eq!(read("run_time,gpus,Time Limit\n5,9,UNLIMITED"), (0, false));
     assert_eq!(

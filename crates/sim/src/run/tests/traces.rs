@@ -44,9 +44,14 @@ fn each_job_of_a_list_runs_once_at_its_time() {
         )
     });
     let rows: Vec<_> = rows.collect();
-    // The wide one waits for the other of its time, or the other way round.
-    assert_eq!(rows[0], ("a", 1.0, 0.0, 60.0));
-    assert_eq!(rows.len(), 3);
+    assert_eq!(
+        rows,
+        [
+            ("a", 1.0, 0.0, 60.0),
+            ("b", 4.0, 100.0, 130.0),
+            ("a", 1.0, 130.0, 220.0)
+        ]
+    );
     assert!(
         (219.0..222.0).contains(&report.makespan_s),
         "{}",
@@ -83,4 +88,36 @@ fn a_file_that_is_no_list_is_named_with_its_fault() {
         said.contains("jobs.csv") && said.contains("no column with run times"),
         "{said}"
     );
+}
+
+#[test]
+fn a_pool_sizes_its_jobs_only_if_the_scenario_asks_for_it() {
+    let jobs = format!("run_time,cores,memory\n{}", "3600,2,3GB\n".repeat(8));
+    let play = |size_jobs: bool| {
+        let keys =
+            format!("machines = 2\nmax_workers = 2\nmemory = '16GB'\nsize_jobs = {size_jobs}");
+        play_with(&format!("{LISTED}{keys}"), &[("jobs.csv", &jobs)])
+    };
+
+    let (whole, sized) = (play(false), play(true));
+
+    assert_near(whole.makespan_s, 2.0 * 3_600.0, 0.01);
+    assert_near(sized.makespan_s, 4.0 * 3_600.0, 0.01);
+    assert!(sized.core_days.idle < 0.01 * sized.core_days.busy);
+}
+
+#[test]
+fn a_suspended_master_gets_no_results_and_continues_when_it_wakes_up() {
+    let text = format!(
+        "{LISTED}site = 's'\ntotal_workers = 1\n[[site]]\nname = 's'\n\
+         [[event]]\nat = '90min'\ndo = 'suspend'\nname = 'm'\nlasts = '8h'\n"
+    );
+
+    let report = play_with(&text, &[("jobs.csv", "run_time,cores\n1h,4\n1h,4\n1h,4\n")]);
+
+    let ends = report
+        .tasks
+        .iter()
+        .map(|task| (task.ended_s as u64 / 600, task.attempts));
+    assert_eq!(Vec::from_iter(ends), [(6, 1), (57, 1), (63, 1)]);
 }

@@ -37,8 +37,9 @@ pub struct NamedFile {
 pub struct TaskLinks {
     /// Its position in the list.
     pub number: usize,
-    /// The number of tasks in the longest chain before it.
-    pub depth: usize,
+    /// The task's position in the order of submission. That is the order of the rows, except that a
+    /// task comes after its predecessors.
+    pub order: usize,
     /// All its predecessors, the writers of its inputs included.
     pub after: BTreeSet<usize>,
     /// The files that it reads.
@@ -81,10 +82,12 @@ pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
             .for_each(|it| successors[*it].push(task.number));
     }
     let mut awaited = Vec::from_iter(links.iter().map(|it| it.after.len()));
-    let mut ready = Vec::from_iter((0..jobs.len()).filter(|it| awaited[*it] == 0));
-    while let Some(task) = ready.pop() {
+    let mut ready = BTreeSet::from_iter((0..jobs.len()).filter(|it| awaited[*it] == 0));
+    let mut order = 0;
+    while let Some(task) = ready.pop_first() {
+        links[task].order = order;
+        order += 1;
         for &next in &successors[task] {
-            links[next].depth = links[next].depth.max(links[task].depth + 1);
             jobs[next].job.at = jobs[next].job.at.max(jobs[task].job.at);
             awaited[next] -= 1;
             ready.extend((awaited[next] == 0).then_some(next));
@@ -140,7 +143,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
         let writers = inputs.iter().filter_map(|it| it.writer.map(Ok));
         Ok(TaskLinks {
             number,
-            depth: 0,
+            order: 0,
             after: task
                 .after
                 .iter()

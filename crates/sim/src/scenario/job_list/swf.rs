@@ -3,7 +3,8 @@
 
 use muster_proto::Span;
 
-use super::{FoundJob, InvalidJobs, JobKind, ListedTask, span_of};
+use super::columns::Header;
+use super::{FoundJob, FoundJobs, InvalidJobs, JobKind, ListedTask, span_of};
 
 /// Whether a text has this format.
 pub(super) fn is_swf(text: &str) -> bool {
@@ -16,8 +17,11 @@ pub(super) fn is_swf(text: &str) -> bool {
 }
 
 /// Reads the jobs that ran.
-pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, InvalidJobs> {
-    let mut jobs = Vec::new();
+pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs> {
+    let mut found = FoundJobs {
+        columns: describe_fields(usual),
+        ..FoundJobs::default()
+    };
     for (row, line) in (1..).zip(text.lines()) {
         let line = line.split(';').next().unwrap_or_default().trim();
         if line.is_empty() {
@@ -32,9 +36,38 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
         };
         let fields = fields.map_err(|_| invalid())?;
         let fields: [f64; FIELDS] = fields.try_into().map_err(|_| invalid())?;
-        jobs.extend(job(&fields, usual));
+        match job(&fields, usual) {
+            Some(job) if usual.time_limit.is_some() => found.jobs.push(job),
+            Some(job) => found.push_recorded(job, span_of(fields[8])),
+            None => found.count(FoundJobs::NEVER_RAN),
+        }
     }
-    Ok(jobs)
+    Ok(found)
+}
+
+/// Lists the used and the ignored fields. The time limit and the submitter of the scenario take
+/// precedence over the log.
+fn describe_fields(usual: &JobKind) -> Vec<String> {
+    let mut header = Header::new(&FIELD_NAMES.split(' ').collect());
+    for (name, meaning) in [
+        ("job_number", "identifier"),
+        ("submit_time", "seconds"),
+        ("run_time", "seconds"),
+        ("allocated_processors", "cores, if none were requested"),
+        ("used_memory", "KiB per core, if none was requested"),
+        ("requested_processors", "cores"),
+        ("requested_memory", "KiB per core"),
+        ("executable", "category"),
+    ] {
+        header.take(&[name], meaning);
+    }
+    if usual.time_limit.is_none() {
+        header.take(&["requested_time"], "time limit, seconds");
+    }
+    if usual.submitter.is_none() {
+        header.take(&["user"], "person");
+    }
+    header.describe()
 }
 
 /// Returns the job of a line; none if it did not run.
@@ -47,15 +80,17 @@ fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
     let memory = known(10).or(known(7));
     let memory = memory.map(|memory| (memory * 1_024.0 * f64::from(cores)) as u64);
     let category = known(14).map(|program| format!("program{program}"));
+    let user = (fields[11] >= 0.0).then(|| format!("user{}", fields[11]));
     Some(FoundJob {
         kind: JobKind {
-            priority: 0,
+            submitter: usual.submitter.clone().or(user),
             category: category.unwrap_or_else(|| usual.category.clone()),
             cores,
             memory_bytes: memory.unwrap_or(usual.memory_bytes),
             ..usual.clone()
         },
         job: ListedTask {
+            id: fields[0].to_string(),
             at: span_of(fields[1]).unwrap_or(Span::ZERO),
             run_time,
             ..ListedTask::default()
@@ -65,3 +100,6 @@ fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
 }
 
 const FIELDS: usize = 18;
+const FIELD_NAMES: &str = "job_number submit_time wait_time run_time allocated_processors cpu_time \
+    used_memory requested_processors requested_time requested_memory status user group executable \
+    queue partition preceding_job think_time";

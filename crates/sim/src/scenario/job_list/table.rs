@@ -3,12 +3,14 @@
 use csv::StringRecord;
 use muster_proto::served_people::OWNER;
 
+use super::cells::{offset_of, parse_bytes, parse_instant, parse_span};
+use super::columns::{Column, Header, Row, split_unquoted};
 use super::{
-    FoundJob, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name, parse_span,
+    FoundJob, FoundJobs, InvalidJobs, JobKind, ListedTask, NamedFile, TaskNames, category_name,
+    job_log, sacct,
 };
 use crate::scenario::csv_reader;
-use crate::scenario::parse::GPUS_MAX;
-use crate::scenario::quantity::Bytes;
+use crate::scenario::parse::{CORES_MAX, GPUS_MAX};
 
 /// The names of a column; the first is suggested.
 const RUN_TIME: [&str; 9] = [
@@ -37,16 +39,20 @@ const CATEGORY: [&str; 4] = ["category", "kind", "program", "name"];
 const INPUT: [&str; 3] = ["input", "input_bytes", "own_input"];
 const OUTPUT: [&str; 2] = ["output", "output_bytes"];
 
-const GRAPH: [&str; 5] = ["id", "after", "inputs", "outputs", "site_outputs"];
+pub(super) const SECONDS: &str = "run time, seconds or with a unit or [D-]HH:MM:SS";
+pub(super) const BYTES_IN: &str = "input size, bytes or with a unit";
+pub(super) const BYTES_OUT: &str = "output size, bytes or with a unit";
+
+const WRITTEN_HEADER: &str = "category,cores,memory,task_priority,submit,run_time,fails,id,after,\
+    inputs,outputs,site_outputs,task_gpus,task_time_limit,task_submitter\n";
+/// The longest name of a person.
+const PERSON_BYTES_MAX: usize = 64;
 /// Stands for a run time that is not known.
 const UNTIMED: &str = "?";
 
 /// Writes jobs as a table. Names must have no spaces, commas or quotes.
 pub fn write_table(jobs: &[FoundJob]) -> String {
-    let mut text = format!(
-        "category,cores,memory,task_priority,submit,run_time,fails,{},task_gpus,task_time_limit,task_submitter\n",
-        GRAPH.join(",")
-    );
+    let mut text = WRITTEN_HEADER.to_owned();
     let file = |it: &NamedFile| {
         it.bytes
             .map_or_else(|| it.name.clone(), |bytes| format!("{}={bytes}", it.name))
@@ -75,188 +81,217 @@ pub fn write_table(jobs: &[FoundJob]) -> String {
             kind.time_limit
                 .map(|limit| limit.as_secs_f64().to_string())
                 .unwrap_or_default(),
-            category_name(kind.submitter.as_deref().unwrap_or_default()),
+            kind.submitter.clone().unwrap_or_default(),
         ];
         text += &(cells.join(",") + "\n");
     }
     text
 }
 
-/// Reads a job from each row. Numbers are seconds and bytes, unless they have a unit.
-pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, InvalidJobs> {
-    let mut reader = csv_reader(text);
-    let mut rows = (1..).zip(reader.records().flatten());
-    let (_, heading) = rows.next().ok_or(InvalidJobs::Empty)?;
-    let columns = Columns::of(&heading)?;
-    let rows = rows.filter(|(_, cells)| cells.iter().any(|cell| !cell.is_empty()));
-    rows.map(|(row, cells)| Row { row, cells }.job(&columns, usual))
-        .collect()
+/// Reads a job from each row. The header shows whether the table comes from `sacct` or `--joblog`.
+pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs> {
+    let mut records: Box<dyn Iterator<Item = StringRecord>> = if sacct::is_unquoted(text) {
+        Box::new(split_unquoted(text, "|", "JobName"))
+    } else if job_log::is_unquoted(text) {
+        Box::new(split_unquoted(text, "\t", "Command"))
+    } else {
+        Box::new(csv_reader(text).into_records().flatten())
+    };
+    let names = records.next().ok_or(InvalidJobs::Empty)?;
+    // Exports that were concatenated repeat the header.
+    let rows = (2..)
+        .zip(records)
+        .filter(|(_, cells)| *cells != names && cells.iter().any(|cell| !cell.is_empty()))
+        .map(|(number, cells)| Row { number, cells });
+    let mut header = Header::new(&names);
+    let columns = Columns::of(&mut header);
+    let mut found = if columns.run_time.is_none() && job_log::has_columns(&header) {
+        job_log::read(&mut header, columns, rows, usual)?
+    } else if sacct::has_columns(&names, &header, &columns) {
+        sacct::read(&mut header, columns, rows, usual)?
+    } else {
+        read_plain(&columns, rows, usual)?
+    };
+    // The user has not chosen the columns of a table that Muster has made from a workflow or a log.
+    if !text.starts_with(WRITTEN_HEADER) {
+        found.columns = header.describe();
+    }
+    Ok(found)
 }
 
-/// The columns of a table, by what they have.
-struct Columns {
-    run_time: usize,
-    submit: Option<usize>,
-    cores: Option<usize>,
-    memory: Option<usize>,
-    category: Option<usize>,
-    input: Option<usize>,
-    output: Option<usize>,
-    priority: Option<usize>,
-    fails: Option<usize>,
-    gpus: Option<usize>,
-    time_limit: Option<usize>,
-    submitter: Option<usize>,
-    /// The positions of the [`GRAPH`] columns.
-    graph: [Option<usize>; 5],
+fn read_plain(
+    columns: &Columns,
+    rows: impl Iterator<Item = Row>,
+    usual: &JobKind,
+) -> Result<FoundJobs, InvalidJobs> {
+    columns.run_time.ok_or(InvalidJobs::NoColumn {
+        wanted: "run times",
+        example: RUN_TIME[0],
+    })?;
+    let (mut found, mut undated, mut dates) = (FoundJobs::default(), Vec::new(), Vec::new());
+    for row in rows {
+        let listed = columns.job(&row, usual)?;
+        match row.text(columns.submit) {
+            "" => undated.push(found.jobs.len()),
+            _ => dates.push(listed.job.at),
+        }
+        found.jobs.push(listed);
+    }
+    // A row without a submission time is submitted at the start, which may be a date.
+    let start = offset_of(dates.into_iter().min().unwrap_or_default());
+    for position in undated {
+        found.jobs[position].job.at = start;
+    }
+    Ok(found)
+}
+
+/// The columns of a table, by their meaning.
+pub(super) struct Columns {
+    pub id: Column,
+    pub run_time: Column,
+    pub cores: Column,
+    pub memory: Column,
+    pub category: Column,
+    pub input: Column,
+    pub output: Column,
+    pub time_limit: Column,
+    pub submitter: Column,
+    submit: Column,
+    priority: Column,
+    fails: Column,
+    gpus: Column,
+    after: Column,
+    /// The named inputs, outputs and site outputs.
+    files: [Column; 3],
 }
 
 impl Columns {
-    fn of(heading: &StringRecord) -> Result<Columns, InvalidJobs> {
-        let column = |names: &[&str]| {
-            let is_name = |heading: &str| {
-                let heading = heading.to_lowercase().replace([' ', '-'], "_");
-                names.contains(&heading.as_str())
-            };
-            heading.iter().position(is_name)
-        };
-        Ok(Columns {
-            run_time: column(&RUN_TIME).ok_or(InvalidJobs::NoColumn {
-                wanted: "run times",
-                example: RUN_TIME[0],
-            })?,
-            submit: column(&SUBMIT),
-            cores: column(&CORES),
-            memory: column(&MEMORY),
-            category: column(&CATEGORY),
-            input: column(&INPUT),
-            output: column(&OUTPUT),
-            priority: column(&["task_priority"]),
-            fails: column(&["fails"]),
-            // Exports of batch systems have columns without the prefix, which must stay ignored.
-            gpus: column(&["task_gpus"]),
-            time_limit: column(&["task_time_limit"]),
-            submitter: column(&["task_submitter"]),
-            graph: GRAPH.map(|name| column(&[name])),
-        })
+    fn of(header: &mut Header) -> Columns {
+        Columns {
+            id: header.take(&["id"], "identifier"),
+            run_time: header.take(&RUN_TIME, SECONDS),
+            submit: header.take(&SUBMIT, "submission time, seconds or with a unit or a date"),
+            cores: header.take(&CORES, "cores"),
+            memory: header.take(&MEMORY, "memory, bytes or with a unit"),
+            category: header.take(&CATEGORY, "category"),
+            input: header.take(&INPUT, BYTES_IN),
+            output: header.take(&OUTPUT, BYTES_OUT),
+            priority: header.take(&["task_priority"], "priority"),
+            fails: header.take(&["fails"], "1 if the task fails"),
+            // Exports of other systems use these names without the prefix, in units that we do not know.
+            gpus: header.take(&["task_gpus"], "GPUs"),
+            time_limit: header.take(&["task_time_limit"], "time limit, seconds or with a unit"),
+            submitter: header.take(&["task_submitter"], "person"),
+            after: header.take(&["after"], "predecessors"),
+            files: ["inputs", "outputs", "site_outputs"]
+                .map(|name| header.take(&[name], "NAME=SIZE, bytes or with a unit")),
+        }
     }
-}
 
-/// A row, with its number.
-struct Row {
-    row: usize,
-    cells: StringRecord,
-}
-
-impl Row {
-    fn job(&self, columns: &Columns, usual: &JobKind) -> Result<FoundJob, InvalidJobs> {
-        let (time, size) = (
-            "a time, in seconds or with a unit,",
-            "a size, in bytes or with a unit,",
-        );
-        let run_time = "a run time, in seconds or with a unit,";
-        let is_untimed = self.cells.get(columns.run_time) == Some(UNTIMED);
-        let run_time = self.value(Some(columns.run_time), run_time, |it| {
-            parse_span(if is_untimed { "0" } else { it })
-        })?;
-        let cores = |text: &str| {
-            text.parse()
-                .ok()
-                .filter(|cores| (1..=10_000).contains(cores))
-        };
-        let cores = self.value(columns.cores, "a number of cores", cores)?;
-        let memory = self.value(columns.memory, size, parse_bytes)?;
-        let category = columns.category.and_then(|column| self.cells.get(column));
-        let category = category.filter(|name| !name.is_empty()).map(category_name);
-        let gpus = |text: &str| text.parse().ok().filter(|gpus| *gpus <= GPUS_MAX);
-        let time_limit = self.value(columns.time_limit, time, parse_span)?;
-        let submitter = self.value(columns.submitter, "a name", |name| {
-            Some(category_name(name))
-        })?;
+    /// Reads the job of a row. `usual` has the values for empty cells.
+    pub fn job(&self, row: &Row, usual: &JobKind) -> Result<FoundJob, InvalidJobs> {
+        let is_untimed = row.text(self.run_time) == UNTIMED;
+        let run_time = row.value(
+            self.run_time,
+            "a run time, in seconds or with a unit,",
+            |text| parse_span(if is_untimed { "0" } else { text }),
+        )?;
+        if self.run_time.is_some() && run_time.is_none() {
+            return Err(row.invalid("a run time", ""));
+        }
+        let at = row.value(
+            self.submit,
+            "a time or a date such as 2026-05-31T14:00:00",
+            parse_instant,
+        )?;
         Ok(FoundJob {
-            kind: JobKind {
-                gpus: self
-                    .value(columns.gpus, "a number of GPUs", gpus)?
-                    .unwrap_or(usual.gpus),
-                time_limit: time_limit.or(usual.time_limit).filter(|limit| limit.0 > 0),
-                submitter: submitter
-                    .or_else(|| usual.submitter.clone())
-                    .filter(|name| name != OWNER),
-                priority: self
-                    .value(columns.priority, "a priority", |it| it.parse().ok())?
-                    .unwrap_or(0),
-                category: category.unwrap_or_else(|| usual.category.clone()),
-                cores: cores.unwrap_or(usual.cores),
-                memory_bytes: memory.unwrap_or(usual.memory_bytes),
-            },
+            kind: self.kind(row, usual)?,
             job: ListedTask {
-                at: self
-                    .value(columns.submit, time, parse_span)?
-                    .unwrap_or_default(),
-                run_time: run_time.ok_or_else(|| self.invalid("a run time", ""))?,
-                input_bytes: self.value(columns.input, size, parse_bytes)?.unwrap_or(0),
-                output_bytes: self.value(columns.output, size, parse_bytes)?.unwrap_or(0),
+                id: row.text(self.id).to_owned(),
+                at: at.unwrap_or_default(),
+                run_time: run_time.unwrap_or_default(),
+                input_bytes: row.value(self.input, SIZE, parse_bytes)?,
+                output_bytes: row.value(self.output, SIZE, parse_bytes)?,
                 is_untimed,
-                fails: self.value(columns.fails, "0 or 1", |it| it.parse::<u32>().ok())? > Some(0),
-                links: None,
+                fails: row.value(self.fails, "0 or 1", |text| text.parse::<u32>().ok())? > Some(0),
+                ..ListedTask::default()
             },
-            names: self.names(columns)?,
+            names: self.names(row)?,
         })
     }
 
-    fn names(&self, columns: &Columns) -> Result<Option<Box<TaskNames>>, InvalidJobs> {
-        if columns.graph[1..].iter().all(Option::is_none) {
+    fn kind(&self, row: &Row, usual: &JobKind) -> Result<JobKind, InvalidJobs> {
+        let cores = row.value(self.cores, "a number of cores", parse_cores)?;
+        let gpus = row.value(self.gpus, "a number of GPUs", parse_gpus)?;
+        let memory = row.value(self.memory, SIZE, parse_bytes)?;
+        let time_limit = row.value(
+            self.time_limit,
+            "a time, in seconds or with a unit,",
+            parse_span,
+        )?;
+        let priority = row.value(self.priority, "a priority", |text| text.parse().ok())?;
+        let submitter = row.value(self.submitter, "a name of at most 64 bytes", |name| {
+            (name.len() <= PERSON_BYTES_MAX).then(|| name.to_owned())
+        })?;
+        Ok(JobKind {
+            category: match row.text(self.category) {
+                "" => usual.category.clone(),
+                name => category_name(name),
+            },
+            cores: cores.unwrap_or(usual.cores),
+            gpus: gpus.unwrap_or(usual.gpus),
+            memory_bytes: memory.unwrap_or(usual.memory_bytes),
+            time_limit: time_limit.or(usual.time_limit).filter(|limit| limit.0 > 0),
+            priority: priority.unwrap_or(0),
+            submitter: submitter
+                .or_else(|| usual.submitter.clone())
+                .filter(|name| name != OWNER),
+        })
+    }
+
+    fn names(&self, row: &Row) -> Result<Option<Box<TaskNames>>, InvalidJobs> {
+        if self.after.is_none() && self.files.iter().all(Option::is_none) {
             return Ok(None);
         }
-        let [id, after, inputs, outputs, site_outputs] = columns
-            .graph
-            .map(|it| it.and_then(|it| self.cells.get(it)).unwrap_or_default());
         let file = |word: &str| {
             let (name, size) = word
                 .rsplit_once('=')
                 .map_or((word, None), |(name, size)| (name, Some(size)));
             let bytes =
-                size.map(|it| parse_bytes(it).ok_or_else(|| self.invalid("NAME=SIZE", word)));
+                size.map(|size| parse_bytes(size).ok_or_else(|| row.invalid("NAME=SIZE", word)));
             Ok(NamedFile {
                 name: name.to_owned(),
                 bytes: bytes.transpose()?,
             })
         };
-        let files = |cell: &str| cell.split_whitespace().map(file).collect::<Result<_, _>>();
+        let [inputs, outputs, site_outputs] = self.files.map(|column| {
+            row.text(column)
+                .split_whitespace()
+                .map(file)
+                .collect::<Result<_, _>>()
+        });
         Ok(Some(Box::new(TaskNames {
-            id: id.to_owned(),
-            after: after.split_whitespace().map(str::to_owned).collect(),
-            inputs: files(inputs)?,
-            outputs: files(outputs)?,
-            site_outputs: files(site_outputs)?,
+            id: row.text(self.id).to_owned(),
+            after: row
+                .text(self.after)
+                .split_whitespace()
+                .map(str::to_owned)
+                .collect(),
+            inputs: inputs?,
+            outputs: outputs?,
+            site_outputs: site_outputs?,
         })))
     }
-
-    /// Parses a cell; none if it is empty or there is no such column.
-    fn value<T>(
-        &self,
-        column: Option<usize>,
-        wanted: &'static str,
-        parse: impl FnOnce(&str) -> Option<T>,
-    ) -> Result<Option<T>, InvalidJobs> {
-        let cell = column.and_then(|column| self.cells.get(column));
-        let cell = cell.filter(|cell| !cell.is_empty());
-        cell.map(|cell| parse(cell).ok_or_else(|| self.invalid(wanted, cell)))
-            .transpose()
-    }
-
-    fn invalid(&self, wanted: &'static str, found: &str) -> InvalidJobs {
-        InvalidJobs::InvalidRow {
-            row: self.row,
-            wanted,
-            found: found.to_owned(),
-        }
-    }
 }
 
-fn parse_bytes(text: &str) -> Option<u64> {
-    match text.parse::<f64>() {
-        Ok(bytes) => (0.0..=Bytes::MAX).contains(&bytes).then_some(bytes as u64),
-        Err(_) => text.parse().ok().map(|Bytes(bytes)| bytes),
-    }
+pub(super) fn parse_cores(text: &str) -> Option<u32> {
+    text.parse()
+        .ok()
+        .filter(|cores| (1..=CORES_MAX).contains(cores))
 }
+
+pub(super) fn parse_gpus(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|gpus| *gpus <= GPUS_MAX)
+}
+
+const SIZE: &str = "a size, in bytes or with a unit,";

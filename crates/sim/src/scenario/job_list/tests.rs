@@ -9,31 +9,35 @@ fn usual() -> JobKind {
     }
 }
 
-/// Returns each kind as text, with the submits, run times and files of its jobs in seconds and bytes.
+/// Returns each job as `ID CATEGORY CORES MEMORY: SUBMIT+RUN`, followed by its other settings.
 fn list(text: &str) -> Vec<String> {
-    let list = read(text, &usual()).expect("a list");
-    let job = |job: &ListedTask| {
-        let seconds = |span: Span| span.as_secs_f64();
-        let (at, run) = (seconds(job.at), seconds(job.run_time));
-        match (job.input_bytes, job.output_bytes) {
-            (0, 0) => format!(" {at}+{run}"),
-            (input, output) => format!(" {at}+{run}({input},{output})"),
-        }
+    let list = read("t", text, &usual()).expect("a list");
+    let describe = |job: &ListedTask| {
+        let kind = &list.kinds[job.kind];
+        let (at, run) = (job.at.as_secs_f64(), job.run_time.as_secs_f64());
+        let parts = [
+            Some(format!(
+                "{} {} {} {}: {at}+{run}",
+                job.id, kind.category, kind.cores, kind.memory_bytes
+            )),
+            job.input_bytes.map(|bytes| format!(" in={bytes}")),
+            job.output_bytes.map(|bytes| format!(" out={bytes}")),
+            (kind.gpus > 0).then(|| format!(" gpus={}", kind.gpus)),
+            kind.time_limit
+                .map(|limit| format!(" limit={}", limit.as_secs_f64())),
+            kind.submitter.as_ref().map(|name| format!(" by {name}")),
+        ];
+        parts.into_iter().flatten().collect()
     };
-    let kinds = list.iter();
-    let kinds = kinds.map(|(kind, jobs)| {
-        let jobs: String = jobs.iter().map(job).collect();
-        format!(
-            "{} {} {}:{jobs}",
-            kind.category, kind.cores, kind.memory_bytes
-        )
-    });
-    kinds.collect()
+    list.jobs.iter().map(describe).collect()
 }
 
 #[test]
 fn a_table_has_the_columns_that_its_heading_names() {
-    assert_eq!(list("run\n60\n1.5\n"), ["jobs 1 0: 0+60 0+1.5"]);
+    assert_eq!(
+        list("run\n60\n1.5\n"),
+        ["1 jobs 1 0: 0+60", "2 jobs 1 0: 0+1.5"]
+    );
     let text = "\
 id, Submit Time, Run time, Cores, Memory, Category, Input, Output
 # measured in May
@@ -45,15 +49,16 @@ c, 40, 30, 8, 2000000000, dock it, ,
     assert_eq!(
         list(text),
         [
-            "dock_it 1 0: 160+90",
-            "dock_it 8 2000000000: 40+30 100+3600(5000000,10)"
+            "a dock_it 8 2000000000: 100+3600 in=5000000 out=10",
+            "b dock_it 1 0: 160+90",
+            "c dock_it 8 2000000000: 40+30",
         ]
     );
 }
 
 #[test]
 fn errors_name_the_column_or_the_row() {
-    let said = |text: &str| read(text, &usual()).unwrap_err().to_string();
+    let said = |text: &str| read("t", text, &usual()).unwrap_err().to_string();
     assert_eq!(said(""), "has no jobs with a run time");
     assert_eq!(said("run\n"), "has no jobs with a run time");
     assert_eq!(
@@ -81,7 +86,10 @@ fn logs_of_the_parallel_workloads_archive_are_read() {
 ";
     assert_eq!(
         list(text),
-        ["jobs 2 2048000: 30+60", "program7 4 0: 10+3600"],
+        [
+            "1 program7 4 0: 10+3600 limit=7200 by user3",
+            "3 jobs 2 2048000: 30+60 limit=600 by user3"
+        ],
         "the second was cancelled before it ran"
     );
 }
@@ -98,5 +106,87 @@ fn transactions_logs_of_work_queue_are_read() {
 9500000 77 TASK 1 RETRIEVED SUCCESS 0  {} {\"wq_input_size\":[3,\"MB\"],\"wq_output_size\":[1,\"MB\"]}
 9600000 77 TASK 1 DONE SUCCESS 0  {} {}
 ";
-    assert_eq!(list(text), ["dock 2 100000000: 2+6(3000000,1000000)"]);
+    assert_eq!(
+        list(text),
+        ["1 dock 2 100000000: 2+6 in=3000000 out=1000000"]
+    );
+}
+
+#[test]
+fn accounting_records_count_each_job_that_ran_once() {
+    let text = "\
+JobID|JobName|User|Submit|Start|Elapsed|AllocCPUS|ReqMem|Timelimit|AllocTRES|State|MaxRSS
+1|\"a|b|first|2024-02-28T23:59:00|2024-02-29T00:00:00|1-00:00:03|4|1K|2-00:00:00|cpu=4,gres/gpu:a=2,gres/gpu=2|COMPLETED|
+1.batch|batch||2024-02-29T00:00:00|2024-02-29T00:00:00|1-00:00:03|4|||cpu=4|COMPLETED|10496K
+1.0|sleep||2024-02-29T00:00:00|2024-02-29T00:00:00|00:00:02|4|||cpu=4|COMPLETED|1656K
+2_1|wrap|second|2024-03-01T00:00:00|2024-03-01T00:00:00|00:01:11|2|1Kc|00:01:00|cpu=2|TIMEOUT|
+2_[2-9]|wrap|second|2024-03-01T00:00:00|Unknown|00:00:00|2|1Kc|00:01:00||PENDING|
+3|wrap|second|2024-03-01T00:00:00|None|00:00:00|0|0?|Partition_Limit||CANCELLED by 0|
+4|wrap|second|2024-03-01T00:00:00|2024-03-01T00:00:00|00:00:00|1|0?|UNLIMITED|cpu=1,mem=3K|FAILED|
+";
+    let wanted = [
+        "1 _a_b 4 1024: 0+86403 gpus=2 limit=172800 by first",
+        "2_1 wrap 2 2048: 86460+71 limit=71 by second",
+        "4 wrap 1 3072: 86460+0 by second",
+    ];
+    assert_eq!(list(text), wanted);
+    assert_eq!(
+        list(&format!("\u{feff}{}", text.replace('\n', "|\r\n"))),
+        wanted
+    );
+    let description = read("t", text, &usual()).unwrap().description;
+    assert!(
+        description[0].contains("AllocCPUS (cores)"),
+        "{description:?}"
+    );
+    assert_eq!(
+        description[1..3],
+        ["t: columns ignored: MaxRSS", "t: job steps skipped: 2"]
+    );
+}
+
+#[test]
+fn accounting_records_may_have_other_columns() {
+    for text in [
+        "JobIDRaw,ElapsedRaw,ReqCPUS,TimelimitRaw\n1,90,4,2\n1.extern,90,4,\n",
+        "Start|End|NCPUS|Timelimit\n2026-12-31T23:59:00|2027-01-01T00:00:30|4|02:00\n5|9|4|\n",
+    ] {
+        assert_eq!(list(text), ["1 jobs 4 0: 0+90 limit=120"]);
+    }
+    let error = |text| read("t", text, &usual()).unwrap_err();
+    assert_eq!(error("JobID|AllocCPUS\n1|4\n"), InvalidJobs::NoElapsed);
+    assert_eq!(
+        error("JobName|Elapsed\na|1\nbatch|1\n"),
+        InvalidJobs::UnknownSteps
+    );
+    assert_eq!(
+        list("JobID,run_time,User\n7.0,5,first\n"),
+        ["1 jobs 1 0: 0+5"]
+    );
+}
+
+#[test]
+fn a_job_log_gives_the_last_run_of_each_task_in_the_order_of_submission() {
+    let text = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand\n\
+        10\tw\t1790000000.1\t     0.500\t0\t0\t1\t0\t\"fit\t10\n\
+        9\tw\t1790000000.0\t     2.000\t0\t7\t0\t0\tfit 9\n\
+        11\tw\t17900\n\
+        10\tw\t1790000100.0\t     3.000\t0\t0\t0\t0\t\"fit\t10\n";
+    assert_eq!(list(text), ["9 jobs 1 0: 0+2 out=7", "10 jobs 1 0: 0+3"]);
+}
+
+#[test]
+fn the_first_date_is_time_zero() {
+    assert_eq!(
+        parse_instant("2001-09-09T03:46:40+02:00"),
+        Some(Span::secs(1_000_000_000))
+    );
+    assert_eq!(
+        list("submit,run\n2026-05-02 00:00:01,1e1\n,1:30\n2026-05-01,0\n"),
+        [
+            "1 jobs 1 0: 86401+10",
+            "2 jobs 1 0: 0+90",
+            "3 jobs 1 0: 0+0"
+        ]
+    );
 }

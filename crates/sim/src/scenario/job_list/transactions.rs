@@ -50,8 +50,9 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Vec<FoundJob> {
         let rest = line.split_once(state).map_or("", |(_, rest)| rest.trim());
         tasks.entry(task).or_default().advance(time, state, rest);
     }
-    let jobs = tasks.into_values().filter(|task| task.is_done);
-    jobs.filter_map(|task| task.job(usual)).collect()
+    let jobs = tasks.into_iter().filter(|(_, task)| task.is_done);
+    jobs.filter_map(|(number, task)| task.job(number, usual))
+        .collect()
 }
 
 impl Progress {
@@ -98,9 +99,9 @@ impl Progress {
         }
     }
 
-    fn job(self, usual: &JobKind) -> Option<FoundJob> {
+    fn job(self, number: u64, usual: &JobKind) -> Option<FoundJob> {
         let (submitted, started) = (self.submitted?, self.started?);
-        let [input_bytes, output_bytes] = self.files;
+        let [input_bytes, output_bytes] = self.files.map(|bytes| (bytes > 0).then_some(bytes));
         Some(FoundJob {
             kind: JobKind {
                 priority: 0,
@@ -110,6 +111,7 @@ impl Progress {
                 ..usual.clone()
             },
             job: ListedTask {
+                id: number.to_string(),
                 at: Span(submitted),
                 run_time: Span(self.ended?.saturating_sub(started).max(1)),
                 input_bytes,

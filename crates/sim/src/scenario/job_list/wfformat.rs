@@ -58,13 +58,11 @@ struct File {
 }
 
 pub(super) fn is_json(text: &str) -> bool {
-    text.trim_start_matches(BYTE_ORDER_MARK)
-        .trim_start()
-        .starts_with('{')
+    text.trim_start().starts_with('{')
 }
 
 pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, InvalidJobs> {
-    let document = serde_json::from_str(text.trim_start_matches(BYTE_ORDER_MARK));
+    let document = serde_json::from_str(text);
     let Document { workflow } =
         document.map_err(|error| InvalidJobs::Workflow(error.to_string()))?;
     let sizes = BTreeMap::from_iter(
@@ -99,13 +97,13 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
                 cores: run
                     .core_count
                     .map_or(usual.cores, |it| it.ceil().clamp(1.0, 10_000.0) as u32),
-                // Rounded up, so that tasks share templates.
                 memory_bytes: run
                     .memory_in_bytes
-                    .map_or(usual.memory_bytes, |it| ((it / 1e8).ceil() * 1e8) as u64),
+                    .map_or(usual.memory_bytes, |bytes| bytes as u64),
                 ..usual.clone()
             },
             job: ListedTask {
+                id: id.clone(),
                 run_time: run_time.unwrap_or_default(),
                 is_untimed: run_time.is_none(),
                 ..ListedTask::default()
@@ -135,5 +133,3 @@ fn category_of(task: &Task) -> Option<String> {
     let stem = stem.trim_end_matches("ID").trim_end_matches(['_', '-']);
     Some(category_name(task.category.as_deref().unwrap_or(stem))).filter(|it| !it.is_empty())
 }
-
-const BYTE_ORDER_MARK: char = '\u{feff}';

@@ -1,0 +1,95 @@
+//! Adds what was submitted to the rows of `tasks.csv`: identifier, person and resources.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_proto::served_people::OWNER;
+use muster_proto::task::Template;
+use muster_proto::text::csv::text_cell;
+use muster_proto::wire::{Submit, Submitted};
+use muster_proto::{MasterId, TaskKey};
+
+use crate::actor::ActorId;
+use crate::run::report::TaskRow;
+use crate::scenario::Scenario;
+use crate::task_model::TaskModel;
+
+/// The tasks that have an outcome, and the submits that they came from.
+#[derive(Debug, Default)]
+pub(super) struct TaskRows {
+    rows: Vec<(TaskKey, TaskRow)>,
+    /// The submits that have no task numbers yet, by user and sequence number.
+    unanswered: BTreeMap<(ActorId, u64), SubmittedRows>,
+    by_first_task: BTreeMap<TaskKey, SubmittedRows>,
+}
+
+#[derive(Debug)]
+struct SubmittedRows {
+    template: Arc<Template>,
+    /// The position of each task in its list. Generated tasks have none.
+    positions: Vec<usize>,
+    master_name: String,
+}
+
+impl TaskRows {
+    pub fn add_submit(&mut self, user: ActorId, master_name: &str, submit: &Submit) {
+        let positions = submit
+            .tasks
+            .iter()
+            .filter_map(|task| TaskModel::job_from_argv(&task.argv));
+        let rows = SubmittedRows {
+            template: Arc::clone(&submit.template),
+            positions: positions.collect(),
+            master_name: master_name.to_owned(),
+        };
+        self.unanswered.insert((user, submit.sequence), rows);
+    }
+
+    pub fn add_answer(&mut self, user: ActorId, master: MasterId, answer: &Submitted) {
+        if let Ok((task, _)) = answer.result
+            && let Some(rows) = self.unanswered.remove(&(user, answer.sequence))
+        {
+            self.by_first_task.insert(TaskKey { master, task }, rows);
+        }
+    }
+
+    /// Adds a task, with the columns that describe its outcome.
+    pub fn push(&mut self, key: TaskKey, row: TaskRow) {
+        self.rows.push((key, row));
+    }
+
+    /// Returns the complete rows, in the order of the outcomes.
+    pub fn complete(&self, scenario: &Scenario) -> Vec<TaskRow> {
+        let complete = |(key, row): &(TaskKey, TaskRow)| {
+            let mut row = row.clone();
+            if let Some((first, submit)) = self.by_first_task.range(..=key).next_back()
+                && first.master == key.master
+            {
+                submit.describe(scenario, (key.task.0 - first.task.0) as usize, &mut row);
+            }
+            row
+        };
+        self.rows.iter().map(complete).collect()
+    }
+}
+
+impl SubmittedRows {
+    fn describe(&self, scenario: &Scenario, index: usize, row: &mut TaskRow) {
+        let template = &*self.template;
+        row.master.clone_from(&self.master_name);
+        row.category = text_cell(template.category.clone());
+        row.cores = f64::from(template.resources.cores_milli) / 1e3;
+        (row.memory_bytes, row.gpus) = (template.resources.memory_bytes, template.resources.gpus);
+        row.time_limit_s = template.policy.wall_max.map(|limit| limit.as_secs_f64());
+        let work = TaskModel::index_of(template).and_then(|number| scenario.work.get(number));
+        let mut person = work.and_then(|work| work.submitter.as_deref());
+        if let Some(list) = work.and_then(|work| work.jobs.as_deref())
+            && let Some(position) = self.positions.get(index)
+        {
+            let job = &list.jobs[*position];
+            row.id = text_cell(job.id.clone());
+            person = list.kinds[job.kind].submitter.as_deref();
+        }
+        row.submitter = text_cell(person.unwrap_or(OWNER).to_owned());
+    }
+}

@@ -1,0 +1,239 @@
+//! Reads Slurm's accounting records, as `sacct -P` prints them.
+//!
+//! The columns of an ordinary table keep their meaning, and Slurm's columns supply the rest. Job
+//! steps are skipped, because their time is part of their job's time.
+
+use muster_proto::Span;
+use muster_proto::text::quantity::parse_memory;
+
+use super::cells::{parse_instant, parse_span, span_of};
+use super::columns::{Column, Header, Row};
+use super::table::{Columns, SECONDS, parse_cores, parse_gpus};
+use super::{FoundJob, FoundJobs, InvalidJobs, JobKind};
+
+/// Whether a text is the unchanged output of `sacct -P`, which has no quotes.
+pub(super) fn is_unquoted(text: &str) -> bool {
+    let header = text.lines().next().unwrap_or_default();
+    header.contains('|') && header.split('|').any(|name| OWN_COLUMNS.contains(&name))
+}
+
+/// Whether a table has columns that are typical of `sacct`, with any separator.
+pub(super) fn has_columns(names: &csv::StringRecord, header: &Header, columns: &Columns) -> bool {
+    let has_slurm_times = columns.run_time == header.find(&["Elapsed"]);
+    header.find(&["AllocCPUS", "ElapsedRaw"]).is_some()
+        || has_slurm_times && names.iter().any(|name| OWN_COLUMNS.contains(&name))
+}
+
+pub(super) fn read(
+    header: &mut Header,
+    columns: Columns,
+    rows: impl Iterator<Item = Row>,
+    usual: &JobKind,
+) -> Result<FoundJobs, InvalidJobs> {
+    let slurm = SlurmColumns::of(header, columns, usual)?;
+    let mut found = FoundJobs::default();
+    for row in rows {
+        if slurm.is_step(&row)? {
+            found.count("job steps skipped");
+        } else if slurm.has_not_started(&row) {
+            found.count(FoundJobs::NEVER_RAN);
+        } else if let Some(job) = slurm.job(&row, usual)? {
+            if slurm.job_id.or(slurm.only_of_jobs).is_none() {
+                found.count("rows that may be job steps, unless they come from `sacct -X`");
+            }
+            found.push_recorded(job, slurm.time_limit(&row)?);
+        } else {
+            found.count("jobs without an end skipped");
+        }
+    }
+    Ok(found)
+}
+
+struct SlurmColumns {
+    plain: Columns,
+    job_id: Column,
+    /// A column that is empty for job steps, if there is no `JobID`.
+    only_of_jobs: Column,
+    state: Column,
+    start: Column,
+    /// Set if the run time is the difference between two dates.
+    end: Column,
+    memory: Column,
+    nodes: Column,
+    /// Trackable resources, for example `cpu=4,gres/gpu=1,mem=8G`.
+    resources: Column,
+    time_limit: Column,
+    time_limit_minutes: Column,
+}
+
+impl SlurmColumns {
+    fn of(header: &mut Header, mut plain: Columns, usual: &JobKind) -> Result<Self, InvalidJobs> {
+        // Takes the best of several columns, unless the value is already known.
+        let mut take = |is_needed: bool, names: &[&str], meaning| {
+            let names = if is_needed { names } else { &[] };
+            names.iter().find_map(|name| header.take(&[name], meaning))
+        };
+        let job_id = take(true, &["JobID", "JobIDRaw"], "identifier");
+        plain.id = plain.id.or(job_id);
+        plain.run_time = plain
+            .run_time
+            .or_else(|| take(true, &["ElapsedRaw"], SECONDS));
+        plain.cores = plain
+            .cores
+            .or_else(|| take(true, &["AllocCPUS", "ReqCPUS"], "cores"));
+        plain.category = plain
+            .category
+            .or_else(|| take(true, &["JobName"], "category"));
+        plain.submitter = plain
+            .submitter
+            .or_else(|| take(usual.submitter.is_none(), &["User", "UID"], "person"));
+        let end = take(
+            plain.run_time.is_none(),
+            &["End"],
+            "end of the run time, a date",
+        );
+        let start = take(
+            true,
+            &["Start"],
+            end.map_or("whether the job ran", |_| "start of the run time, a date"),
+        );
+        if plain.run_time.or(start.and(end)).is_none() {
+            return Err(InvalidJobs::NoElapsed);
+        }
+        let needs_limit = plain.time_limit.is_none() && usual.time_limit.is_none();
+        let time_limit = take(needs_limit, &["Timelimit"], "time limit, [D-]HH:MM:SS");
+        let memory = take(
+            plain.memory.is_none(),
+            &["ReqMem"],
+            "memory, MiB or with a unit",
+        );
+        Ok(SlurmColumns {
+            only_of_jobs: take(
+                job_id.is_none(),
+                &["User", "Partition", "Timelimit"],
+                "empty for job steps",
+            ),
+            state: take(true, &["State"], "whether the job ran"),
+            nodes: take(
+                memory.is_some(),
+                &["NNodes", "AllocNodes"],
+                "for memory per node",
+            ),
+            resources: take(true, &["AllocTRES", "ReqTRES"], "GPUs, cores and memory"),
+            time_limit_minutes: take(
+                needs_limit && time_limit.is_none(),
+                &["TimelimitRaw"],
+                "time limit, minutes",
+            ),
+            plain,
+            job_id,
+            start,
+            end,
+            memory,
+            time_limit,
+        })
+    }
+
+    fn is_step(&self, row: &Row) -> Result<bool, InvalidJobs> {
+        if self.job_id.is_some() {
+            Ok(row.text(self.job_id).contains('.'))
+        } else if self.only_of_jobs.is_some() {
+            Ok(row.text(self.only_of_jobs).is_empty())
+        } else if matches!(row.text(self.plain.category), "batch" | "extern") {
+            Err(InvalidJobs::UnknownSteps)
+        } else {
+            Ok(false)
+        }
+    }
+
+    /// A job that has run for less than a second also has an elapsed time of zero.
+    fn has_not_started(&self, row: &Row) -> bool {
+        let state = row.text(self.state);
+        let has_no_time = parse_span(row.text(self.plain.run_time)) == Some(Span::ZERO);
+        NO_DATE.contains(&row.text(self.start))
+            || row.text(self.plain.cores) == "0"
+            || row.text(self.job_id).contains('[')
+            || state == "PENDING"
+            || has_no_time && state.starts_with("CANCELLED")
+    }
+
+    /// Returns the job of a row, unless its run time is unknown.
+    fn job(&self, row: &Row, usual: &JobKind) -> Result<Option<FoundJob>, InvalidJobs> {
+        if NO_DATE.contains(&row.text(self.end)) {
+            return Ok(None);
+        }
+        let granted = row.value(self.resources, "a list such as cpu=4,mem=8G", |text| {
+            with_resources(text, usual)
+        })?;
+        let mut found = self.plain.job(row, granted.as_ref().unwrap_or(usual))?;
+        if self.end.is_some() {
+            let [start, end] = [self.start, self.end].map(|column| {
+                let text = row.text(column);
+                parse_instant(text).ok_or_else(|| row.invalid("a date", text))
+            });
+            found.job.run_time = end? - start?;
+        }
+        let nodes = row.value(self.nodes, "a number of nodes", |text| text.parse().ok())?;
+        let memory = row.value(self.memory, "a size such as 4G", |text| {
+            // Before Slurm 21.08, a suffix says whether the size is per CPU or per node.
+            let times = match text.chars().next_back() {
+                Some('c') => found.kind.cores,
+                Some('n') => nodes.unwrap_or(1),
+                _ => 1,
+            };
+            let each = parse_memory(text.trim_end_matches(['c', 'n', '?'])).ok()?;
+            each.checked_mul(times.into())
+        })?;
+        if let Some(bytes @ 1..) = memory {
+            found.kind.memory_bytes = bytes;
+        }
+        Ok(Some(found))
+    }
+
+    fn time_limit(&self, row: &Row) -> Result<Option<Span>, InvalidJobs> {
+        let column = self.time_limit.or(self.time_limit_minutes);
+        if matches!(
+            row.text(column),
+            "UNLIMITED" | "Partition_Limit" | "INVALID"
+        ) {
+            return Ok(None);
+        }
+        row.value(column, "a time limit", |text| match self.time_limit {
+            Some(_) => parse_span(text),
+            None => span_of(60.0 * text.parse::<f64>().ok()?),
+        })
+    }
+}
+
+/// Applies a list of trackable resources to `usual`.
+fn with_resources(list: &str, usual: &JobKind) -> Option<JobKind> {
+    let (mut kind, mut gpus, mut typed_gpus) = (usual.clone(), None, None);
+    for entry in list.split(',') {
+        match entry.split_once('=')? {
+            ("cpu", count) => kind.cores = parse_cores(count)?,
+            ("mem", size) => kind.memory_bytes = parse_memory(size).ok()?,
+            ("gres/gpu", count) => gpus = Some(parse_gpus(count)?),
+            (name, count) if name.starts_with("gres/gpu:") => {
+                typed_gpus = Some(parse_gpus(count)?.saturating_add(typed_gpus.unwrap_or(0)));
+            }
+            _ => {}
+        }
+    }
+    kind.gpus = gpus.or(typed_gpus).unwrap_or(usual.gpus);
+    Some(kind)
+}
+
+/// Columns by which the output of `sacct` is recognised, in its spelling.
+const OWN_COLUMNS: [&str; 10] = [
+    "JobID",
+    "JobIDRaw",
+    "JobName",
+    "ElapsedRaw",
+    "AllocCPUS",
+    "ReqCPUS",
+    "NCPUS",
+    "ReqMem",
+    "AllocTRES",
+    "Timelimit",
+];
+const NO_DATE: [&str; 2] = ["None", "Unknown"];

@@ -1,0 +1,208 @@
+//! Workloads that test scheduling: tasks of many sizes, several people, unequal sites and pools.
+//!
+//! Each workload is an ordinary scenario with lists of jobs. The real run starts the sites, workers
+//! and pools of that scenario, and submits its lists as tables of tasks that sleep.
+
+use std::cmp::Reverse;
+
+use muster_proto::rng::Rng;
+
+use super::model::{MASTER, SUBMIT_AT};
+
+/// A workload with the sites that run it.
+#[derive(Clone, Copy, Debug)]
+pub struct SiteCase {
+    /// The value of `--workload`.
+    pub name: &'static str,
+    /// One line for the help text and the report.
+    pub description: &'static str,
+    /// The name of each site, and the bandwidth of its link in bytes per second.
+    sites: &'static [(&'static str, u64)],
+    /// The keys of each pool.
+    pools: &'static [&'static str],
+    submits: &'static [Submit],
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Submit {
+    /// Further keys of its `[[work]]`.
+    keys: &'static str,
+    after_s: u64,
+    tasks: u32,
+    /// The values from which each task's request is drawn.
+    cores: &'static [u64],
+    memory_mib: (u64, u64),
+    /// Whether the run time grows with the memory, and the largest tasks come first.
+    is_sorted: bool,
+}
+
+impl SiteCase {
+    /// All workloads, in the order in which they are run.
+    pub const ALL: [SiteCase; 8] = [
+        SiteCase {
+            name: "memory",
+            description: "each task has its own memory request, and memory limits the workers",
+            sites: &[("a", FAST)],
+            pools: &[THREE_NODES],
+            submits: &[Submit {
+                tasks: 110,
+                memory_mib: (200, 1_600),
+                ..USUAL
+            }],
+        },
+        SiteCase {
+            name: "sorted",
+            description: "a table lists the largest and longest tasks first",
+            sites: &[],
+            pools: &["machines = 3, at_once = 3, cores = 8, memory = '16GiB'"],
+            submits: &[Submit {
+                tasks: 45,
+                memory_mib: (100, 2_000),
+                is_sorted: true,
+                ..USUAL
+            }],
+        },
+        SiteCase {
+            name: "wide",
+            description: "tasks request one to eight cores",
+            sites: &[("a", FAST)],
+            pools: &[THREE_NODES],
+            submits: &[Submit {
+                tasks: 80,
+                cores: &[1, 1, 1, 2, 4, 8],
+                ..USUAL
+            }],
+        },
+        SiteCase {
+            name: "people",
+            description: "a second person submits behind a long queue",
+            sites: &[("a", FAST)],
+            pools: &[THREE_NODES],
+            submits: &[
+                USUAL,
+                Submit {
+                    keys: "submitter = 'second'",
+                    after_s: 5,
+                    tasks: 40,
+                    ..USUAL
+                },
+            ],
+        },
+        SiteCase {
+            name: "urgent",
+            description: "wide tasks with a higher priority arrive behind a long queue",
+            sites: &[("a", FAST)],
+            pools: &[THREE_NODES],
+            submits: &[
+                USUAL,
+                Submit {
+                    keys: "priority = 5",
+                    after_s: 5,
+                    tasks: 18,
+                    cores: &[4],
+                    ..USUAL
+                },
+            ],
+        },
+        SiteCase {
+            name: "sites",
+            description: "tasks with inputs run at a large site, and at a small site with a slow link",
+            sites: &[("a", FAST), ("b", 500_000)],
+            pools: &[
+                THREE_NODES,
+                "site = 'b', machines = 2, at_once = 2, cores = 4, memory = '2GiB'",
+            ],
+            submits: &[Submit {
+                keys: "own_input = 250000",
+                tasks: 240,
+                memory_mib: (200, 900),
+                ..USUAL
+            }],
+        },
+        SiteCase {
+            name: "pool",
+            description: "a pool starts workers through a batch queue",
+            sites: &[("a", FAST)],
+            pools: &["site = 'a', machines = 4, max_workers = 4, cores = 4, queue = '8s'"],
+            submits: &[USUAL],
+        },
+        SiteCase {
+            name: "sized-pool",
+            description: "a pool sizes its batch jobs from the tasks",
+            sites: &[("a", FAST)],
+            pools: &[
+                "site = 'a', machines = 4, max_workers = 4, cores = 8, queue = '8s', size_jobs = true",
+            ],
+            submits: &[Submit {
+                tasks: 40,
+                cores: &[2],
+                memory_mib: (300, 300),
+                ..USUAL
+            }],
+        },
+    ];
+
+    /// Returns the scenario. `tasks` overrides the total number of tasks.
+    pub fn to_toml(&self, tasks: Option<u32>, seed: u64) -> String {
+        let link =
+            |bytes_per_s| format!("link = {{ latency = '200us', bandwidth = '{bytes_per_s}B/s' }}");
+        let mut text = format!(
+            "about = 'Written by `muster sim validate`: {}.'\ncosts = 'measured'\n\n[[master]]\nname = '{MASTER}'\n{}\n",
+            self.description,
+            link(FAST)
+        );
+        for (name, bytes_per_s) in self.sites {
+            text += &format!("\n[[site]]\nname = '{name}'\n{}\n", link(*bytes_per_s));
+        }
+        for (number, keys) in (1..).zip(self.pools) {
+            text += &format!(
+                "\n[[pool]]\nname = 'pool{number}'\n{}\n",
+                keys.replace(", ", "\n")
+            );
+        }
+        let usual_total: u32 = self.submits.iter().map(|submit| submit.tasks).sum();
+        let mut rng = Rng::new(seed);
+        for (number, submit) in (1..).zip(self.submits) {
+            let count = (submit.tasks * tasks.unwrap_or(usual_total)).div_ceil(usual_total);
+            text += &format!(
+                "\n[[work]]\ncategory = 'submit{number}'\nat = '{}s'\n{}\nlist = '''\nrun_time,cores,memory\n{}'''\n",
+                SUBMIT_AT.0 / 1_000_000 + submit.after_s,
+                submit.keys,
+                submit.draw_rows(count, &mut rng)
+            );
+        }
+        text
+    }
+}
+
+impl Submit {
+    fn draw_rows(&self, count: u32, rng: &mut Rng) -> String {
+        let (least, most) = self.memory_mib;
+        let mut sizes = Vec::from_iter((0..count).map(|_| least + rng.below(1 + most - least)));
+        if self.is_sorted {
+            sizes.sort_unstable_by_key(|mib| Reverse(*mib));
+        }
+        let row = |mib: u64| {
+            let run_ms = if self.is_sorted {
+                mib * mib / 200
+            } else {
+                rng.between(2_000, 4_000)
+            };
+            let cores = self.cores[rng.below(self.cores.len() as u64) as usize];
+            format!("{run_ms}ms,{cores},{mib}MiB\n")
+        };
+        sizes.into_iter().map(row).collect()
+    }
+}
+
+const USUAL: Submit = Submit {
+    keys: "",
+    after_s: 0,
+    tasks: 160,
+    cores: &[1],
+    memory_mib: (100, 100),
+    is_sorted: false,
+};
+const THREE_NODES: &str = "site = 'a', machines = 3, at_once = 3, cores = 8, memory = '4GiB'";
+/// 1 Gbit/s.
+const FAST: u64 = 125_000_000;
