@@ -92,7 +92,7 @@ class Study:
     def clean_results(self):
         clean, ledger = self.control / "clean", (self.control / "ledger").read_text()
         shutil.rmtree(clean, ignore_errors=True)
-        shutil.copytree(self.path, clean, ignore=shutil.ignore_patterns("*.one", "*.two", "*.merge"))
+        shutil.copytree(self.path, clean, ignore=shutil.ignore_patterns("*.one", "*.two", "*.merge", ".muster-earlier"))
         lines = [self.command(step).replace("{}", sample) for step in self.steps for sample in self.samples]
         subprocess.run(["sh", "-ec", "\n".join(lines)], cwd=clean, check=True)
         (self.control / "ledger").write_text(ledger)
