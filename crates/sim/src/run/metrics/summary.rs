@@ -43,6 +43,7 @@ pub(in crate::run) fn make_report(
     let began = attempts.first_submit.unwrap_or_default();
     let is_complete = attempts.tasks_ended() == submitted;
     let pool_names = scenario.pools.iter().map(|pool| pool.name.clone());
+    let tasks = attempts.tasks.as_ref().map(|rows| rows.complete(scenario));
     let mut report = RunReport {
         schema: RunReport::SCHEMA,
         scenario: options.name.clone(),
@@ -83,11 +84,7 @@ pub(in crate::run) fn make_report(
             .map(|(pool, time)| PoolHours::new(pool, time))
             .collect(),
         marks: metrics.marks.clone(),
-        tasks: attempts
-            .tasks
-            .as_ref()
-            .map(|rows| rows.complete(scenario))
-            .unwrap_or_default(),
+        tasks: tasks.unwrap_or_default(),
         run_times: run_times(&metrics),
         abort_lines: abort_lines(scenario, &attempts.groups),
         claims: Vec::new(),

@@ -1,0 +1,75 @@
+//! Compares the simulator with real runs. `measured/README.md` says how they were recorded.
+
+use serde_json::Value;
+
+use super::play_changed;
+use crate::validation::mean_ends_s;
+
+macro_rules! recorded {
+    ($($name:literal),*) => {
+        [$((
+            $name,
+            include_str!(concat!("../../../measured/", $name, ".toml")),
+            include_str!(concat!("../../../measured/", $name, ".json")),
+        )),*]
+    };
+}
+
+/// The name, the scenario and the results of each real run.
+const RUNS: [(&str, &str, &str); 10] = recorded!(
+    "memory",
+    "sorted",
+    "wide",
+    "people",
+    "urgent",
+    "sites",
+    "pool",
+    "sized-pool",
+    "link",
+    "graph"
+);
+
+#[test]
+fn all_simulated_times_but_one_are_within_a_tenth_of_the_measured_times() {
+    let errors = Vec::from_iter(RUNS.iter().flat_map(|(name, ..)| errors_of(name, "")));
+    // The only known miss, which `measured/README.md` describes.
+    assert_eq!(errors, ["sites, submit1: 15 s instead of 18 s"]);
+}
+
+#[test]
+fn the_comparison_rejects_a_wrong_model() {
+    for (name, change) in [
+        ("memory", "pool.pool1.memory=1TB"),
+        ("people", "submitter=none"),
+        ("urgent", "priority=0"),
+        ("pool", "queue=0s"),
+        ("sized-pool", "size_jobs=false"),
+        ("link", "bandwidth=1Gbit/s"),
+    ] {
+        assert!(!errors_of(name, change).is_empty(), "{name} with {change}");
+    }
+}
+
+/// Simulates a run, and describes each time that differs from the real time by more than 10 %.
+fn errors_of(name: &str, changes: &str) -> Vec<String> {
+    let (_, scenario, results) = RUNS.iter().find(|run| run.0 == name).unwrap();
+    let real: Value = serde_json::from_str(results).unwrap();
+    let report = play_changed(scenario, changes);
+    assert_eq!(real["results"], report.received, "{name}");
+    let ends = mean_ends_s(
+        report
+            .tasks
+            .iter()
+            .map(|task| (&*task.category, task.submitted_s..task.ended_s)),
+    );
+    let means = real["mean_ends_s"].as_object().unwrap().iter();
+    means
+        .map(|(category, real)| (&**category, ends[category], real))
+        .chain([("makespan", report.makespan_s, &real["makespan_s"])])
+        .map(|(what, simulated, real)| (what, simulated, real.as_f64().unwrap()))
+        .filter(|(_, simulated, real)| (simulated / real - 1.0).abs() > 0.1)
+        .map(|(what, simulated, real)| {
+            format!("{name}, {what}: {simulated:.0} s instead of {real:.0} s")
+        })
+        .collect()
+}
