@@ -46,6 +46,12 @@ pub struct LoggedSettings {
     pub memory_bytes: u64,
     /// The GPUs that each task has asked for.
     pub gpus: u32,
+    /// Whether each task has asked for a fraction of a GPU.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shares_gpu: bool,
+    /// Whether `--delay` has spaced the starts of the tasks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub delays_starts: bool,
 }
 
 /// A file in the log: a number that is equal for identical files, and the size in bytes.
@@ -72,6 +78,8 @@ impl TaskWork {
         let settings = LoggedSettings {
             policy: template.policy.clone(),
             gpus: template.resources.gpus,
+            shares_gpu: template.gpu_share_milli > 0,
+            delays_starts: template.start_interval.is_some(),
             speculation: template.speculation,
             running_max: template.running_max,
             memory_bytes: template.resources.memory_bytes,

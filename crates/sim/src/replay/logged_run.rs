@@ -202,6 +202,14 @@ impl LoggedRun {
                     .count() as u64,
                 "Tasks whose fraction of a core is rounded up",
             ),
+            (
+                tasks().filter(|task| task.settings().shares_gpu).count() as u64,
+                "Tasks whose fraction of a GPU is rounded up",
+            ),
+            (
+                tasks().filter(|task| task.settings().delays_starts).count() as u64,
+                "Tasks whose --delay is not simulated",
+            ),
         ];
         counted
             .iter()
@@ -216,7 +224,7 @@ impl LoggedRun {
         for task in self.tasks.values() {
             let mut settings = task.settings();
             // Each row has its own.
-            (settings.memory_bytes, settings.gpus) = (0, 0);
+            (settings.memory_bytes, settings.gpus, settings.shares_gpu) = (0, 0, false);
             (settings.policy.priority, settings.policy.wall_max) = (0, None);
             *counts.entry(settings).or_default() += 1;
         }

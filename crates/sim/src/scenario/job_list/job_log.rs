@@ -52,6 +52,11 @@ pub(super) fn read(
             found.count("earlier runs of repeated tasks skipped");
         }
     }
-    found.jobs = latest.into_values().collect();
+    for listed in latest.into_values() {
+        if listed.job.input_bytes.or(listed.job.output_bytes).is_none() {
+            found.count("tasks without file sizes in the log (`muster sim from` has sizes, cores and memory)");
+        }
+        found.jobs.push(listed);
+    }
     Ok(found)
 }

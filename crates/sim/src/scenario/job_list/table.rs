@@ -110,7 +110,7 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs
     } else if sacct::has_columns(&names, &header, &columns) {
         sacct::read(&mut header, columns, rows, usual)?
     } else {
-        read_plain(&columns, rows, usual)?
+        read_plain(&mut header, columns, rows, usual)?
     };
     // The user has not chosen the columns of a table that Muster has made from a workflow or a log.
     if !text.starts_with(WRITTEN_HEADER) {
@@ -120,10 +120,16 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs
 }
 
 fn read_plain(
-    columns: &Columns,
+    header: &mut Header,
+    mut columns: Columns,
     rows: impl Iterator<Item = Row>,
     usual: &JobKind,
 ) -> Result<FoundJobs, InvalidJobs> {
+    columns.gpus = columns.gpus.or_else(|| header.take(&["gpus"], "GPUs"));
+    // A graph belongs to one person, because a task cannot wait for the task of another person.
+    if columns.submitter.is_none() && usual.submitter.is_none() && !columns.has_graph() {
+        columns.submitter = header.take(&["user"], "person");
+    }
     columns.run_time.ok_or(InvalidJobs::NoColumn {
         wanted: "run times",
         example: RUN_TIME[0],
@@ -131,6 +137,11 @@ fn read_plain(
     let (mut found, mut undated, mut dates) = (FoundJobs::default(), Vec::new(), Vec::new());
     for row in rows {
         let listed = columns.job(&row, usual)?;
+        if (usual.cores > 1 && listed.kind.cores != usual.cores)
+            || (usual.memory_bytes > 0 && listed.kind.memory_bytes != usual.memory_bytes)
+        {
+            found.count("rows that override the `cores` or `memory` of the scenario");
+        }
         match row.text(columns.submit) {
             "" => undated.push(found.jobs.len()),
             _ => dates.push(listed.job.at),
@@ -178,8 +189,8 @@ impl Columns {
             output: header.take(&OUTPUT, BYTES_OUT),
             priority: header.take(&["task_priority"], "priority"),
             fails: header.take(&["fails"], "1 if the task fails"),
-            // Exports of other systems use these names without the prefix, in units that we do not know.
             gpus: header.take(&["task_gpus"], "GPUs"),
+            // A column `time_limit` is not read, because other systems write it in minutes.
             time_limit: header.take(&["task_time_limit"], "time limit, seconds or with a unit"),
             submitter: header.take(&["task_submitter"], "person"),
             after: header.take(&["after"], "predecessors"),
@@ -249,8 +260,12 @@ impl Columns {
         })
     }
 
+    fn has_graph(&self) -> bool {
+        self.after.is_some() || self.files.iter().any(Option::is_some)
+    }
+
     fn names(&self, row: &Row) -> Result<Option<Box<TaskNames>>, InvalidJobs> {
-        if self.after.is_none() && self.files.iter().all(Option::is_none) {
+        if !self.has_graph() {
             return Ok(None);
         }
         let file = |word: &str| {
@@ -285,13 +300,16 @@ impl Columns {
 }
 
 pub(super) fn parse_cores(text: &str) -> Option<u32> {
-    text.parse()
-        .ok()
-        .filter(|cores| (1..=CORES_MAX).contains(cores))
+    parse_count(text).filter(|cores| (1..=CORES_MAX).contains(cores))
 }
 
 pub(super) fn parse_gpus(text: &str) -> Option<u32> {
-    text.parse().ok().filter(|gpus| *gpus <= GPUS_MAX)
+    parse_count(text).filter(|gpus| *gpus <= GPUS_MAX)
+}
+
+/// Parses `4`, and also `4.0`, which pandas writes if the column has an empty cell.
+fn parse_count(text: &str) -> Option<u32> {
+    text.strip_suffix(".0").unwrap_or(text).parse().ok()
 }
 
 const SIZE: &str = "a size, in bytes or with a unit,";

@@ -161,7 +161,7 @@ fn accounting_records_may_have_other_columns() {
     );
     assert_eq!(
         list("JobID,run_time,User\n7.0,5,first\n"),
-        ["1 jobs 1 0: 0+5"]
+        ["1 jobs 1 0: 0+5 by first"]
     );
 }
 
@@ -189,4 +189,35 @@ fn the_first_date_is_time_zero() {
             "3 jobs 1 0: 0+0"
         ]
     );
+}
+
+#[test]
+fn counts_may_have_the_decimal_point_that_pandas_writes() {
+    assert_eq!(
+        list("run,cores,task_gpus\n60,4.0,2.0\n"),
+        ["1 jobs 4 0: 0+60 gpus=2"]
+    );
+    assert!(read("t", "run,cores\n60,4.5\n", &usual()).is_err());
+}
+
+#[test]
+fn a_plain_table_may_have_gpus_and_users() {
+    assert_eq!(
+        list("id,runtime,user,gpus\na,600,first,4\n"),
+        ["a jobs 1 0: 0+600 gpus=4 by first"]
+    );
+}
+
+#[test]
+fn settings_that_the_rows_override_or_lack_are_reported() {
+    let wide = JobKind {
+        cores: 2,
+        ..usual()
+    };
+    let last_line = |text| read("t", text, &wide).unwrap().description.pop().unwrap();
+    assert_eq!(
+        last_line("run,cores\n5,1\n5,2\n5,\n"),
+        "t: rows that override the `cores` or `memory` of the scenario: 1"
+    );
+    assert!(last_line("Seq,JobRuntime,Send\n1,5,0\n").starts_with("t: tasks without file sizes"));
 }
