@@ -45,6 +45,8 @@ pub(super) const BYTES_OUT: &str = "output size, bytes or with a unit";
 
 const WRITTEN_HEADER: &str = "category,cores,memory,task_priority,submit,run_time,fails,id,after,\
     inputs,outputs,site_outputs,task_gpus,task_time_limit,task_submitter\n";
+const PREFIX_ADVICE: &str = "to simulate GPUs, people or time limits, name their columns \
+    task_gpus, task_submitter and task_time_limit";
 /// The longest name of a person.
 const PERSON_BYTES_MAX: usize = 64;
 /// Stands for a run time that is not known.
@@ -110,26 +112,21 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs
     } else if sacct::has_columns(&names, &header, &columns) {
         sacct::read(&mut header, columns, rows, usual)?
     } else {
-        read_plain(&mut header, columns, rows, usual)?
+        read_plain(&header, &columns, rows, usual)?
     };
     // The user has not chosen the columns of a table that Muster has made from a workflow or a log.
     if !text.starts_with(WRITTEN_HEADER) {
-        found.columns = header.describe();
+        found.columns.splice(..0, header.describe());
     }
     Ok(found)
 }
 
 fn read_plain(
-    header: &mut Header,
-    mut columns: Columns,
+    header: &Header,
+    columns: &Columns,
     rows: impl Iterator<Item = Row>,
     usual: &JobKind,
 ) -> Result<FoundJobs, InvalidJobs> {
-    columns.gpus = columns.gpus.or_else(|| header.take(&["gpus"], "GPUs"));
-    // A graph belongs to one person, because a task cannot wait for the task of another person.
-    if columns.submitter.is_none() && usual.submitter.is_none() && !columns.has_graph() {
-        columns.submitter = header.take(&["user"], "person");
-    }
     columns.run_time.ok_or(InvalidJobs::NoColumn {
         wanted: "run times",
         example: RUN_TIME[0],
@@ -147,6 +144,9 @@ fn read_plain(
             _ => dates.push(listed.job.at),
         }
         found.jobs.push(listed);
+    }
+    if header.find(&["gpus", "user", "time_limit"]).is_some() {
+        found.columns.push(PREFIX_ADVICE.to_owned());
     }
     // A row without a submission time is submitted at the start, which may be a date.
     let start = offset_of(dates.into_iter().min().unwrap_or_default());
@@ -189,8 +189,8 @@ impl Columns {
             output: header.take(&OUTPUT, BYTES_OUT),
             priority: header.take(&["task_priority"], "priority"),
             fails: header.take(&["fails"], "1 if the task fails"),
+            // Exports of other systems use these names without the prefix, in units that we do not know.
             gpus: header.take(&["task_gpus"], "GPUs"),
-            // A column `time_limit` is not read, because other systems write it in minutes.
             time_limit: header.take(&["task_time_limit"], "time limit, seconds or with a unit"),
             submitter: header.take(&["task_submitter"], "person"),
             after: header.take(&["after"], "predecessors"),

@@ -161,7 +161,7 @@ fn accounting_records_may_have_other_columns() {
     );
     assert_eq!(
         list("JobID,run_time,User\n7.0,5,first\n"),
-        ["1 jobs 1 0: 0+5 by first"]
+        ["1 jobs 1 0: 0+5"]
     );
 }
 
@@ -201,11 +201,10 @@ fn counts_may_have_the_decimal_point_that_pandas_writes() {
 }
 
 #[test]
-fn a_plain_table_may_have_gpus_and_users() {
-    assert_eq!(
-        list("id,runtime,user,gpus\na,600,first,4\n"),
-        ["a jobs 1 0: 0+600 gpus=4 by first"]
-    );
+fn ignored_gpus_and_users_come_with_the_headings_that_are_read() {
+    let list = read("t", "runtime,user,gpus\n600,first,4\n", &usual()).unwrap();
+    assert_eq!(list.description[1], "t: columns ignored: user, gpus");
+    assert!(list.description[2].contains("task_gpus, task_submitter"));
 }
 
 #[test]
