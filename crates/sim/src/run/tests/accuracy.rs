@@ -30,10 +30,9 @@ const RUNS: [(&str, &str, &str); 10] = recorded!(
 );
 
 #[test]
-fn all_simulated_times_but_one_are_within_a_tenth_of_the_measured_times() {
+fn simulated_times_are_within_a_tenth_of_the_measured_times() {
     let errors = Vec::from_iter(RUNS.iter().flat_map(|(name, ..)| errors_of(name, "")));
-    // The only known miss, which `measured/README.md` describes.
-    assert_eq!(errors, ["sites, submit1: 15 s instead of 18 s"]);
+    assert!(errors.is_empty(), "{errors:#?}");
 }
 
 #[test]
@@ -69,7 +68,7 @@ fn errors_of(name: &str, changes: &str) -> Vec<String> {
         .map(|(what, simulated, real)| (what, simulated, real.as_f64().unwrap()))
         .filter(|(_, simulated, real)| (simulated / real - 1.0).abs() > 0.1)
         .map(|(what, simulated, real)| {
-            format!("{name}, {what}: {simulated:.0} s instead of {real:.0} s")
+            format!("{name}, {what}: {simulated:.1} s instead of {real:.1} s")
         })
         .collect()
 }
