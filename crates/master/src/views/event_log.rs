@@ -23,7 +23,7 @@ impl LoggedSlots {
         self.changed.extend(child);
     }
 
-    /// Tells the log which children have other workers than before.
+    /// Logs the workers of each child whose workers have changed.
     pub fn log_changes(
         &mut self,
         journal: &MasterJournal,

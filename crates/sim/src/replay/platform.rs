@@ -35,7 +35,7 @@ struct Site {
     has_foreman: bool,
 }
 
-/// What one child has offered from some time on.
+/// The workers that one child offers from `at_ms` until its next change.
 #[derive(Debug)]
 struct Change {
     at_ms: u64,

@@ -92,8 +92,8 @@ pub(super) fn build_world(
 }
 
 /// Returns how often pools look for waiting tasks. Real pools look every second, which would make
-/// the simulation of a month slow. So the interval grows with the run times, to at most a sixtieth
-/// of the mean.
+/// the simulation of a month slow. So the interval is a sixtieth of the mean run time, between one
+/// and five seconds. It is five seconds if submits or events continue for more than a day.
 fn poll_interval(scenario: &Scenario) -> Span {
     let mean_us = |work: &WorkSpec| {
         let listed = work.listed().iter().map(|job| job.run_time.0 / work.tasks);

@@ -139,7 +139,7 @@ pub struct FoundJob {
     pub names: Option<Box<TaskNames>>,
 }
 
-/// The jobs of an input, and what its reader has to say about them.
+/// The jobs of an input, with notes on how they were read.
 #[derive(Default)]
 struct FoundJobs {
     jobs: Vec<FoundJob>,

@@ -125,8 +125,6 @@ impl FromStr for Rate {
     }
 }
 
-impl Bytes {}
-
 impl Duration {
     /// An example for error messages.
     pub(super) const EXAMPLE: &str = "a duration such as \"90s\" or \"1.5h\"";

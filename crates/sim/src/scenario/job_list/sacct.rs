@@ -14,14 +14,14 @@ use super::{FoundJob, FoundJobs, InvalidJobs, JobKind};
 /// Whether a text is the unchanged output of `sacct -P`, which has no quotes.
 pub(super) fn is_unquoted(text: &str) -> bool {
     let header = text.lines().next().unwrap_or_default();
-    header.contains('|') && header.split('|').any(|name| OWN_COLUMNS.contains(&name))
+    header.contains('|') && header.split('|').any(|name| SACCT_COLUMNS.contains(&name))
 }
 
 /// Whether a table has columns that are typical of `sacct`, with any separator.
 pub(super) fn has_columns(names: &csv::StringRecord, header: &Header, columns: &Columns) -> bool {
     let has_slurm_times = columns.run_time == header.find(&["Elapsed"]);
     header.find(&["AllocCPUS", "ElapsedRaw"]).is_some()
-        || has_slurm_times && names.iter().any(|name| OWN_COLUMNS.contains(&name))
+        || has_slurm_times && names.iter().any(|name| SACCT_COLUMNS.contains(&name))
 }
 
 pub(super) fn read(
@@ -38,7 +38,7 @@ pub(super) fn read(
         } else if slurm.has_not_started(&row) {
             found.count(FoundJobs::NEVER_RAN);
         } else if let Some(job) = slurm.job(&row, usual)? {
-            if slurm.job_id.or(slurm.only_of_jobs).is_none() {
+            if slurm.job_id.or(slurm.empty_for_steps).is_none() {
                 found.count("rows that may be job steps, unless they come from `sacct -X`");
             }
             found.push_recorded(job, slurm.time_limit(&row)?);
@@ -53,7 +53,7 @@ struct SlurmColumns {
     plain: Columns,
     job_id: Column,
     /// A column that is empty for job steps, if there is no `JobID`.
-    only_of_jobs: Column,
+    empty_for_steps: Column,
     state: Column,
     start: Column,
     /// Set if the run time is the difference between two dates.
@@ -108,7 +108,7 @@ impl SlurmColumns {
             "memory, MiB or with a unit",
         );
         Ok(SlurmColumns {
-            only_of_jobs: take(
+            empty_for_steps: take(
                 job_id.is_none(),
                 &["User", "Partition", "Timelimit"],
                 "empty for job steps",
@@ -137,8 +137,8 @@ impl SlurmColumns {
     fn is_step(&self, row: &Row) -> Result<bool, InvalidJobs> {
         if self.job_id.is_some() {
             Ok(row.text(self.job_id).contains('.'))
-        } else if self.only_of_jobs.is_some() {
-            Ok(row.text(self.only_of_jobs).is_empty())
+        } else if self.empty_for_steps.is_some() {
+            Ok(row.text(self.empty_for_steps).is_empty())
         } else if matches!(row.text(self.plain.category), "batch" | "extern") {
             Err(InvalidJobs::UnknownSteps)
         } else {
@@ -224,7 +224,7 @@ fn with_resources(list: &str, usual: &JobKind) -> Option<JobKind> {
 }
 
 /// Columns by which the output of `sacct` is recognised, in its spelling.
-const OWN_COLUMNS: [&str; 10] = [
+const SACCT_COLUMNS: [&str; 10] = [
     "JobID",
     "JobIDRaw",
     "JobName",
