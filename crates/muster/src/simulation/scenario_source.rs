@@ -105,6 +105,10 @@ impl ScenarioSource {
 
 /// Returns the text of a trace with commas between its fields, whatever a spreadsheet has saved.
 fn trace_text(name: &str, bytes: Vec<u8>) -> Result<String, String> {
+    const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+    if bytes.starts_with(&GZIP_MAGIC) {
+        return Err("it is compressed; unpack it with `gunzip`".to_owned());
+    }
     let text = os_text::encode(&bytes);
     if scenario::is_no_table(&text) || text.trim().is_empty() {
         return Ok(text.into_owned());

@@ -10,6 +10,7 @@ mod cells;
 mod columns;
 mod graph;
 mod job_log;
+mod nodes;
 mod sacct;
 mod swf;
 mod table;
@@ -42,6 +43,8 @@ pub struct ListedTask {
     pub output_bytes: Option<u64>,
     /// Whether the list has no run time, so that the work's is drawn.
     pub is_untimed: bool,
+    /// The number of nodes on which the job ran, or 0 if the list does not state it.
+    pub nodes: u32,
     /// Whether each of its attempts fails.
     pub fails: bool,
     /// Its place in a graph, if its list has predecessors or named files.
@@ -78,6 +81,23 @@ pub struct JobList {
     pub description: Vec<String>,
 }
 
+impl JobList {
+    /// Puts jobs into an empty list, and numbers their kinds.
+    fn fill(&mut self, jobs: impl Iterator<Item = (JobKind, ListedTask)>) {
+        let mut kind_numbers = BTreeMap::new();
+        for (kind, mut job) in jobs {
+            job.kind = *kind_numbers.entry(kind).or_insert_with_key(|kind| {
+                self.kinds.push(kind.clone());
+                self.kinds.len() - 1
+            });
+            if job.id.is_empty() {
+                job.id = (self.jobs.len() + 1).to_string();
+            }
+            self.jobs.push(job);
+        }
+    }
+}
+
 /// The reason why a text is no list of jobs; completes a sentence that begins with the file's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidJobs {
@@ -98,6 +118,9 @@ pub enum InvalidJobs {
     /// The output of `sacct` has job steps, but no column that tells them from jobs.
     #[error("has job steps but no column JobID; export the jobs with `{SACCT_COMMAND}`")]
     UnknownSteps,
+    /// The output of `sacct` has aligned columns, which cut long values short.
+    #[error("is the output of `sacct` without `-P`; export the jobs with `{SACCT_COMMAND}`")]
+    AlignedSacct,
     /// A row has an invalid value.
     #[error("has {found:?} in row {row} where {wanted} should be")]
     InvalidRow {
@@ -181,6 +204,8 @@ pub fn read(name: &str, text: &str, usual: &JobKind) -> Result<JobList, InvalidJ
         found.jobs = wfformat::read(text, usual)?;
     } else if transactions::is_log(text) {
         found.jobs = transactions::read(text, usual);
+    } else if sacct::is_aligned(text) {
+        return Err(InvalidJobs::AlignedSacct);
     } else if swf::is_swf(text) {
         found = swf::read(text, usual)?;
     } else {
@@ -206,18 +231,15 @@ pub fn read(name: &str, text: &str, usual: &JobKind) -> Result<JobList, InvalidJ
             .collect(),
         ..JobList::default()
     };
-    let mut kind_numbers = BTreeMap::new();
-    for FoundJob { kind, mut job, .. } in found.jobs {
-        job.at = job.at - offset;
-        job.kind = *kind_numbers.entry(kind).or_insert_with_key(|kind| {
-            list.kinds.push(kind.clone());
-            list.kinds.len() - 1
-        });
-        if job.id.is_empty() {
-            job.id = (list.jobs.len() + 1).to_string();
-        }
-        list.jobs.push(job);
-    }
+    list.fill(
+        found
+            .jobs
+            .into_iter()
+            .map(|FoundJob { kind, mut job, .. }| {
+                job.at = job.at - offset;
+                (kind, job)
+            }),
+    );
     Ok(list)
 }
 
@@ -243,6 +265,7 @@ pub fn is_no_table(text: &str) -> bool {
         || transactions::is_log(text)
         || swf::is_swf(text)
         || sacct::is_unquoted(text)
+        || sacct::is_aligned(text)
         || job_log::is_unquoted(text)
 }
 

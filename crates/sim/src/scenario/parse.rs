@@ -156,7 +156,7 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
     let mut notes = BTreeSet::new();
     let mut work = Vec::new();
     for (table, (spec, own_notes)) in keys
-        .each("work", "category", work_keys::read)?
+        .each("work", "category", |keys| work_keys::read(keys, &pools))?
         .into_iter()
         .enumerate()
     {
@@ -298,6 +298,9 @@ fn outages(mut keys: TableReader<'_, '_>) -> Result<OutageSpec, InvalidScenario>
 /// Reads how a pool keeps workers for waiting tasks; without `max_workers` it does not.
 fn kept_pool(keys: &mut TableReader<'_, '_>) -> Result<Option<KeptSpec>, InvalidScenario> {
     let Some(max_workers) = keys.count("max_workers", 1..=WORKERS_MAX)? else {
+        if keys.has("size_jobs") {
+            return Err(keys.complain("has `size_jobs`, which needs `max_workers`"));
+        }
         return Ok(None);
     };
     let hours = |hours: u64| Duration(muster_proto::Span::secs(hours * 3_600));

@@ -356,12 +356,9 @@ impl Validator<'_, '_> {
                 ));
             }
         }
-        let together = pools.iter().any(|pool| {
-            pool.cores >= kind.cores
-                && pool.gpus >= kind.gpus
-                && pool.memory.0 >= kind.memory_bytes
-                && pool.disk.0 >= bytes
-        });
+        let together = pools
+            .iter()
+            .any(|pool| super::work_keys::has_room(pool, kind) && pool.disk.0 >= bytes);
         if together {
             Ok(())
         } else {

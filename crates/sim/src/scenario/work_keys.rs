@@ -10,13 +10,16 @@ use muster_proto::task::Algorithm;
 use super::parse::{CORES_MAX, GPUS_MAX, InvalidScenario, TASKS_MAX};
 use super::table_reader::TableReader;
 use super::validate::ReferenceKind;
-use super::{Bytes, Dist, Duration, JobList, WorkSpec, category_name};
+use super::{Bytes, Dist, Duration, JobKind, JobList, PoolSpec, WorkSpec, category_name};
 
 /// Remarks for the user about keys that have no effect, and about assumptions.
 type Notes = Vec<&'static str>;
 
 /// Reads the work of one table.
-pub(super) fn read(mut keys: TableReader<'_, '_>) -> Result<(WorkSpec, Notes), InvalidScenario> {
+pub(super) fn read(
+    mut keys: TableReader<'_, '_>,
+    pools: &[PoolSpec],
+) -> Result<(WorkSpec, Notes), InvalidScenario> {
     let has_list = keys.has("from") || keys.has("list");
     let category = if has_list {
         keys.name("category")?.unwrap_or_else(|| "jobs".to_owned())
@@ -34,6 +37,7 @@ pub(super) fn read(mut keys: TableReader<'_, '_>) -> Result<(WorkSpec, Notes), I
             Some(list) => list,
             None => keys.require("list", |keys, key| keys.inline_jobs(key, &usual))?,
         };
+        list.split_by_node(&|kind| pools.iter().any(|pool| has_room(pool, kind)));
         notes.extend(read_run_times(&mut keys, &mut spec, &mut list)?);
         (spec.tasks, spec.jobs) = (list.jobs.len() as u64, Some(Arc::new(list)));
         notes.extend(notes_on_files(&spec));
@@ -50,7 +54,24 @@ pub(super) fn read(mut keys: TableReader<'_, '_>) -> Result<(WorkSpec, Notes), I
         }
         spec.run_time = keys.require("run", TableReader::dist)?;
     }
+    if spec.kinds().iter().any(|kind| outlasts_all(pools, kind)) {
+        notes.push("some tasks never start, because their time limit is not shorter than the `walltime` of any pool that they fit");
+    }
     keys.finish().map(|()| (spec, notes))
+}
+
+/// Whether a worker of a pool has the cores, GPUs and memory for a job.
+pub(super) fn has_room(pool: &PoolSpec, kind: &JobKind) -> bool {
+    pool.cores >= kind.cores && pool.gpus >= kind.gpus && pool.memory.0 >= kind.memory_bytes
+}
+
+fn outlasts_all(pools: &[PoolSpec], kind: &JobKind) -> bool {
+    let mut suitable = pools.iter().filter(|pool| has_room(pool, kind));
+    suitable.all(|pool| {
+        pool.walltime.is_some_and(|Duration(wall)| {
+            kind.time_limit >= Some(muster_proto::fit::usable_time(wall))
+        })
+    })
 }
 
 /// Reads all but the tasks and their run times.

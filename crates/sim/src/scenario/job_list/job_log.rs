@@ -34,6 +34,7 @@ pub(super) fn read(
         .output
         .or_else(|| header.take(&["Receive"], BYTES_OUT));
     let command = header.take(&["Command"], "recognises repeated tasks");
+    let exit_status = header.find(&["Exitval"]);
     let (mut found, mut latest) = (FoundJobs::default(), BTreeMap::new());
     for row in rows {
         if command.is_some_and(|column| row.cells.len() <= column) {
@@ -42,17 +43,21 @@ pub(super) fn read(
         }
         let number = row.value(columns.id, "a task number", |text| text.parse::<u64>().ok())?;
         let mut listed = columns.job(&row, usual)?;
+        let has_failed = !matches!(row.text(exit_status), "" | "0");
         // The log has 0 for files that it does not count, so the sizes of the scenario apply.
         listed.job.input_bytes.take_if(|bytes| *bytes == 0);
         listed.job.output_bytes.take_if(|bytes| *bytes == 0);
         if latest
-            .insert((number, row.text(command).to_owned()), listed)
+            .insert((number, row.text(command).to_owned()), (listed, has_failed))
             .is_some()
         {
             found.count("earlier runs of repeated tasks skipped");
         }
     }
-    for listed in latest.into_values() {
+    for (listed, has_failed) in latest.into_values() {
+        if has_failed {
+            found.count("failed tasks that are simulated as successes with the same run time");
+        }
         if listed.job.input_bytes.or(listed.job.output_bytes).is_none() {
             found.count("tasks without file sizes in the log (`muster sim from` has sizes, cores and memory)");
         }

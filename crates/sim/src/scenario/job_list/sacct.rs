@@ -17,6 +17,14 @@ pub(super) fn is_unquoted(text: &str) -> bool {
     header.contains('|') && header.split('|').any(|name| SACCT_COLUMNS.contains(&name))
 }
 
+/// Whether a text is the default output of `sacct`, with a line of dashes below the header.
+pub(super) fn is_aligned(text: &str) -> bool {
+    let mut lines = text.lines();
+    let mut names = lines.next().unwrap_or_default().split_whitespace();
+    names.any(|name| SACCT_COLUMNS.contains(&name))
+        && lines.next().is_some_and(|line| line.starts_with("---"))
+}
+
 /// Whether a table has columns that are typical of `sacct`, with any separator.
 pub(super) fn has_columns(names: &csv::StringRecord, header: &Header, columns: &Columns) -> bool {
     let has_slurm_times = columns.run_time == header.find(&["Elapsed"]);
@@ -114,11 +122,7 @@ impl SlurmColumns {
                 "empty for job steps",
             ),
             state: take(true, &["State"], "whether the job ran"),
-            nodes: take(
-                memory.is_some(),
-                &["NNodes", "AllocNodes"],
-                "for memory per node",
-            ),
+            nodes: take(true, &["NNodes", "AllocNodes"], "nodes"),
             resources: take(true, &["AllocTRES", "ReqTRES"], "GPUs, cores and memory"),
             time_limit_minutes: take(
                 needs_limit && time_limit.is_none(),
@@ -173,7 +177,11 @@ impl SlurmColumns {
             });
             found.job.run_time = end? - start?;
         }
-        let nodes = row.value(self.nodes, "a number of nodes", |text| text.parse().ok())?;
+        let nodes = row.text(self.nodes).parse().ok();
+        let mut resources = row.text(self.resources).split(',');
+        let nodes =
+            nodes.or_else(|| resources.find_map(|entry| entry.strip_prefix("node=")?.parse().ok()));
+        found.job.nodes = nodes.unwrap_or(0);
         let memory = row.value(self.memory, "a size such as 4G", |text| {
             // Before Slurm 21.08, a suffix says whether the size is per CPU or per node.
             let times = match text.chars().next_back() {

@@ -139,6 +139,11 @@ fn read_plain(
         {
             found.count("rows that override the `cores` or `memory` of the scenario");
         }
+        if (1..1_000_000).contains(&listed.kind.memory_bytes) {
+            found.count(
+                "rows that request less than 1 MB of memory (a number without a unit is bytes)",
+            );
+        }
         match row.text(columns.submit) {
             "" => undated.push(found.jobs.len()),
             _ => dates.push(listed.job.at),

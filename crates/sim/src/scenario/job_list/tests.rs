@@ -220,3 +220,38 @@ fn settings_that_the_rows_override_or_lack_are_reported() {
     );
     assert!(last_line("Seq,JobRuntime,Send\n1,5,0\n").starts_with("t: tasks without file sizes"));
 }
+
+#[test]
+fn a_job_on_several_nodes_is_divided_only_if_it_fits_no_worker() {
+    let text = "JobID|Elapsed|AllocTRES\n1|1:00|cpu=13,mem=8G,node=2\n2|1:00|cpu=4,mem=1G,node=2\n";
+    let mut list = read("t", text, &usual()).unwrap();
+    list.split_by_node(&|kind| kind.cores <= 8);
+    let tasks = list.jobs.iter().map(|job| {
+        let kind = &list.kinds[job.kind];
+        (&*job.id, kind.cores, kind.memory_bytes >> 30)
+    });
+    assert_eq!(
+        Vec::from_iter(tasks),
+        [("1", 7, 4), ("1", 6, 4), ("2", 4, 1)]
+    );
+    assert_eq!(list.kinds.len(), 3);
+}
+
+#[test]
+fn likely_mistakes_are_named() {
+    let describe = |text| read("t", text, &usual()).map(|list| list.description.concat());
+    assert_eq!(
+        describe("JobID  Elapsed\n------ -------\n1  1:00\n"),
+        Err(InvalidJobs::AlignedSacct)
+    );
+    assert!(
+        describe("run,memory\n5,4000\n")
+            .unwrap()
+            .contains("less than 1 MB")
+    );
+    assert!(
+        describe("Seq,JobRuntime,Exitval\n1,5,2\n")
+            .unwrap()
+            .contains("failed tasks")
+    );
+}

@@ -1,0 +1,44 @@
+//! Divides recorded jobs that span several nodes, because a task runs on one worker.
+
+use super::{JobKind, JobList, ListedTask};
+
+impl JobList {
+    /// Replaces each job that ran on several nodes, and that `fits` rejects, with a task for each
+    /// node. The tasks keep the job's identifier and its place in the list, and share its resources.
+    pub(in crate::scenario) fn split_by_node(&mut self, fits: &dyn Fn(&JobKind) -> bool) {
+        let is_too_wide = |job: &ListedTask, kind: &JobKind| job.nodes > 1 && !fits(kind);
+        let count = self
+            .jobs
+            .iter()
+            .filter(|job| is_too_wide(job, &self.kinds[job.kind]))
+            .count();
+        // Dependencies refer to positions in the list, which must therefore stay.
+        if count == 0 || self.jobs.iter().any(|job| job.links.is_some()) {
+            return;
+        }
+        let kinds = std::mem::take(&mut self.kinds);
+        let tasks = std::mem::take(&mut self.jobs).into_iter().flat_map(|job| {
+            let kind = &kinds[job.kind];
+            let nodes = if is_too_wide(&job, kind) {
+                job.nodes.min(kind.cores)
+            } else {
+                1
+            };
+            (0..nodes).map(move |node| (share_of_node(kind, node, nodes), job.clone()))
+        });
+        self.fill(tasks);
+        self.description.push(format!(
+            "jobs on several nodes that fit no worker, and run as an independent task for each node: {count}"
+        ));
+    }
+}
+
+fn share_of_node(job: &JobKind, node: u32, nodes: u32) -> JobKind {
+    let share = |total: u32| total / nodes + u32::from(node < total % nodes);
+    JobKind {
+        cores: share(job.cores),
+        gpus: share(job.gpus),
+        memory_bytes: job.memory_bytes / u64::from(nodes),
+        ..job.clone()
+    }
+}
