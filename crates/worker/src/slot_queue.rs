@@ -208,7 +208,8 @@ impl SlotQueues {
     /// Marks queued attempts as recalled and returns them, latest first.
     ///
     /// An attempt is recalled if it has waited too long, or if it fits into free resources that no
-    /// other attempt is waiting for.
+    /// other attempt is waiting for. The attempts behind an overdue attempt are recalled with it,
+    /// because they would otherwise start before it.
     pub fn recall(&mut self, now: Time, backlog: ResourceWait) -> Vec<RunId> {
         // Recalled runs that are not back yet take their share of the free resources.
         let coming = self.runs.values().filter_map(|run| match run.state {
@@ -216,16 +217,23 @@ impl SlotQueues {
             RunState::Running { .. } | RunState::Queued { .. } => None,
         });
         let mut free = coming.fold(self.free, |free, resources| free.minus(&resources));
+        let overdue_slots =
+            BTreeSet::from_iter(self.runs.values().filter_map(|run| match run.state {
+                RunState::Queued { behind, since } => {
+                    (now.since(since) > QUEUE_WAIT_MAX).then_some(behind)
+                }
+                RunState::Running { .. } | RunState::Recalled { .. } => None,
+            }));
         let mut recalled = Vec::new();
         for (id, run) in self.runs.iter_mut().rev() {
-            let RunState::Queued { behind, since } = run.state else {
+            let RunState::Queued { behind, .. } = run.state else {
                 continue;
             };
             let fits = backlog == ResourceWait::Empty && run.resources.fits(&free);
             if fits {
                 free = free.minus(&run.resources);
             }
-            if fits || now.since(since) > QUEUE_WAIT_MAX {
+            if fits || overdue_slots.contains(&behind) {
                 run.state = RunState::Recalled { behind };
                 recalled.push(id);
             }
@@ -313,4 +321,30 @@ impl SlotQueues {
 pub(crate) enum ResourceWait {
     Empty,
     Waiting,
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::{MasterId, TaskId};
+
+    use super::*;
+
+    #[test]
+    fn a_later_run_does_not_overtake_an_overdue_run() {
+        let at = |ms| Time(0) + Span::millis(ms);
+        let key = |task| TaskKey {
+            master: MasterId(1),
+            task: TaskId(task),
+        };
+        let core = Resources {
+            cores_milli: 1_000,
+            ..Resources::default()
+        };
+        let mut slots = SlotQueues::new(core);
+        let running = slots.start(at(0), key(1), core);
+        let overdue = slots.enqueue(at(0), key(2), running);
+        let later = slots.enqueue(at(15), key(3), running);
+        assert_eq!(slots.recall(at(20), ResourceWait::Empty), []);
+        assert_eq!(slots.recall(at(21), ResourceWait::Empty), [later, overdue]);
+    }
 }
