@@ -112,3 +112,21 @@ def test_a_retry_runs_a_merge_in_place_whose_predecessor_a_resume_has_repaired(l
     shell(f"muster submit {step}; muster submit --after here --in-place 'cat *.o > all'; muster wait all", status=1)
     shell(f"echo 1 > a; muster run --resume-changed {step}; muster retry; muster wait all")
     assert Path("all").read_text() == "1\n"
+
+
+@pytest.mark.parametrize(("options", "is_repeated"), [("--input data", True), ("--output result", False), ("", False)])
+def test_a_file_that_changed_during_two_runs_is_not_ignored(options, is_repeated):
+    command = f"--in-place {options} 'cat data > result; echo edit | tee -a data'"
+    shell(f"echo first > data; muster run {command}; muster run {command}")
+    messages = shell(f"muster run --resume-changed {command}").stderr
+    assert Path("result").read_text().count("edit") == 1 + is_repeated
+    assert is_repeated or "warning: data" in messages
+
+
+def test_a_renamed_outdated_result_is_no_change_of_the_input_directory(lab):
+    command = "'date +%N > result'"
+    shell(f"{WHOLE} {command}; {WHOLE} --wait {command}; muster wait 1")
+    assert Path("result.t1").exists()
+    result = Path("result").read_text()
+    shell(f"{WHOLE} --wait --resume-changed {command}")
+    assert Path("result").read_text() == result

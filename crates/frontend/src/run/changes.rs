@@ -307,13 +307,15 @@ impl<'a> Comparison<'a> {
         }
         let is_by_command =
             |write: &&Write| write.touch == Touch::Changed && self.runs.contains(&write.run);
-        // If a file changed during several runs, assume that the tasks write it, not the user.
-        let is_habit =
-            BTreeSet::from_iter(writes.iter().filter(is_by_command).map(|write| write.run)).len()
-                > 1;
+        // A declared input always counts. An undeclared file that changed during several runs is
+        // probably a log, so it causes a warning instead of endless reruns.
+        let changing_runs =
+            BTreeSet::from_iter(writes.iter().filter(is_by_command).map(|write| write.run));
         let is_input = !self.ensemble.may_return(path)
             && (input.is_declared
-                || self.ensemble.has_outputs() && self.start.is_in_place
+                || self.ensemble.has_outputs()
+                    && self.start.is_in_place
+                    && changing_runs.len() < 2
                 || self.ensemble.executes(path));
         let is_recent = |since| {
             self.start
@@ -326,11 +328,9 @@ impl<'a> Comparison<'a> {
         if may_be_unrecorded && (task.end.is_none() || self.ensemble.may_return(path)) {
             return false;
         }
-        let is_unclear = may_be_unrecorded
-            || current.any(|write| is_by_command(&write)) && (is_habit || !is_input);
-        self.kept
-            .unclear
-            .extend((is_unclear && (!is_habit || may_be_unrecorded)).then(|| path.clone()));
+        let is_unclear =
+            may_be_unrecorded || current.any(|write| is_by_command(&write)) && !is_input;
+        self.kept.unclear.extend(is_unclear.then(|| path.clone()));
         !is_unclear
     }
 
@@ -398,6 +398,17 @@ impl<'a> Comparison<'a> {
                 && (file.fingerprint == write.fingerprint
                     || file.fingerprint == MISSING && write.touch == Touch::Written)
         })
+    }
+
+    /// Returns whether a file is an outdated result that Muster has renamed, such as `a.out.t5`.
+    fn is_set_aside(&self, path: &str) -> bool {
+        self.earlier.writes_to(path).is_empty()
+            && path.rsplit_once('.').is_some_and(|(wanted, task)| {
+                let writes = self.earlier.writes_to(wanted);
+                writes
+                    .iter()
+                    .any(|write| write.tasks[0].to_string() == task)
+            })
     }
 
     fn is_written_by_command(&self, path: &str) -> bool {
@@ -541,6 +552,7 @@ impl<'a> Comparison<'a> {
         });
         let changes: Rc<[_]> = changes
             .filter(|change| self.may_count(change) && !self.is_result_of_later_step(&change.input))
+            .filter(|change| !self.is_set_aside(&change.input.path))
             .collect();
         self.directory_changes.insert(key, Rc::clone(&changes));
         changes
