@@ -75,7 +75,7 @@ impl MapRows {
     }
 
     /// Records downloaded results, each with its task's number in the queue. Returns where the
-    /// `unplaced` ones are kept, as [`MapRun::add_results`] does.
+    /// `unplaced` results are kept, as [`MapRun::add_results`] does.
     pub(super) async fn add_results(
         &self,
         client: &Client,

@@ -25,7 +25,7 @@ pub struct UnfinishedRun {
     pub start: RunStart,
     /// The tasks, if the run is a call of `muster.map`.
     pub map: Option<Arc<MapSpec>>,
-    /// The identities of the tasks. A very large run lists only those that it has reached.
+    /// The identities of the tasks. A very large run lists only the tasks that it has reached.
     wanted: HashSet<u64>,
     /// The identities of the submitted tasks, by their numbers in the run.
     submitted: HashMap<u64, u64>,

@@ -22,7 +22,7 @@ pub struct MapSpec {
     pub names: Vec<String>,
     /// Formatted placeholders, such as `t:.2f`.
     pub formats: Vec<String>,
-    /// For each task, the values of the parameters and then those of the formats.
+    /// For each task, the values of the parameters and then the values of the formats.
     pub rows: Vec<Vec<String>>,
     /// The options, including the files and the output directory.
     pub options: TaskOptions,
