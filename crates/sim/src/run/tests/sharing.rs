@@ -109,7 +109,10 @@ fn a_worker_starts_no_task_that_would_outlast_its_job() {
 fn a_time_limit_that_no_job_offers_is_reported() {
     let notes = |limit: &str| {
         let text = ONE_WORKER.replace("gpus = 2", "walltime = '2h'");
-        Scenario::parse(&format!("{text}time_limit = '{limit}'")).unwrap().notes.len()
+        Scenario::parse(&format!("{text}time_limit = '{limit}'"))
+            .unwrap()
+            .notes
+            .len()
     };
     assert_eq!((notes("90min"), notes("2h")), (0, 1));
 }
