@@ -309,13 +309,13 @@ impl<'a> Comparison<'a> {
             |write: &&Write| write.touch == Touch::Changed && self.runs.contains(&write.run);
         // A declared input always counts. An undeclared file that changed during several runs is
         // probably a log, so it causes a warning instead of endless reruns.
-        let changing_runs =
+        let runs_with_change =
             BTreeSet::from_iter(writes.iter().filter(is_by_command).map(|write| write.run));
         let is_input = !self.ensemble.may_return(path)
             && (input.is_declared
                 || self.ensemble.has_outputs()
                     && self.start.is_in_place
-                    && changing_runs.len() < 2
+                    && runs_with_change.len() < 2
                 || self.ensemble.executes(path));
         let is_recent = |since| {
             self.start
@@ -401,7 +401,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns whether a file is an outdated result that Muster has renamed, such as `a.out.t5`.
-    fn is_set_aside(&self, path: &str) -> bool {
+    fn is_renamed_result(&self, path: &str) -> bool {
         self.earlier.writes_to(path).is_empty()
             && path.rsplit_once('.').is_some_and(|(wanted, task)| {
                 let writes = self.earlier.writes_to(wanted);
@@ -552,7 +552,7 @@ impl<'a> Comparison<'a> {
         });
         let changes: Rc<[_]> = changes
             .filter(|change| self.may_count(change) && !self.is_result_of_later_step(&change.input))
-            .filter(|change| !self.is_set_aside(&change.input.path))
+            .filter(|change| !self.is_renamed_result(&change.input.path))
             .collect();
         self.directory_changes.insert(key, Rc::clone(&changes));
         changes

@@ -113,7 +113,7 @@ impl MapRun {
         })
     }
 
-    /// Begins to list the tasks for other commands, if they can reach the master.
+    /// Begins to list the tasks for other commands, if these commands can reach the master.
     pub(super) fn begin_index(&self, client: &Client) -> Result<(), CommandError> {
         if self.master_use() == MasterUse::Shared {
             let mut index = SubmitRecorder::begin(client, &self.start.master, client.master_id())?;

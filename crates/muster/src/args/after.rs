@@ -150,7 +150,7 @@ async fn warn_of_failed_predecessors(
     if !failed.is_empty() {
         print_warnings([format!(
             "some predecessors have already failed or were cancelled ({}), so the tasks that depend on them will not run; \
-             repeat them with `muster retry --run N` (`muster runs` lists the runs), or select other predecessors by number",
+             repeat the predecessors with `muster retry --run N` (`muster runs` lists the runs), or select other predecessors by number",
             describe_tasks(&failed)
         )]);
     }

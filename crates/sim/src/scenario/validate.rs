@@ -358,7 +358,7 @@ impl Validator<'_, '_> {
         }
         let together = pools
             .iter()
-            .any(|pool| super::work_keys::has_room(pool, kind) && pool.disk.0 >= bytes);
+            .any(|pool| super::work_keys::has_resources_for(pool, kind) && pool.disk.0 >= bytes);
         if together {
             Ok(())
         } else {

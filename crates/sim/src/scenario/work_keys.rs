@@ -37,7 +37,7 @@ pub(super) fn read(
             Some(list) => list,
             None => keys.require("list", |keys, key| keys.inline_jobs(key, &usual))?,
         };
-        list.split_by_node(&|kind| pools.iter().any(|pool| has_room(pool, kind)));
+        list.split_by_node(&|kind| pools.iter().any(|pool| has_resources_for(pool, kind)));
         notes.extend(read_run_times(&mut keys, &mut spec, &mut list)?);
         (spec.tasks, spec.jobs) = (list.jobs.len() as u64, Some(Arc::new(list)));
         notes.extend(notes_on_files(&spec));
@@ -54,19 +54,23 @@ pub(super) fn read(
         }
         spec.run_time = keys.require("run", TableReader::dist)?;
     }
-    if spec.kinds().iter().any(|kind| outlasts_all(pools, kind)) {
-        notes.push("some tasks never start, because their time limit is not shorter than the `walltime` of any pool that they fit");
+    if spec
+        .kinds()
+        .iter()
+        .any(|kind| exceeds_every_walltime(pools, kind))
+    {
+        notes.push("some tasks never start, because their time limit is too long for the `walltime` of every suitable pool");
     }
     keys.finish().map(|()| (spec, notes))
 }
 
 /// Whether a worker of a pool has the cores, GPUs and memory for a job.
-pub(super) fn has_room(pool: &PoolSpec, kind: &JobKind) -> bool {
+pub(super) fn has_resources_for(pool: &PoolSpec, kind: &JobKind) -> bool {
     pool.cores >= kind.cores && pool.gpus >= kind.gpus && pool.memory.0 >= kind.memory_bytes
 }
 
-fn outlasts_all(pools: &[PoolSpec], kind: &JobKind) -> bool {
-    let mut suitable = pools.iter().filter(|pool| has_room(pool, kind));
+fn exceeds_every_walltime(pools: &[PoolSpec], kind: &JobKind) -> bool {
+    let mut suitable = pools.iter().filter(|pool| has_resources_for(pool, kind));
     suitable.all(|pool| {
         pool.walltime.is_some_and(|Duration(wall)| {
             kind.time_limit >= Some(muster_proto::fit::usable_time(wall))

@@ -12,7 +12,7 @@ impl JobList {
             .iter()
             .filter(|job| is_too_wide(job, &self.kinds[job.kind]))
             .count();
-        // Dependencies refer to positions in the list, which must therefore stay.
+        // Dependencies refer to positions in the list, so a list with dependencies is not changed.
         if count == 0 || self.jobs.iter().any(|job| job.links.is_some()) {
             return;
         }

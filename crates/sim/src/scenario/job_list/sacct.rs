@@ -186,7 +186,7 @@ impl SlurmColumns {
             // Before Slurm 21.08, a suffix says whether the size is per CPU or per node.
             let times = match text.chars().next_back() {
                 Some('c') => found.kind.cores,
-                Some('n') => nodes.unwrap_or(1),
+                Some('n') => nodes.or(row.text(self.nodes).is_empty().then_some(1))?,
                 _ => 1,
             };
             let each = parse_memory(text.trim_end_matches(['c', 'n', '?'])).ok()?;
